@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import partial, wraps
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
@@ -32,26 +32,39 @@ def of_object_access(cls: _Class) -> _Class:
     return cls
 
 
-def of_node(cls: _Class) -> _Class:
-    add_internal(
-        cls,
-        {
-            "applied_page": "use changes()",
-            "audience": "use changes()",
-            "check_objects": "use changes()",
-            "check_readable": "use query() or read_barrier()",
-            "commands_seen": "the node calls it itself",
-            "has_newest_state": "use lease_read()",
-            "observations": "use status(), the metrics or Node(observers=...)",
-            "propose_again": "use propose_many()",
-            "propose_for": "use submit() or propose_many()",
-            "propose_local": "use submit() or propose_many()",
-            "propose_numbered": "use propose_many()",
-            "query_until_true": "use wait_for()",
-            "read_for": "use read_barrier() or lease_read()",
-            "until_restored": "use query() or read_barrier()",
-        },
-    )
+def of_node(group: type) -> Callable[[_Class], _Class]:
+    """`group` is the class that now has most of these methods."""
+    return partial(_of_node, group)
+
+
+def _of_node(group: type, cls: _Class) -> _Class:
+    def check_readable(self: Any) -> None:
+        self._group.running().gate.check()
+
+    async def until_restored(self: Any) -> None:
+        await self._group.running().gate.wait()
+
+    def commands_seen(self: Any, node: str, commands: bytes) -> None:
+        self._group.started().replica.announcer.commands_seen(node, commands)
+
+    def of_group(name: str) -> Callable[..., Any]:
+        return wraps(getattr(group, name))(lambda self, /, *args, **kwargs: getattr(self._group, name)(*args, **kwargs))
+
+    for advice, methods in {
+        "use changes()": map(of_group, ("applied_page", "check_objects")),
+        "use lease_read()": [of_group("has_newest_state")],
+        "use propose_many()": map(of_group, ("propose_again", "propose_numbered")),
+        "use submit() or propose_many()": map(of_group, ("propose_for", "propose_local")),
+        "use wait_for()": [of_group("query_until_true")],
+        "use read_barrier() or lease_read()": [of_group("read_for")],
+        "use query() or read_barrier()": [check_readable, until_restored],
+        "the node calls it itself": [commands_seen],
+    }.items():
+        for method in methods:
+            add_method(cls, method.__name__, f"it is internal; {advice}", method)
+    add_property(cls, "audience", "it is internal; use changes()", lambda n: n._group.started().commit_waiters)
+    advice = "it is internal; use status(), the metrics or Node(observers=...)"
+    add_property(cls, "observations", advice, attrgetter("_group.observations"))
     add_property(cls, "bound_http_address", "use bound_address", lambda n: n._host and n._host.bound_http_address)
     for name, metric, path in (
         ("turns", "replog_turns", "turns"),

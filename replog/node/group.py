@@ -1,7 +1,8 @@
 """`Group`: one replica with its storage, state machine, owner task and callers.
 
 Lifecycle: `open` recovers, `connect` creates the owner, `start` runs it, `end` stops it, and
-`close` releases what `open` opened.
+`close` releases what `open` opened. In between, `Node` and the services call it; the services see
+it as `replog.node.services.interfaces.ServedGroup`. It knows nothing of listeners or connections.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
-from functools import partial
+from functools import cached_property, partial
 from threading import get_ident
 from typing import Any, Final, TypeVar
 
@@ -31,6 +32,7 @@ from replog.errors import (
     StateMachineFailed,
     StorageError,
     Unavailable,
+    UnknownCall,
 )
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
@@ -39,10 +41,14 @@ from replog.node.driver.persist_thread import Persister
 from replog.node.driver.read_batches import Queries
 from replog.node.driver.ticker import Ticker
 from replog.node.event_log import Observations, RepairLog, log_events
+from replog.node.follow.feed import Feed
+from replog.node.gate import Gate
 from replog.node.loop_affinity import LoopAffinity
+from replog.node.objects import NodeObjects
 from replog.node.reproposals import Reproposer
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
+from replog.objects.machine import ObjectMachine, no_object
 from replog.replica.application import Application, Failures, guarded
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Result, Waiter
@@ -60,7 +66,7 @@ from replog.storage.interface import Storage, Write
 from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
 from replog.transport.interface import PeerSender
-from replog.types import Index, Numbers
+from replog.types import Index, NodeId, Numbers, Page, PageOfEpoch, Time
 from replog.validation.arguments import SECONDS_MAX, check_seconds
 
 _T = TypeVar("_T")
@@ -108,6 +114,8 @@ class Group:
         self._threads = ThreadPoolExecutor(max_workers=2, thread_name_prefix=f"replog-{config.node_id}")
         """For slow disk work. The default executor's threads may all be waiting for this node."""
         self.loop_affinity = LoopAffinity(config.node_id)
+        self.objects = NodeObjects(config.node_id, state_machine) if isinstance(state_machine, ObjectMachine) else None
+        self.query_waiters = state_machine._query_waiters(config.caller_bytes_max)
 
     # -- lifecycle --------------------------------------------------------------------------------
 
@@ -175,6 +183,8 @@ class Group:
         )
         self.persister = persister = Persister(replica.storage, self.config.sync_mode, self.clock)
         own = (self.observations.observe, log_events(self.config.node_id), observe)
+        if self.objects is not None:
+            observers = (*observers, self.objects.observe)
         self.owner = Owner(
             replica,
             transport,
@@ -186,6 +196,9 @@ class Group:
         )
         self.owner.propose_again = self.reproposer.begin
         self.queries = Queries(self.state_machine, inbox, self.owner.gate.wait)
+        if (waiters := self.query_waiters) is not None:
+            waiters.joined, waiters.left = self.owner.commit_waiters.join, self.owner.commit_waiters.leave
+            self.owner.after_restore = waiters.poll
         return self.owner
 
     def start(self) -> None:
@@ -196,6 +209,8 @@ class Group:
         self._task.add_done_callback(lambda _: self.mark_ended())
         self.scrubber = Scrubber(self.owner, self._threads)
         self.scrubber.start()
+        if self.objects is not None:
+            self.objects.start(self)
 
     async def until_replayed(self) -> None:
         """Wait until all that was known to be committed at startup is applied, or the node ends.
@@ -203,6 +218,10 @@ class Group:
         The application may then read its state machine directly, bypassing the gate. Raises
         `ReplayDiverged`.
         """
+        with self.gate.replaying():
+            await self._replay()
+
+    async def _replay(self) -> None:
         replica, machine = self.started().replica, self.state_machine
         committed_index = replica.core.committed_index
         is_large = replica.storage.recovered.log_bytes >= _BULK_REPLAY_BYTES_MIN
@@ -353,14 +372,23 @@ class Group:
         assert isinstance(value, kind)
         return value
 
-    def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None) -> asyncio.Future[list[Result]]:
-        """See `replog.node.node.Node._propose_local`."""
+    # -- writing ----------------------------------------------------------------------------------
+
+    def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
+        """Propose a batch, without forwarding and without waiting for inbox capacity.
+
+        `numbers` defaults to this node's next ones. The future raises `NotLeader` on a follower,
+        and `Busy` if the inbox is full.
+        """
         future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()
         self.propose_for(future, list(commands), numbers)  # the caller may modify its list
         return future
 
     def propose_for(self, waiter: Waiter, commands: Sequence[bytes], numbers: Numbers | None) -> None:
-        """See `replog.node.node.Node._propose_for`."""
+        """Like `propose_local`, with a waiter instead of a future. `commands` must not change.
+
+        `waiter` is called during the owner's turn, so it must not raise.
+        """
         try:
             owner = self.running()
             if commands:
@@ -398,34 +426,9 @@ class Group:
                         return await forwarder.propose_many(commands)
                     return await forwarder.propose_again(commands, numbers)
 
-    def staleness_seconds(self) -> float:
-        """See `replog.node.node.Node.staleness_seconds`."""
-        owner = self.running()
-        owner.gate.admit(is_embedded=True)
-        return owner.staleness_seconds()
-
-    async def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """See `replog.node.node.Node.read_barrier`."""
-        if timeout is not None:
-            return await within(timeout, self.read_barrier(), reads=True)
-        if self.running().replica.core.leader is None:
-            await self.until_leader_known()
-        self.running().gate.admit(is_embedded=True)
-        return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
-
-    async def until_leader_known(self) -> None:
-        """Wait up to two election timeouts for a leader. Raises `Unavailable` or `NodeStopped`."""
-        core = self.running().replica.core
-        patience = 2 * self.election_seconds_max
-        try:
-            await asyncio.wait_for(self.observations.leader_known(core), patience)
-        except TimeoutError:
-            raise Unavailable(f"no leader was known within {patience:.3f} s") from None
-        self.running()
-
-    def other_addresses(self) -> list[str]:
-        members = self.started().replica.core.membership.members
-        return [member.address for node, member in sorted(members.items()) if node != self.config.node_id]
+    async def propose_again(self, commands: Sequence[bytes], interrupted: Interrupted, waiter: Waiter) -> list[Result]:
+        """Retry a `propose_local` or `propose_for` whose `waiter` got `interrupted`."""
+        return await self.reproposer.many_again(commands, interrupted, interrupted.numbers_of(waiter))
 
     async def forwarder(self) -> ReplogClient | None:
         """A client for forwarding to the leader. Raises `Unavailable`.
@@ -456,6 +459,133 @@ class Group:
         """The receiver cannot compare ids if it or this node has none, as after a restore."""
         conflict = self.started().replica.admission.conflicts().get(node)
         return f"{node} does not share this node's history ({conflict[1]})" if conflict else ""
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    @cached_property
+    def gate(self) -> Gate:
+        """Raises `NodeStopped` before the start."""
+        return self.started().gate
+
+    def staleness_seconds(self) -> float:
+        """See `replog.node.node.Node.staleness_seconds`."""
+        owner = self.running()
+        owner.gate.admit(is_embedded=True)
+        return owner.staleness_seconds()
+
+    async def read_barrier(self, *, timeout: float | None = None) -> Index:
+        """See `replog.node.node.Node.read_barrier`."""
+        if timeout is not None:
+            return await within(timeout, self.read_barrier(), reads=True)
+        if self.running().replica.core.leader is None:
+            await self.until_leader_known()
+        self.running().gate.admit(is_embedded=True)
+        return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
+
+    async def lease_read(self, *, timeout: float | None = None) -> Index:
+        """See `replog.node.node.Node.lease_read`."""
+        if timeout is not None:
+            return await within(timeout, self.lease_read(), reads=True)
+        if self.running().replica.core.leader is None:
+            await self.until_leader_known()
+        self.running().gate.admit(is_embedded=True)
+        return await self.request(int, None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
+
+    def read_for(self, waiter: Waiter, *, by_lease: bool = False) -> Index | None:
+        """Like `read_barrier` or `lease_read`, with a waiter. It does not wait for an election.
+
+        `waiter` must not raise. Returns the applied index if the state may be read speculatively
+        while the quorum is asked; that read is valid once `waiter` gets an index that is no higher.
+        """
+        try:
+            owner = self.writable()
+        except ReplogError as error:
+            waiter.set_exception(error)
+            return None
+        if by_lease:
+            owner.inbox.inputs.lease_reads.append(waiter)
+            owner.inbox.wake()
+            return None
+        return owner.replica.applied_index if owner.read(waiter) else None
+
+    def has_newest_state(self) -> bool:
+        """Whether this is the leader, its lease is valid, and every committed entry is applied.
+
+        If so, an immediate read is as good as one after `lease_read`. Check again for each read.
+        """
+        owner = self.owner
+        if owner is None or owner.gate.refusal() is not None:
+            return False
+        replica = owner.replica
+        return replica.core.is_newest(replica.applied_index, owner.ticker.now_ticks())
+
+    async def until_leader_known(self) -> None:
+        """Wait up to two election timeouts for a leader. Raises `Unavailable` or `NodeStopped`."""
+        core = self.running().replica.core
+        patience = 2 * self.election_seconds_max
+        try:
+            await asyncio.wait_for(self.observations.leader_known(core), patience)
+        except TimeoutError:
+            raise Unavailable(f"no leader was known within {patience:.3f} s") from None
+        self.running()
+
+    # -- waiting for changes ----------------------------------------------------------------------
+
+    @cached_property
+    def feed(self) -> Feed:
+        return Feed(self)
+
+    async def applied_page(self, since: Index, seconds: float) -> Page:
+        """See `Feed.page`."""
+        page = await self.feed.page(since, seconds)
+        return PageOfEpoch.of(page, self.started().replica.core.membership.history)
+
+    async def query_until_true(self, request: bytes, seconds: float) -> object:
+        """See `NodeObjects.wait_for`. Returns None if the group has no replicated objects."""
+        return await self.objects.wait_for(self, seconds, request) if self.objects is not None else None
+
+    async def check_objects(self, names: Sequence[str]) -> None:
+        """Raise `UnknownCall` unless the cluster has replicated objects of these names."""
+        if self._unknown_object(names) is None:
+            return
+        await self.read_barrier()  # this node may be behind
+        await self.gate.wait()
+        if (unknown := self._unknown_object(names)) is not None:
+            raise unknown
+
+    def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
+        """The error for the first of `names` that no member is known to host."""
+        if not names:
+            return None
+        if self.objects is None:
+            return no_object(names[0], ())
+        own, versions = self.objects.machine.hosted.keys(), self.objects.machine.versions
+        if own >= set(names) or not versions.admitted:  # no member has announced its objects yet
+            return None
+        known = own | versions.objects()
+        return next((no_object(name, known) for name in names if name not in known), None)
+
+    # -- status -----------------------------------------------------------------------------------
+
+    @property
+    def applied_index(self) -> Index:
+        """Safe to read from any thread. Raises `NodeStopped`."""
+        return self.serving().replica.applied_index
+
+    def apply_seconds(self) -> float:
+        """The time since this node began to apply its latest batch, for traces."""
+        return self.started().replica.application.turn_seconds
+
+    def cluster_time(self) -> Time:
+        return self.started().replica.cluster_time
+
+    def leader_hint(self) -> tuple[NodeId | None, str | None]:
+        hint = self.started().disk.not_leader()
+        return hint.leader, hint.address
+
+    def other_addresses(self) -> list[str]:
+        members = self.started().replica.core.membership.members
+        return [member.address for node, member in sorted(members.items()) if node != self.config.node_id]
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from prometheus_client import CollectorRegistry
@@ -17,15 +17,17 @@ from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
 from replog.net.slots import ConnectionSlots, slots_allowed
 from replog.node import http_address
+from replog.node.backup.exporter import Exporter
 from replog.node.driver.owner import Owner
 from replog.node.driver.ticker import Ticker
 from replog.node.event_log import RepairLog
+from replog.node.group import Group
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.node.pages import Pages
 from replog.node.services.admin import AdminService
 from replog.node.services.health import CHECK, WATCH, HealthService
-from replog.node.services.interfaces import MoreServices, ServedNode
+from replog.node.services.interfaces import MoreServices, ServedForOperators
 from replog.node.services.log import ClientService
 from replog.node.services.reflection import REFLECTION, ReflectionService
 from replog.node.services.request_metrics import request_metrics
@@ -92,21 +94,24 @@ class Host:
 
     def __init__(
         self,
-        node: ServedNode,
+        node: ServedForOperators,
+        group: Group,
         replica: Replica,
         repair_log: RepairLog,
+        exporter: Exporter,
         registry: CollectorRegistry,
-        clock: Callable[[], float],
         services: MoreServices | None,
         for_nodes: Mapping[str, Answer],
     ) -> None:
         """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
         self._services = services
-        cluster, config = node.cluster, node.config
+        cluster, config, clock = group.cluster, group.config, group.clock
         limits = WireLimits.of(cluster)
         limits.check(config)
         self.ticker = Ticker(cluster.tick_ms, clock)
         self._node = node
+        self._group = group
+        self._exporter = exporter
         self._replica = replica
         machine = replica.application.state_machine
         self._state_machines: dict[NodeId, str] = {}
@@ -140,10 +145,10 @@ class Host:
             services.for_admins if services is not None else None,
             services.missing_rights if services is not None else None,
         )
-        self._client_service = ClientService(node, roles)
-        self._admin_service = AdminService(node, audit)
+        self._client_service = ClientService(group, roles)
+        self._admin_service = AdminService(node, exporter.export, audit)
         self._health_service = HealthService()
-        self._status_page = StatusPage(self._read, node.other_addresses, certificates)
+        self._status_page = StatusPage(self._read, group.other_addresses, certificates)
         pages = Pages(
             registry,
             alive=self._not_alive_reason,
@@ -320,7 +325,7 @@ class Host:
     async def _renew_health(self) -> None:
         while True:
             self._repair_log.report()
-            self._node._sample_wall_clock()
+            self._exporter.sample_clock()
             self._audit.say_left_out()
             say_left_out()
             if self._certificates is not None:
@@ -354,7 +359,7 @@ class Host:
         node, replica, counters, owner = self._node, self._replica, self.transport.counters, self._owner
         if owner is None:
             raise NodeStopped("the node has not been started")
-        seen = node._observations
+        seen = self._group.observations
         slots = [listener.slots for listener in self._listeners]
         refused_for_room = (
             sum(each.requests_refused for each in slots)

@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AsyncExitStack
 from dataclasses import replace
-from functools import cached_property
 from pathlib import PurePath
 from threading import get_ident
 from types import TracebackType
@@ -20,7 +19,7 @@ from typing import ParamSpec, Self
 from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
-from replog.backup.create import Export, create_backup
+from replog.backup.create import create_backup
 from replog.client.requests import Consistency
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
@@ -31,29 +30,23 @@ from replog.errors import (
     NodeStopped,
     NotLeader,
     Unavailable,
-    UnknownCall,
 )
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
 from replog.node.deadlines import within
-from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.owner import Observer
-from replog.node.event_log import Observations
-from replog.node.follow.feed import Feed
-from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.service import JoinService
-from replog.node.objects import NodeObjects
-from replog.node.reading import first_query, has_newest_state, lease_read, query, read_for
-from replog.node.services.interfaces import MoreServices, WaitsFor, WaitsForResults
+from replog.node.reading import first_query, query
+from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.objects.access import ObjectAccess, query_of
-from replog.objects.machine import ObjectMachine, Objects, no_object
+from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application import answers_of
@@ -63,7 +56,7 @@ from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.storage.repairs import ScrubReport
-from replog.types import EntryId, Index, NodeId, Numbers, Page, PageOfEpoch, SnapshotMeta, Term, Time
+from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
 from replog.validation.arguments import (
     check_bytes,
     check_many_bytes,
@@ -78,7 +71,7 @@ _ONE_NODE_PER_DIRECTORY = (
 )
 
 
-@attributes.of_node
+@attributes.of_node(Group)
 class Node(ObjectAccess):
     """One member of a Raft cluster, running on the application's asyncio event loop.
 
@@ -89,8 +82,6 @@ class Node(ObjectAccess):
     timeouts are in seconds.
     """
 
-    _objects: NodeObjects | None = None
-    """None if the application has its own `StateMachine`."""
     _objects_ready = False
 
     def __init__(
@@ -139,10 +130,6 @@ class Node(ObjectAccess):
         self._services = services
         self._observers = tuple(observers)
         self._group = Group(cluster, config, state_machine, clock)
-        if isinstance(state_machine, ObjectMachine):
-            self._objects = NodeObjects(config.node_id, state_machine)
-            self._observers += (self._objects.observe,)
-        self._query_waiters = state_machine._query_waiters(config.caller_bytes_max)
         self._exporter = Exporter(self._group, state_machine)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
         self._host: Host | None = None
@@ -180,8 +167,7 @@ class Node(ObjectAccess):
         try:
             await self._start()
             self._start_is_over.set()
-            with self._gate.replaying():
-                await self._group.until_replayed()
+            await self._group.until_replayed()
         except BaseException:
             self._start_is_over.set()
             await self.stop()
@@ -204,18 +190,15 @@ class Node(ObjectAccess):
             _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner)
-        self._host = host = Host(self, replica, repair_log, self.registry, self._group.clock, services, joins.methods)
+        self._host = host = Host(
+            self, self._group, replica, repair_log, self._exporter, self.registry, services, joins.methods
+        )
         joins.audit = host._audit
         self._joiner.open(replica.storage, lambda: host.identity.address)
         owner = self._group.connect(replica, host.transport, host.ticker, host.observe, self._observers)
-        if (waiters := self._query_waiters) is not None:
-            waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
-            owner.after_restore = waiters.poll
         await host.start(owner)
         self._group.start()
         self._joiner.start()
-        if self._objects is not None:
-            self._objects.start(self._group)
         if self._shipper is not None:
             self._shipper.start()
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
@@ -237,8 +220,8 @@ class Node(ObjectAccess):
             await self._start_is_over.wait()
         try:
             await self._joiner.stop()
-            if self._objects is not None:
-                await self._objects.stop()
+            if self._group.objects is not None:
+                await self._group.objects.stop()
             if self._shipper is not None:
                 await self._shipper.stop()
             if self._group.is_running:
@@ -331,42 +314,14 @@ class Node(ObjectAccess):
             return []
         if inbox.is_full:
             await inbox.room()
-        future = self._propose_local(commands)
+        future = self._group.propose_local(commands)
         try:
             return await future
         except NotLeader:
             forwarder = await self._group.forwarder()
         except Interrupted as interrupted:
-            return await self._propose_again(commands, interrupted, future)
+            return await self._group.propose_again(commands, interrupted, future)
         return await (self.propose_many(commands) if forwarder is None else forwarder.propose_many(commands))
-
-    async def _propose_again(
-        self, commands: Sequence[bytes], interrupted: Interrupted, waiter: WaitsForResults
-    ) -> list[Result]:
-        """Retry a `_propose_local` or `_propose_for` whose `waiter` got `interrupted`."""
-        return await self._group.reproposer.many_again(commands, interrupted, interrupted.numbers_of(waiter))
-
-    async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
-        """Commit commands that already have session numbers, here or through the leader."""
-        return await self._group.propose_numbered(commands, numbers)
-
-    def _propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
-        """Like `propose_many`, but never forwards and never waits for inbox capacity.
-
-        `numbers` defaults to this node's next ones. The future raises `NotLeader` on a follower,
-        and `Busy` if the inbox is full.
-        """
-        return self._group.propose_local(commands, numbers)
-
-    def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
-        """Like `_propose_local`, with a waiter instead of a future. `commands` must not change.
-
-        `waiter` is called during the owner's turn, so it must not raise.
-        """
-        self._group.propose_for(waiter, commands, numbers)
-
-    def _history_id(self) -> str:
-        return self._group.history_id()
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -382,17 +337,9 @@ class Node(ObjectAccess):
             return await self._group.read_barrier(timeout=timeout)
         except Unavailable:
             # Servers pass a timeout, and their clients would rather try another node.
-            if timeout is not None or not await self._group.started().gate.repaired():
+            if timeout is not None or not await self._group.gate.repaired():
                 raise
         return await self._group.read_barrier()
-
-    def _read_for(self, waiter: WaitsFor[Index], *, by_lease: bool = False) -> Index | None:
-        """Like `read_barrier` or `lease_read`, with a waiter. It does not wait for an election.
-
-        `waiter` must not raise. Returns the applied index if the state may be read speculatively
-        while the quorum is asked; that read is valid once `waiter` gets an index that is no higher.
-        """
-        return read_for(self._group, waiter, by_lease=by_lease)
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
         """Like `read_barrier`, but uses the leader's lease to save a round of messages.
@@ -401,18 +348,7 @@ class Node(ObjectAccess):
         The leader keeps its lease for an election timeout after each call, and a failover must wait
         for that lease to expire.
         """
-        return await lease_read(self._group, timeout)
-
-    def _apply_seconds(self) -> float:
-        """The time since this node began to apply its latest batch, for traces."""
-        return self._group.started().replica.application.turn_seconds
-
-    def _has_newest_state(self) -> bool:
-        """Whether this is the leader, its lease is valid, and every committed entry is applied.
-
-        If so, an immediate read is as good as one after `lease_read`. Check again for each read.
-        """
-        return has_newest_state(self._group)
+        return await self._group.lease_read(timeout=timeout)
 
     def staleness_seconds(self) -> float:
         """Return an upper bound on the age of the local state, or infinity if none is known.
@@ -422,14 +358,6 @@ class Node(ObjectAccess):
         the node hears from no leader that has a quorum.
         """
         return self._group.staleness_seconds()
-
-    def _check_readable(self) -> None:
-        """For the deprecated `check_readable`."""
-        self._group.running().gate.check()
-
-    async def _until_restored(self) -> None:
-        """For the deprecated `until_restored`."""
-        await self._group.running().gate.wait()
 
     async def query(
         self,
@@ -463,54 +391,24 @@ class Node(ObjectAccess):
 
     # -- replicated objects -----------------------------------------------------------------------
 
-    @cached_property
-    def _gate(self) -> Gate:
-        """The read gate, for the services. Raises `NodeStopped` before the start."""
-        return self._group.started().gate
-
-    def _commands_seen(self, node: NodeId, commands: bytes) -> None:
-        """For the deprecated `Node.commands_seen`."""
-        self._group.started().replica.announcer.commands_seen(node, commands)
-
     def _makes_exact_calls(self) -> bool:
         """See `ObjectAccess`."""
-        return self._objects is not None and self._objects.machine.cluster_version >= VERSION_4
+        objects = self._group.objects
+        return objects is not None and objects.machine.cluster_version >= VERSION_4
 
     def _in_older_words(self, call: bytes) -> bytes | None:
         """See `ObjectAccess`."""
-        return self._objects.machine.in_older_words(call) if self._objects is not None else None
+        return self._group.objects.machine.in_older_words(call) if self._group.objects is not None else None
 
     async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
         self._group.running()
-        if self._objects is None:
+        if (objects := self._group.objects) is None:
             raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
-        if not (reads or self._objects.announced.is_set()):
-            waiting = self._objects.announced.wait()
+        if not (reads or objects.announced.is_set()):
+            waiting = objects.announced.wait()
             await (waiting if timeout is None else within(timeout, waiting, reads=True))
-        self._objects_ready = self._objects.announced.is_set()
-
-    async def _check_objects(self, names: Sequence[str]) -> None:
-        """See `ServedForClients`."""
-        if self._unknown_object(names) is None:
-            return
-        await self._group.read_barrier()  # this node may be behind
-        await self._gate.wait()
-        unknown = self._unknown_object(names)
-        if unknown is not None:
-            raise unknown
-
-    def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
-        """The error for the first of `names` that no member is known to host."""
-        if not names:
-            return None
-        if self._objects is None:
-            return no_object(names[0], ())
-        own, versions = self._objects.machine.hosted.keys(), self._objects.machine.versions
-        if own >= set(names) or not versions.admitted:  # no member has announced its objects yet
-            return None
-        known = own | versions.objects()
-        return next((no_object(name, known) for name in names if name not in known), None)
+        self._objects_ready = objects.announced.is_set()
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
@@ -521,29 +419,14 @@ class Node(ObjectAccess):
         check_seconds("seconds", seconds)
         request = query_of(method).encode_exact(*args, **kwargs)
         await self._before_objects(reads=True)
-        return bool(await self._query_until_true(request, seconds))
-
-    async def _query_until_true(self, request: bytes, seconds: float) -> object:
-        """See `ServedForClients`."""
-        if self._objects is None:
-            return None
-        return await self._objects.wait_for(self._group, seconds, request)
+        return bool(await self._group.query_until_true(request, seconds))
 
     # -- change feed ------------------------------------------------------------------------------
-
-    @cached_property
-    def _feed(self) -> Feed:
-        return Feed(self._group)
-
-    @property
-    def _audience(self) -> CommitWaiters:
-        """For services whose callers wait for changes. Raises `NodeStopped` before the start."""
-        return self._group.started().commit_waiters
 
     @property
     def applied_index(self) -> Index:
         """The log index of the local state. Raises `NodeStopped` if the node is not serving."""
-        return self._feed.applied_index
+        return self._group.applied_index
 
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable query, and return the response with the log index of its state."""
@@ -559,19 +442,14 @@ class Node(ObjectAccess):
         """Return the next page of commands applied after index `since`. `changes` builds on
         this.
         """
-        await self._check_objects(objects)
-        return await self._feed.follow(since)
-
-    async def _applied_page(self, since: Index, seconds: float) -> Page:
-        """See `Feed.page`."""
-        page = await self._feed.page(since, seconds)
-        return PageOfEpoch.of(page, self._group.started().replica.core.membership.history)
+        await self._group.check_objects(objects)
+        return await self._group.feed.follow(since)
 
     def _newest_index(self) -> Index:
         return self.applied_index
 
     def _own_objects(self) -> Sequence[Replicated] | None:
-        return self._objects.machine.own_objects if self._objects is not None else None
+        return self._group.objects.machine.own_objects if self._group.objects is not None else None
 
     # -- administration ---------------------------------------------------------------------------
 
@@ -673,13 +551,7 @@ class Node(ObjectAccess):
         """
         self._group.running()
         keys = recipients if recipients or isinstance(recipients, str) else self.config.backup_recipients
-        return await create_backup(self._export_backup, destination, progress, keys)
-
-    def _export_backup(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]:
-        return self._exporter.export(fresh=fresh)
-
-    def _sample_wall_clock(self) -> None:
-        self._exporter.sample_clock()
+        return await create_backup(self._exporter.export, destination, progress, keys)
 
     # -- status -----------------------------------------------------------------------------------
 
@@ -719,20 +591,15 @@ class Node(ObjectAccess):
 
     def cluster_time(self) -> Time:
         """Return the cluster's clock in milliseconds, as known here (see `Entry.time`)."""
-        return self._group.started().replica.cluster_time
+        return self._group.cluster_time()
 
     def leader_hint(self) -> tuple[NodeId | None, str | None]:
         """Return the id and address of the leader; each is None if unknown."""
-        hint = self._group.started().disk.not_leader()
-        return hint.leader, hint.address
+        return self._group.leader_hint()
 
     def other_addresses(self) -> list[str]:
         """Return the addresses of the other members."""
         return self._group.other_addresses()
-
-    @property
-    def _observations(self) -> Observations:
-        return self._group.observations
 
     @property
     def bound_address(self) -> str:

@@ -12,8 +12,8 @@ from typing import Final
 
 from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
+from replog.node.driver.running import RunningGroup
 from replog.node.gate import Gate
-from replog.node.group import Group
 from replog.node.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
@@ -62,7 +62,7 @@ class NodeObjects:
         self._next_poll: asyncio.TimerHandle | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         """Runs while there are waiters."""
-        self._group: Group | None = None
+        self._group: RunningGroup | None = None
         self._task: asyncio.Task[None] | None = None
         for each in machine.hosted.values():
             assert each.instance._replog is not None
@@ -70,7 +70,7 @@ class NodeObjects:
         machine.changed = self._poll
         machine.announced = self._news.set
 
-    def start(self, group: Group) -> None:
+    def start(self, group: RunningGroup) -> None:
         self._group = group
         self._task = asyncio.get_running_loop().create_task(
             self._follow_announcements(group), name=f"replog-objects-{self._node_id}"
@@ -85,7 +85,7 @@ class NodeObjects:
         if any(isinstance(event, LeaderChanged | SnapshotInstalled) for event in observed.events):
             self._news.set()
 
-    async def _follow_announcements(self, group: Group) -> None:
+    async def _follow_announcements(self, group: RunningGroup) -> None:
         try:
             while not group.ended.is_set():
                 self._news.clear()
@@ -98,7 +98,7 @@ class NodeObjects:
 
     # -- waiting ----------------------------------------------------------------------------------
 
-    async def wait_for(self, group: Group, seconds: float, request: bytes) -> object:
+    async def wait_for(self, group: RunningGroup, seconds: float, request: bytes) -> object:
         """Wait until a local query returns a true value, and return it; None after `seconds`.
 
         The query is re-evaluated after each batch of commands, unless the gate is closed.

@@ -1,4 +1,4 @@
-"""Embedded reads: linearizable, lease-based and stale."""
+"""Embedded queries: linearizable, lease-based and stale."""
 
 from __future__ import annotations
 
@@ -8,13 +8,10 @@ from typing import Final
 
 from replog.client.requests import CONSISTENCIES, Consistency
 from replog.config import check_choice
-from replog.errors import ReplogError
 from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.staleness import bound_age
 from replog.replica.application import start_answers
-from replog.replica.effects import Waiter
-from replog.types import Index
 from replog.validation.arguments import check_timeout
 
 _READS_BETWEEN_PAUSES: Final = 64
@@ -40,7 +37,7 @@ async def query(
         # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
     if consistency == "lease":
-        await lease_read(group, timeout)
+        await group.lease_read(timeout=timeout)
     gate = group.running().gate
     if consistency == "stale" and max_age is not None:
         await _within(timeout, bound_age(group, max_age, gate.wait))
@@ -58,36 +55,3 @@ async def query(
 
 async def _within(timeout: float | None, waiting: Awaitable[None]) -> None:
     await (waiting if timeout is None else within(timeout, waiting, reads=True))
-
-
-async def lease_read(group: Group, timeout: float | None) -> Index:
-    """See `replog.node.node.Node.lease_read`."""
-    if timeout is not None:
-        return await within(timeout, lease_read(group, None), reads=True)
-    if group.running().replica.core.leader is None:
-        await group.until_leader_known()
-    group.running().gate.admit(is_embedded=True)
-    return await group.request(int, None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
-
-
-def read_for(group: Group, waiter: Waiter, *, by_lease: bool) -> Index | None:
-    """See `replog.node.node.Node._read_for`."""
-    try:
-        owner = group.writable()
-    except ReplogError as error:
-        waiter.set_exception(error)
-        return None
-    if by_lease:
-        owner.inbox.inputs.lease_reads.append(waiter)
-        owner.inbox.wake()
-        return None
-    return owner.replica.applied_index if owner.read(waiter) else None
-
-
-def has_newest_state(group: Group) -> bool:
-    """See `replog.node.node.Node._has_newest_state`."""
-    owner = group.owner
-    if owner is None or owner.gate.refusal() is not None:
-        return False
-    replica = owner.replica
-    return replica.core.is_newest(replica.applied_index, owner.ticker.now_ticks())

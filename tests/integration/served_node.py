@@ -58,7 +58,7 @@ class ServedNode:
     is ``did <command>``.
     """
 
-    _query_waiters = None
+    query_waiters = None
 
     def __init__(self, name: str, *, leader: bool = True, cluster_id: str = "test") -> None:
         self.name = name
@@ -86,12 +86,12 @@ class ServedNode:
         self.door: Door | None = None
         self.cluster = ClusterConfig(cluster_id=cluster_id, entry_bytes_max=ENTRY_BYTES_MAX)
         self.config = NodeConfig(node_id=name, data_dir="unused")
-        self._gate = OpenGate()
+        self.gate = OpenGate()
         self.service = ClientService(self)
 
-    # -- ServedForClients -------------------------------------------------------------------------
+    # -- ServedGroup ------------------------------------------------------------------------------
 
-    def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
+    def propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
         try:
             self._check_leads()
             results = self.answer(commands)
@@ -108,9 +108,9 @@ class ServedNode:
         else:
             waiter.set_result(results)
 
-    async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
+    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         future: asyncio.Future[list[bytes | CommandError]] = asyncio.get_running_loop().create_future()
-        self._propose_for(future, commands, numbers)
+        self.propose_for(future, commands, numbers)
         return await future
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
@@ -121,7 +121,7 @@ class ServedNode:
         self.barriers += 1
         return len(self.appended)
 
-    async def _query_until_true(self, request: bytes, seconds: float) -> object:
+    async def query_until_true(self, request: bytes, seconds: float) -> object:
         return None
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
@@ -135,10 +135,10 @@ class ServedNode:
     def applied_index(self) -> Index:
         return len(self.appended)
 
-    async def _check_objects(self, names: Sequence[str]) -> None:
+    async def check_objects(self, names: Sequence[str]) -> None:
         return
 
-    async def _applied_page(self, since: Index, seconds: float) -> Page:
+    async def applied_page(self, since: Index, seconds: float) -> Page:
         await asyncio.sleep(seconds)
         return Page([], since)
 

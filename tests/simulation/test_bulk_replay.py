@@ -19,7 +19,7 @@ def test_the_gate_stays_closed_until_the_deferred_work_is_done():
                 virtual_loop().block(0.02)
                 yield
             for step in super()._end_replay():
-                refusals.append(nodes[-1]._gate.refusal())
+                refusals.append(nodes[-1]._group.gate.refusal())
                 yield step
 
     async def main():
@@ -29,7 +29,7 @@ def test_the_gate_stays_closed_until_the_deferred_work_is_done():
             await asyncio.sleep(2)
             await cluster.stop()
             await cluster.start()
-            assert nodes[-1]._gate.refusal() is None
+            assert nodes[-1]._group.gate.refusal() is None
             assert not nodes[-1].state_machine.versions.fresh
             assert len(nodes[-1].state_machine) == 10_000
 

@@ -148,7 +148,7 @@ def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: st
             case "its own node":
                 return await node.propose(command)
             case _:
-                return (await node._propose_numbered([command], NO_NUMBERS))[0]
+                return (await node._group.propose_numbered([command], NO_NUMBERS))[0]
 
     async def main() -> None:
         async with VirtualCluster(Log) as cluster, cluster.client() as client:

@@ -72,11 +72,12 @@ class Backend:
     def __init__(self, node: Node, options: EtcdOptions) -> None:
         assert isinstance(node.state_machine, KeyValueStore), "etcd's API needs the key-value store"
         self.node = node
+        self.group = node._group
         self.store = node.state_machine
         self.options = options
         bytes_max = node.config.caller_bytes_max
-        assert isinstance(node._query_waiters, WatchHub)
-        self.hub = node._query_waiters
+        assert isinstance(self.group.query_waiters, WatchHub)
+        self.hub = self.group.query_waiters
         self.member_number = number_of(node.config.node_id)
         self.request_seconds_max = 5.0 + 2 * node.cluster.election_timeout_ticks_max * node.cluster.tick_ms / 1000
         self.calls = RequestCounts()
@@ -95,14 +96,14 @@ class Backend:
         self._message_bytes_max = self.options.message_bytes_max
         self._clock = Clock(node, self.store)
         self.now = self._clock.now
-        self.guard = Guard(node, self.store, self.now, options.token_seconds)
+        self.guard = Guard(self.group, self.store, self.now, options.token_seconds)
 
     # -- for the services -------------------------------------------------------------------------
 
     @cached_property
     def gate(self) -> Gate:
         """The node's gate, available once the node has started."""
-        return self.node._gate
+        return self.group.gate
 
     @property
     def has_leader(self) -> bool:
@@ -130,9 +131,7 @@ class Backend:
     @property
     def cluster_number(self) -> int:
         """As in etcd, a restore changes it. Clients then forget the terms that they have seen."""
-        return _cluster_number(
-            self.node.cluster.cluster_id, self.node._group.started().replica.core.membership.restored_at
-        )
+        return _cluster_number(self.node.cluster.cluster_id, self.group.started().replica.core.membership.restored_at)
 
     def header_begins(self) -> bytes:
         """The encoded fields that all response headers share."""
@@ -179,7 +178,7 @@ class Backend:
         began = perf_counter()
         result = await self.node.propose(command, timeout=self.request_seconds_max)
         if spans.active is not None and self.node.is_leader:
-            spans.active.applied(perf_counter() - began, self.node._apply_seconds())
+            spans.active.applied(perf_counter() - began, self.group.apply_seconds())
         return result
 
     async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
@@ -206,7 +205,7 @@ class Backend:
 
     def has_newest_state(self) -> bool:
         """Whether the leader's lease allows a read now, without a round trip."""
-        return self.options.lease_reads and self.node._has_newest_state()
+        return self.options.lease_reads and self.group.has_newest_state()
 
     async def read(self, *, stale: bool = False) -> None:
         """Wait until the store may be read. That holds until the next loop iteration."""

@@ -154,7 +154,7 @@ class RequestBatcher:
             api.spawn(self._write(batch, api.node.propose_many(commands)))
             return
         self._begin(batch)
-        api.node._propose_for(batch, commands, None)
+        api.group.propose_for(batch, commands, None)
         self._wait_if_answered()
 
     def written(self, batch: _Puts, results: Sequence[Result]) -> None:
@@ -166,7 +166,7 @@ class RequestBatcher:
         if isinstance(error, (NotLeader, Busy)):  # nothing was appended
             self._api.spawn(self._write(batch, node.propose_many(commands)))
         elif isinstance(error, Interrupted):
-            again = node._propose_again(commands, error, batch)
+            again = self._api.group.propose_again(commands, error, batch)
             self._api.spawn(self._write(batch, again))
         else:
             self._waiting_bytes -= batch.size_bytes
@@ -243,7 +243,7 @@ class RequestBatcher:
             api.spawn(self._read_later(batch))
         else:
             self._begin(batch)
-            applied_index = api.node._read_for(batch, by_lease=api.options.lease_reads)
+            applied_index = api.group.read_for(batch, by_lease=api.options.lease_reads)
             if applied_index is not None:  # encode the responses while the quorum round trip is in flight
                 batch.answers, batch.answers_index = self._answers_to(batch.asked), applied_index
         self._wait_if_answered()

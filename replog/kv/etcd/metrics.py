@@ -60,7 +60,7 @@ def etcd_metrics(api: Backend) -> Iterator[Metric]:
     for name, text, value in gauges:
         yield GaugeMetricFamily(f"etcd_{name}", text, value=value)
     for name, text, value in (
-        ("server_leader_changes_seen", "New leaders seen by this node", api.node._observations.leaders_seen),
+        ("server_leader_changes_seen", "New leaders seen by this node", api.group.observations.leaders_seen),
         ("network_peer_sent_bytes", "Bytes sent to all peers", counts.bytes_sent),
         ("network_peer_received_bytes", "Bytes received from all peers", counts.bytes_received),
     ):

@@ -14,7 +14,7 @@ from typing import Final
 from replog.errors import IndexUnknown, TryLater
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
-from replog.node.group import Group
+from replog.node.driver.running import RunningGroup
 from replog.types import Index, Page
 
 _PAGES_KEPT: Final = 16
@@ -27,7 +27,7 @@ _STALL_SECONDS: Final = 0.1
 class Feed:
     """The change feed of one group. Use it only on the node's event loop."""
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: RunningGroup) -> None:
         self._group = group
         self._share = BackgroundBudget()
         self._pages: dict[Index, Page] = {}
@@ -39,11 +39,6 @@ class Feed:
         self._seen: Index = 0
         """The applied index when the readers began to wait."""
         self._woken = 0.0
-
-    @property
-    def applied_index(self) -> Index:
-        """Safe to read from any thread. Raises `NodeStopped`."""
-        return self._group.serving().replica.applied_index
 
     async def follow(self, since: Index) -> Page:
         """The next page after `since`, waiting for as long as the node runs.
@@ -94,7 +89,7 @@ class Feed:
         """
         await self._group.read_barrier()
         await self._group.running().gate.wait()
-        newest = self.applied_index
+        newest = self._group.running().replica.applied_index
         if since > newest:
             raise IndexUnknown(since, newest)
 

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
+from replog.backup.create import OpenExport
 from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage, ReplogError, Unavailable
 from replog.net import streams
@@ -39,10 +40,10 @@ _ANSWER_SHARE: Final = 0.95
 class AdminService:
     """`methods` are the gRPC handlers for the listener."""
 
-    def __init__(self, node: ServedForOperators, audit: AuditLog | None = None) -> None:
+    def __init__(self, node: ServedForOperators, export: OpenExport, audit: AuditLog | None = None) -> None:
         self._node = node
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
-        self._backups = BackupDownloads(lambda *, fresh: node._export_backup(fresh=fresh))
+        self._backups = BackupDownloads(export)
         self.calls = UnaryCalls(node.config.node_id)
 
     @property

@@ -10,7 +10,7 @@ from typing import Final
 
 from replog.config import KIB
 from replog.errors import Busy, NodeStopped, Unavailable
-from replog.node.services.interfaces import ServedForClients
+from replog.node.services.interfaces import ServedGroup
 from replog.rpc import client_pb2 as pb
 from replog.types import Page
 
@@ -27,7 +27,7 @@ class Followers:
 
     def __init__(
         self,
-        node: ServedForClients,
+        group: ServedGroup,
         age_seconds_max: float,
         is_full: Callable[[], bool],
         until_room: Callable[[], Awaitable[object]],
@@ -37,7 +37,7 @@ class Followers:
         another node.
         """
         self.count = 0
-        self._node = node
+        self._group = group
         self._age_seconds_max = age_seconds_max
         self._is_full = is_full
         self._until_room = until_room
@@ -53,26 +53,28 @@ class Followers:
 
     async def page(self, follow: pb.Follow) -> Page:
         """The requested page, or an empty one. Raises `Unavailable` or `UnknownCall`."""
-        await self._node._check_objects(follow.objects)
+        await self._group.check_objects(follow.objects)
         while True:
-            page = await self._node._applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
+            page = await self._group.applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
             if not self._is_full():
                 break
             del page  # free it while waiting; it is read again
             await self._until_room()
-        if not page.commands and self._node.staleness_seconds() > self._age_seconds_max:
-            raise Unavailable(f"{self._node.config.node_id} has no leader, so it receives no changes; use another node")
+        if not page.commands and self._group.staleness_seconds() > self._age_seconds_max:
+            raise Unavailable(
+                f"{self._group.config.node_id} has no leader, so it receives no changes; use another node"
+            )
         return page
 
     async def until_true(self, query: pb.Query) -> None:
         """Return when a long-polling query should be answered. This may rewrite the query."""
-        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._node._query_waiters
+        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._group.query_waiters
         if waiters is not None:
-            await self._node._gate.enter()
+            await self._group.gate.enter()
             query.requests[0] = await waiters.hold_back(query.requests[0], seconds)
             return
         try:
-            await self._node._query_until_true(query.requests[0], seconds)
+            await self._group.query_until_true(query.requests[0], seconds)
         except NodeStopped:
             raise
         except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered

@@ -1,4 +1,4 @@
-"""What the services need of the node: `replog.node.node.Node`, or a fake in tests."""
+"""What the services need of the group and the node, and what a further service provides."""
 
 from __future__ import annotations
 
@@ -9,11 +9,9 @@ from typing import Any, Protocol, TypeVar
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
 
-from replog.backup.create import Export
 from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
-from replog.node.event_log import Observations
 from replog.node.services.request_metrics import RequestCounts
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
@@ -63,21 +61,21 @@ class ReadGate(Protocol):
     def guard(self) -> AbstractAsyncContextManager[None]: ...
 
 
-class ServedForClients(Served, Protocol):
-    """What `ClientService` needs. All calls are on the node's loop."""
+class ServedGroup(Served, Protocol):
+    """What `ClientService` needs of `replog.node.group.Group`. All calls are on the node's loop."""
 
     @property
     def state_machine(self) -> Queryable: ...
 
-    def _propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers) -> None:
+    def propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers) -> None:
         """Propose without forwarding. `waiter` gets the results or an error."""
         ...
 
-    async def _propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
+    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         """Propose here or through the leader."""
         ...
 
-    def _history_id(self) -> str:
+    def history_id(self) -> str:
         """Empty if the node has no history yet."""
         ...
 
@@ -87,30 +85,30 @@ class ServedForClients(Served, Protocol):
 
     def staleness_seconds(self) -> float: ...
 
-    def _apply_seconds(self) -> float: ...
+    def apply_seconds(self) -> float: ...
 
     @property
-    def _gate(self) -> ReadGate: ...
+    def gate(self) -> ReadGate: ...
 
     @property
     def applied_index(self) -> Index:
         """The log index of the local state."""
         ...
 
-    async def _check_objects(self, names: Sequence[str]) -> None:
+    async def check_objects(self, names: Sequence[str]) -> None:
         """Raise `UnknownCall` unless the cluster has replicated objects of these names."""
         ...
 
-    async def _applied_page(self, since: Index, seconds: float) -> Page:
+    async def applied_page(self, since: Index, seconds: float) -> Page:
         """The next commands applied after `since`; an empty page after `seconds`."""
         ...
 
     @property
-    def _query_waiters(self) -> QueryWaiters | None:
+    def query_waiters(self) -> QueryWaiters | None:
         """The state machine's own long-poll support, if it has any."""
         ...
 
-    async def _query_until_true(self, request: bytes, seconds: float) -> object:
+    async def query_until_true(self, request: bytes, seconds: float) -> object:
         """Wait until a local query of a replicated object returns a true value, and return it.
 
         Returns None after `seconds`, or if the node has no replicated objects.
@@ -129,7 +127,7 @@ class ServedForClients(Served, Protocol):
 
 
 class ServedForOperators(Served, Protocol):
-    """What `AdminService` needs."""
+    """What `AdminService` needs of `replog.node.node.Node`."""
 
     def status(self) -> Any:
         """A `replog.node.status.NodeStatus`."""
@@ -149,8 +147,6 @@ class ServedForOperators(Served, Protocol):
     async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None: ...
 
     async def scrub(self, *, timeout: float | None = None) -> ScrubReport: ...
-
-    def _export_backup(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]: ...
 
 
 class MoreServices(Protocol):
@@ -202,14 +198,3 @@ class MoreServices(Protocol):
         ...
 
     async def stop(self) -> None: ...
-
-
-class ServedNode(ServedForClients, ServedForOperators, Protocol):
-    """What `replog.node.host.Host` needs: a whole node."""
-
-    @property
-    def _observations(self) -> Observations: ...
-
-    def _sample_wall_clock(self) -> None:
-        """Record the wall-clock time of the latest entries, for backups."""
-        ...

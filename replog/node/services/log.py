@@ -20,7 +20,7 @@ from replog.net.http1 import Request, Response
 from replog.net.quotas import Quota, bytes_for
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
-from replog.node.services.interfaces import ServedForClients
+from replog.node.services.interfaces import ServedGroup
 from replog.node.services.roles import Roles
 from replog.node.services.session import Session, Shared
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER
@@ -41,16 +41,16 @@ class ClientService:
     Call `close` before stopping the listener, so that sessions end gracefully.
     """
 
-    def __init__(self, node: ServedForClients, roles: Roles | None = None) -> None:
-        self.node_id = node.config.node_id
-        bytes_max = node.config.caller_bytes_max
+    def __init__(self, group: ServedGroup, roles: Roles | None = None) -> None:
+        self.node_id = group.config.node_id
+        bytes_max = group.config.caller_bytes_max
         self.proposals = Quota("bytes of proposals", bytes_for("proposals", bytes_max))
         self.answers = Quota("bytes of unread responses", bytes_for("answers", bytes_max))
         self.malformed = 0
         self.deadlines_missed = 0
         self._sessions_refused = 0
-        self.message_bytes_max = WireLimits.of(node.cluster).envelope_bytes_max
-        self._shared = Shared(node, roles if roles is not None else Roles(), self.proposals, self.answers)
+        self.message_bytes_max = WireLimits.of(group.cluster).envelope_bytes_max
+        self._shared = Shared(group, roles if roles is not None else Roles(), self.proposals, self.answers)
         self.requests = self._shared.requests
         self._sessions: dict[Session, None] = {}
         """The oldest first."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from replog.node.services.interfaces import ServedForClients
+from replog.node.services.interfaces import ServedGroup
 from replog.node.services.request_metrics import OperationCounts, RequestCounts
 from replog.rpc import client_pb2 as pb
 from replog.tracing import spans
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 class OpenRequests:
     """The requests of one session that have no final reply yet."""
 
-    def __init__(self, node: ServedForClients, counts: RequestCounts) -> None:
-        self._node = node
+    def __init__(self, group: ServedGroup, counts: RequestCounts) -> None:
+        self._group = group
         self._counts = counts
         self._open: dict[int, tuple[OperationCounts, float | None, int]] = {}
         """By request id: its operation, when it arrived (None for a long poll), and its size."""
@@ -40,7 +40,7 @@ class OpenRequests:
         tracer = spans.active
         if tracer is None or not tracer.samples(request.traceparent):
             return None
-        span = tracer.server_span(f"replog.{operation}", request.traceparent, self._node.config.node_id, count)
+        span = tracer.server_span(f"replog.{operation}", request.traceparent, self._group.config.node_id, count)
         self._spans[request.id] = tracer, span, operation == "propose" and not request.propose.hand_on
         return span
 
@@ -54,7 +54,7 @@ class OpenRequests:
         if self._spans and request_id in self._spans:
             tracer, span, is_committed_here = self._spans.pop(request_id)
             if is_committed_here and not code and began is not None:
-                tracer.applied(perf_counter() - began, self._node._apply_seconds(), span)
+                tracer.applied(perf_counter() - began, self._group.apply_seconds(), span)
             tracer.end(span, code)
 
     def items_failed(self, request_id: int, errors: Sequence[pb.ItemError]) -> None:

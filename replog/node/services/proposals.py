@@ -25,7 +25,7 @@ from replog.errors import (
 from replog.net.quotas import Quota
 from replog.net.streams import Stream
 from replog.node.deadlines import within
-from replog.node.services.interfaces import ServedForClients
+from replog.node.services.interfaces import ServedGroup
 from replog.node.services.replies import Results
 from replog.node.services.reply_writer import ReplyWriter
 from replog.node.services.roles import Roles, in_session
@@ -50,11 +50,9 @@ _BYTES_ALONE: Final = {bytes}
 class Proposals:
     """The proposals of one session. `tasks` are forwarding to the leader or encoding replies."""
 
-    def __init__(
-        self, node: ServedForClients, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter
-    ) -> None:
+    def __init__(self, group: ServedGroup, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter) -> None:
         """The bytes of commands are charged to `budget`, under the caller of `stream`."""
-        self._node = node
+        self._group = group
         self._budget = budget
         self._roles = roles
         self._stream = stream
@@ -63,7 +61,7 @@ class Proposals:
         """The caller's permissions are in the state, which may not have caught up since startup."""
         self._client = stream.caller.counted_as(stream.peer)
         self._replies = replies
-        self._entry_bytes_max = node.cluster.entry_bytes_max
+        self._entry_bytes_max = group.cluster.entry_bytes_max
         self.tasks: set[asyncio.Task[Any]] = set()
         self.has_redirected = False
         """A proposal has failed with `NotLeader`, so the client may be looking for the leader."""
@@ -75,12 +73,12 @@ class Proposals:
         size = commands_bytes + _KEEPING_BYTES * len(commands)
         self._replies.open(size)
         numbers = _numbers_of(propose)
-        if propose.history and (own := self._node._history_id()) not in ("", propose.history):
+        if propose.history and (own := self._group.history_id()) not in ("", propose.history):
             error = Unavailable(f"this node is of history {own}, and the forwarding node is not; nothing was appended")
             self._replies.fail(request_id, error, size)
             return
         if self._is_early:
-            self._is_early = not has_caught_up(self._node)
+            self._is_early = not has_caught_up(self._group)
             if self._is_early:
                 self._replies.fail(
                     request_id, Unavailable("this node is catching up, and cannot check permissions yet"), size
@@ -112,7 +110,7 @@ class Proposals:
         if propose.hand_on:
             self._hand_on(commands, numbers, waiter)
         else:
-            self._node._propose_for(waiter, commands, numbers)
+            self._group.propose_for(waiter, commands, numbers)
 
     def _oversized(self, commands: Sequence[bytes]) -> dict[int, ReplogError]:
         """The errors of oversized commands, by position."""
@@ -126,7 +124,7 @@ class Proposals:
     def _hand_on(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
         task = asyncio.get_running_loop().create_task(
-            within(HAND_ON_SECONDS_MAX, self._node._propose_numbered(commands, numbers)), name="replog-hand-on"
+            within(HAND_ON_SECONDS_MAX, self._group.propose_numbered(commands, numbers)), name="replog-hand-on"
         )
         self.tasks.add(task)
         task.add_done_callback(partial(self._handed_on, waiter))

@@ -17,7 +17,7 @@ from typing import Final
 from replog.config import KIB, MIB
 from replog.errors import CallerError, DeadlineExceeded, ReplogError
 from replog.net.scheduling import TaskBudget
-from replog.node.services.interfaces import ServedForClients
+from replog.node.services.interfaces import ServedGroup
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
 from replog.replica.application import Steps, first_answers_of
@@ -34,10 +34,10 @@ _ERROR_BYTES: Final = 8 * KIB
 class Queries:
     """The queries of one session."""
 
-    def __init__(self, node: ServedForClients, time: TaskBudget, until_room: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, group: ServedGroup, time: TaskBudget, until_room: Callable[[], Awaitable[bool]]) -> None:
         """`until_room` waits while the client is not reading, and returns whether it waited."""
-        self._node = node
-        self._pass_gate = partial(node._gate.enter, GATE_SECONDS_MAX)
+        self._group = group
+        self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)
         self._time = time
         self._until_room = until_room
         self._answer_bytes = MIB
@@ -58,7 +58,7 @@ class Queries:
             if clock() >= deadline:
                 raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
             if query.consistency == pb.STALE and query.staleness_max_ms:
-                await bound_age(self._node, query.staleness_max_ms / 1000, self._pass_gate)
+                await bound_age(self._group, query.staleness_max_ms / 1000, self._pass_gate)
             else:
                 await self._pass_gate()
             if await self._until_room():
@@ -81,7 +81,7 @@ class Queries:
         answers: list[bytes | Exception] = []
         size = 0
         while True:
-            some = first_answers_of(self._node.state_machine, requests[len(answers) :])
+            some = first_answers_of(self._group.state_machine, requests[len(answers) :])
             done: list[bytes | Exception] = some  # type: ignore[assignment]
             if GeneratorType in map(type, some):
                 done = [await self._finished(each) if isinstance(each, Generator) else each for each in some]

@@ -26,7 +26,7 @@ from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStrea
 from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
-from replog.node.services.interfaces import ServedForClients
+from replog.node.services.interfaces import ServedGroup
 from replog.node.services.open_requests import OpenRequests
 from replog.node.services.proposals import Proposals
 from replog.node.services.queries import GATE_SECONDS_MAX, Queries
@@ -74,19 +74,19 @@ READ_SECONDS_MAX: Final = 30.0
 class Shared:
     """What all sessions of a node share."""
 
-    def __init__(self, node: ServedForClients, roles: Roles, proposals: Quota, answers: Quota) -> None:
-        cluster, limits = node.cluster, WireLimits.of(node.cluster)
-        self.node = node
+    def __init__(self, group: ServedGroup, roles: Roles, proposals: Quota, answers: Quota) -> None:
+        cluster, limits = group.cluster, WireLimits.of(group.cluster)
+        self.group = group
         self.roles = roles
         self.proposals = proposals
         self.answers = answers
         self.requests = RequestCounts()
         self.query_time = TaskBudget()
         self.reading_time = TaskBudget()
-        bytes_max = node.config.caller_bytes_max
+        bytes_max = group.config.caller_bytes_max
         self.messages = Quota("bytes of queued requests", bytes_for("messages", bytes_max))
         self.reads = Quota("bytes of pending reads", bytes_for("reads", bytes_max))
-        self.node_id = node.config.node_id
+        self.node_id = group.config.node_id
         self.cluster_id = cluster.cluster_id
         self.entry_bytes_max = cluster.entry_bytes_max
         self.reply_bytes_max = limits.envelope_bytes_max - REPLIES_BYTES_TARGET - 64 * KIB
@@ -102,10 +102,10 @@ class Session:
 
     def __init__(self, shared: Shared, stream: Stream) -> None:
         self._shared = shared
-        self._node = shared.node
+        self._group = shared.group
         self._stream = stream
         self._client = stream.caller.counted_as(stream.peer)
-        self._requests = OpenRequests(shared.node, shared.requests)
+        self._requests = OpenRequests(shared.group, shared.requests)
         self._replies = ReplyWriter(
             stream,
             self._client,
@@ -114,10 +114,10 @@ class Session:
             reply_bytes_max=shared.reply_bytes_max,
             node_id=shared.node_id,
         )
-        self._proposals = Proposals(shared.node, shared.proposals, shared.roles, stream, self._replies)
-        self._queries = Queries(shared.node, shared.query_time, self._until_bytes_free)
+        self._proposals = Proposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
+        self._queries = Queries(shared.group, shared.query_time, self._until_bytes_free)
         self._followers = Followers(
-            shared.node,
+            shared.group,
             shared.follow_age_max,
             lambda: self._replies.bytes_open >= SESSION_BYTES_MAX,
             self._until_bytes_free,
@@ -270,7 +270,7 @@ class Session:
 
     def _welcome(self, request_id: int) -> None:
         shared = self._shared
-        leader, address = self._node.leader_hint()
+        leader, address = self._group.leader_hint()
         welcome = pb.Welcome(
             version=PROTOCOL_VERSION,
             cluster_id=shared.cluster_id,
@@ -280,15 +280,15 @@ class Session:
             entry_bytes_max=shared.entry_bytes_max,
             query_bytes_max=shared.query_bytes_max,
             election_timeout_ms=shared.election_timeout_ms,
-            other_addresses=self._node.other_addresses(),
-            time=self._node.cluster_time(),
+            other_addresses=self._group.other_addresses(),
+            time=self._group.cluster_time(),
         )
         self._replies.open(0)
         self._replies.reply(request_id, partial(replies.fill_welcome, welcome), 0)
 
     def _is_of_format_1(self, request: pb.Request) -> bool:
         """Whether the state machine would misread it; see `replog.kv.legacy.format_1_wire`."""
-        machine = self._node.state_machine
+        machine = self._group.state_machine
         if not isinstance(machine, BuiltInStateMachine) or request.propose.session:  # that client had none
             return False
         is_query = request.HasField("query")
@@ -368,14 +368,14 @@ class Session:
         self._replies.open(0)
 
     async def _barrier(self, request_id: int, timeout_ms: int) -> None:
-        self._node._gate.admit()
-        index = await self._node.read_barrier(timeout=_read_seconds(timeout_ms))
+        self._group.gate.admit()
+        index = await self._group.read_barrier(timeout=_read_seconds(timeout_ms))
         self._replies.reply(request_id, partial(replies.fill_barrier, index), 0)
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
         try:
             await self._confirm(query)
-            async with self._node._gate.guard():
+            async with self._group.gate.guard():
                 await self._followers.until_true(query)
         finally:
             self._end_to_wait()
@@ -390,12 +390,12 @@ class Session:
 
     async def _confirm(self, query: pb.Query) -> None:
         """Wait until the local state satisfies the query's consistency level."""
-        self._node._gate.admit()
+        self._group.gate.admit()
         timeout = _read_seconds(query.timeout_ms)
         if query.consistency == pb.LINEARIZABLE:
-            await self._node.read_barrier(timeout=timeout)
+            await self._group.read_barrier(timeout=timeout)
         elif query.consistency == pb.LEASE:
-            await self._node.lease_read(timeout=timeout)
+            await self._group.lease_read(timeout=timeout)
         elif query.consistency != pb.STALE:
             raise MalformedMessage(f"query.consistency: found {query.consistency}, allowed: linearizable, lease, stale")
 
@@ -405,13 +405,13 @@ class Session:
                 stream = self._stream
                 if refusal := self._shared.roles.refusal_by_state(stream.caller, stream.peer, "query"):
                     raise PermissionDenied(refusal)
-            index = self._node.applied_index if query.wants_index else 0
+            index = self._group.applied_index if query.wants_index else 0
             self._replies.reply_results(request_id, answers, QueryFailed, 0, more=more, index=index)
 
     async def _follow(self, request_id: int, follow: pb.Follow) -> None:
         try:
-            async with self._node._gate.guard():
-                await self._node._gate.enter(GATE_SECONDS_MAX)
+            async with self._group.gate.guard():
+                await self._group.gate.enter(GATE_SECONDS_MAX)
                 page = await self._followers.page(follow)
             self._shared.answers.check(self._client)
         finally:

@@ -65,7 +65,7 @@ async def test_every_point_can_be_restored_by_index_and_by_time_across_leader_ch
                 index = leader.applied_index
                 for follower in cluster.followers():  # its successor has seen when they were written
                     await follower.read_barrier()
-                    follower._sample_wall_clock()
+                    follower._exporter.sample_clock()
                 await a_moment()
                 points.append((commands, index, datetime.now(UTC)))
                 await a_moment()

@@ -56,11 +56,11 @@ async def test_a_time_selects_the_right_point_or_is_refused(error, wrong_writes,
             clock.wait(node, HOUR / 2)
             commands = await writer.write(node)
             await a_moment()
-            node._sample_wall_clock()
+            node._exporter.sample_clock()
             if kind == "a file for each write" or (settings and number % 3 == 2):
                 await shipped(node)
             clock.wait(node, HOUR / 2)
-            node._sample_wall_clock()
+            node._exporter.sample_clock()
             points.append((clock.now(), commands))
         if kind == "create":
             await node.create_backup(tmp_path)

@@ -169,7 +169,7 @@ async def test_a_leader_that_is_removed_hands_over() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
         name = leader.config.node_id
-        elections = sum(node._observations.elections_started for node in cluster.followers())
+        elections = sum(node._group.observations.elections_started for node in cluster.followers())
 
         await leader.change_membership([RemoveNode(node=name)], timeout=10)
 
@@ -178,7 +178,7 @@ async def test_a_leader_that_is_removed_hands_over() -> None:
         await until(lambda: leader.status().removed)
         assert (await successor.propose(b"after", timeout=5)).endswith(b"after")
         assert (
-            sum(node._observations.elections_started for node in cluster.followers() if node is not leader)
+            sum(node._group.observations.elections_started for node in cluster.followers() if node is not leader)
             <= elections + 1
         )
 

@@ -66,7 +66,7 @@ async def test_a_short_stall_of_the_leaders_disk_causes_no_election() -> None:
     async with stalling_nodes(election_ticks=100) as (cluster, stalling):
         leader = await cluster.leader()
         term = leader.status().term
-        elections = sum(node._observations.elections_started for node in cluster.nodes.values())
+        elections = sum(node._group.observations.elections_started for node in cluster.nodes.values())
         gate = stalling[leader.config.node_id].gate
 
         gate.clear()
@@ -78,7 +78,7 @@ async def test_a_short_stall_of_the_leaders_disk_causes_no_election() -> None:
         assert (await pending).endswith(b":during")
         assert metric(leader, "replog_turns_total") > began
         assert leader.status().term == term
-        assert sum(node._observations.elections_started for node in cluster.nodes.values()) == elections
+        assert sum(node._group.observations.elections_started for node in cluster.nodes.values()) == elections
 
 
 async def test_a_leader_whose_disk_stalls_hands_over_and_what_it_had_is_told_to_be_unknown() -> None:
@@ -134,7 +134,7 @@ async def test_who_waits_for_a_stalled_disk_is_told_and_who_asks_is_sent_to_the_
             assert leader.not_ready_reason().startswith("disk stalled")
             assert leader.leader_hint() == (successor.config.node_id, successor.bound_address)
             with pytest.raises(NotLeader):
-                await leader._propose_local([b"x"])
+                await leader._group.propose_local([b"x"])
             with pytest.raises(Unavailable, match="stalled; nothing was done, use another node"):
                 await leader.read_barrier(timeout=5)
             # Through the stalled node itself, and through a client that was connected to it: both

@@ -116,7 +116,7 @@ def plans_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @asynccontextmanager
 async def operated(node: OperatedNode) -> AsyncIterator[AdminClient]:
-    server = Door(unary=AdminService(node).methods)
+    server = Door(unary=AdminService(node, export=None).methods)
     address = await server.bind("127.0.0.1:0")
     await server.start()
     try:

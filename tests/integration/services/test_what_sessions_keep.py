@@ -135,7 +135,7 @@ async def test_a_large_message_loses_no_request_between_fields_that_are_not_know
 
 async def test_empty_commands_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     node = ServedNode("a")
-    monkeypatch.setattr(node, "_propose_for", lambda *_: None)
+    monkeypatch.setattr(node, "propose_for", lambda *_: None)
     served = log.ClientService(node)
 
     async with talking(served.converse, Caller(requests(HELLO, pb.Request(propose=pb.Propose(commands=[b""] * 100))))):

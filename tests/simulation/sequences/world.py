@@ -144,7 +144,7 @@ def _running(size: int, seed: int) -> Iterator[World]:
 
 async def _back_up(node: Node, path: str) -> None:
     """As `Node.create_backup`, but without its thread."""
-    async with node._export_backup(fresh=False) as export:
+    async with node._exporter.export(fresh=False) as export:
         writer = ArchiveWriter(open_store(parse_location("backup", path)).upload("", replace=False), export.manifest)
         writer.begin()
         async for block in export.blocks:

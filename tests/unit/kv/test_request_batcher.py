@@ -37,12 +37,12 @@ class FakeNode:
         self.proposed_later: list[Any] = []
         self.asks_by_lease: list[bool] = []
 
-    def _propose_for(self, waiter: Any, _commands: Any, _numbers: Any) -> None:
+    def propose_for(self, waiter: Any, _commands: Any, _numbers: Any) -> None:
         self.batches.append(waiter)
         if self.at_once:
             waiter.set_result(self.at_once)
 
-    def _read_for(self, waiter: Any, *, by_lease: bool) -> int | None:
+    def read_for(self, waiter: Any, *, by_lease: bool) -> int | None:
         self.batches.append(waiter)
         self.asks_by_lease.append(by_lease)
         return self.readable_index
@@ -62,7 +62,7 @@ class FakeApi:
     request_seconds_max = 5.0
 
     def __init__(self) -> None:
-        self.node = FakeNode()
+        self.node = self.group = FakeNode()
         self.store = KeyValueStore()
         self.calls = RequestCounts()
 

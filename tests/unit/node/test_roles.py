@@ -90,7 +90,7 @@ def test_each_caller_may_do_what_the_table_says() -> None:
     assert found == rows
     assert rows.keys() >= NEEDS.keys()
     operated: Any = ServedNode("n1")
-    assert AdminService(operated).methods.keys() <= {method for method in NEEDS if ADMIN_SERVICE in method}
+    assert AdminService(operated, export=None).methods.keys() <= {method for method in NEEDS if ADMIN_SERVICE in method}
 
 
 @pytest.mark.parametrize(
