@@ -482,6 +482,27 @@ class BuiltInStateMachine(StateMachine):
         """Raise `FormatUnknown` if a newer release wrote this state. Changes nothing."""
 
 
+class _Defaults(BuiltInStateMachine):
+    """Only its internal hooks are called, and they do nothing."""
+
+    def apply(self, entry: Entry) -> bytes:
+        raise NotImplementedError
+
+    def snapshot(self) -> SnapshotWriter:
+        raise NotImplementedError
+
+    def restore(self, source: BinaryIO) -> None:
+        raise NotImplementedError
+
+
+def internal_hooks(machine: object) -> BuiltInStateMachine:
+    """`machine` if it is built in, and otherwise the defaults.
+
+    The hooks are not part of `StateMachine`, since applications may use their names.
+    """
+    return machine if isinstance(machine, BuiltInStateMachine) else _Defaults()
+
+
 class VersionedStateMachine(BuiltInStateMachine):
     """A state machine that supports rolling application upgrades (`replog.objects.versions`)."""
 

@@ -58,7 +58,7 @@ from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
-from replog.statemachine import BuiltInStateMachine, StateMachine
+from replog.statemachine import StateMachine
 from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
@@ -222,18 +222,20 @@ class Group:
             await self._replay()
 
     async def _replay(self) -> None:
-        replica, machine = self.started().replica, self.state_machine
+        replica = self.started().replica
+        application = replica.application
         committed_index = replica.core.committed_index
         is_large = replica.storage.recovered.log_bytes >= _BULK_REPLAY_BYTES_MIN
         is_bulk = committed_index - replica.applied_index >= (1 if is_large else _BULK_REPLAY_ENTRIES_MIN)
-        if is_bulk and isinstance(machine, BuiltInStateMachine):
-            machine._begin_replay()
+        is_bulk &= application.is_built_in
+        if is_bulk:
+            application.hooks._begin_replay()
             replica.snapshots.is_replaying = True
         # A node that refuses reads may never apply the rest.
         while replica.applied_index < committed_index and self.is_running and replica.refusal() is None:  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
-        if is_bulk and isinstance(machine, BuiltInStateMachine):
-            for _ in machine._end_replay():
+        if is_bulk:
+            for _ in application.hooks._end_replay():
                 await asyncio.sleep(0)
             replica.snapshots.is_replaying = False
         while replica.auditor.trust.error is not None and self.is_running:  # noqa: ASYNC110

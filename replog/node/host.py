@@ -42,7 +42,6 @@ from replog.replica.replica import Replica
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER
-from replog.statemachine import VersionedStateMachine
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.text.loggers import named_logger, say_left_out
 from replog.transport import PeerTransport, WireLimits, format_1_peers
@@ -113,14 +112,14 @@ class Host:
         self._group = group
         self._exporter = exporter
         self._replica = replica
-        machine = replica.application.state_machine
+        versioned = replica.application.versioned
         self._state_machines: dict[NodeId, str] = {}
         """The state machine that each peer reported in its last handshake."""
         self.identity = ReplicaHandshake(
             replica,
             _advertised(cluster, replica, config),
-            machine_name(machine),
-            machine.known_commands() if isinstance(machine, VersionedStateMachine) else b"",
+            machine_name(group.state_machine),
+            versioned.known_commands() if versioned is not None else b"",
             self._peer_seen,
         )
         self._repair_log = repair_log

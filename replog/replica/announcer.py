@@ -22,7 +22,6 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
-from replog.statemachine import BuiltInStateMachine, VersionedStateMachine
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Term
 
@@ -52,9 +51,8 @@ class Announcer:
         self._supported: dict[NodeId, int] = {}
         """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
-        machine = application.state_machine
-        if isinstance(machine, VersionedStateMachine):
-            self._commands[config.node_id] = machine.known_commands()
+        if application.versioned is not None:
+            self._commands[config.node_id] = application.versioned.known_commands()
         self._is_due = True
         """Something has changed, or the applied state was not up to date at the last check."""
         self._term: Term = 0
@@ -113,9 +111,8 @@ class Announcer:
                 self._announce()
             except ReplogError:
                 self._is_due = True  # the log is refusing appends; retry on the next tick
-        machine = self._application.state_machine
-        if isinstance(machine, BuiltInStateMachine) and self.required_version() >= VERSION_3:
-            self._proposals.screen = machine.screen
+        if self._application.is_built_in and self.required_version() >= VERSION_3:
+            self._proposals.screen = self._application.hooks.screen
 
     def _announce(self) -> None:
         core = self._core
@@ -131,8 +128,7 @@ class Announcer:
         if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
             self._log(encode_cluster_version(version, self.history()))
             self._raised_to = version
-        machine = self._application.state_machine
-        if isinstance(machine, VersionedStateMachine):
+        if (machine := self._application.versioned) is not None:
             members = core.membership.nodes
             known = {node: self._commands[node] for node in members if node in self._commands}
             news = machine.announcement(members, known, min(version, self.required_version()))

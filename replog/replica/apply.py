@@ -276,7 +276,7 @@ class Applier:
     def _count(self, first: Index, results: Sequence[Result]) -> None:
         """Note the outcomes of commands, some of which may have failed."""
         application, sessions, start = self._application, self.sessions, first
-        has_skipped = application.built_in is not None and application.built_in._replog_has_skipped()
+        has_skipped = application.hooks._replog_has_skipped()
         for index, result in enumerate(results, first):
             if isinstance(result, CommandError):
                 sessions.without_effect.add(index)

@@ -275,14 +275,13 @@ class SpaceGuard:
     @property
     def _copies_state(self) -> bool:
         """Whether a snapshot is assumed to be built in memory."""
-        built_in = self._application.built_in
-        return self._is_in_memory and (built_in is None or built_in._replog_memory_needed() is None)
+        return self._is_in_memory and self._application.hooks._replog_memory_needed() is None
 
     def _memory_needed(self) -> int:
-        built_in, space = self._application.built_in, self.measured
+        space = self.measured
         if not self.memory.limit_bytes or not self._is_in_memory or not self._snapshots.has_state:
             return 0
-        if built_in is not None and (needed_bytes := built_in._replog_memory_needed()) is not None:
+        if (needed_bytes := self._application.hooks._replog_memory_needed()) is not None:
             return needed_bytes
         if space is None or not self._takes_snapshots:
             return 0

@@ -66,8 +66,8 @@ def restore_state(storage: Storage, application: Application) -> None:
             application.set_cluster_version(version, index)
     if applied > index:
         recall_sessions(StoredLog(storage), application, index, applied)
-    if isinstance(application.state_machine, VersionedStateMachine):
-        preview_log(application.state_machine, StoredLog(storage), index + 1, found.last_index)
+    if application.versioned is not None:
+        preview_log(application.versioned, StoredLog(storage), index + 1, found.last_index)
 
 
 def preview_log(machine: VersionedStateMachine, log: Log, first: Index, last: Index) -> None:

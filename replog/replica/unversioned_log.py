@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 from replog.cluster_version import VERSION_2
 from replog.codec import decode_cluster_version, decode_recovery
 from replog.errors import StorageError
-from replog.statemachine import BuiltInStateMachine
 from replog.types import EntryKind
 
 if TYPE_CHECKING:
@@ -30,8 +29,8 @@ class AmbiguousLog(StorageError):
 
 def check_unversioned_log(storage: Storage, application: Application, directory: str) -> None:
     """Raise `AmbiguousLog` if a command that is to be replayed is ambiguous."""
-    found, machine = storage.recovered, application.state_machine
-    if not isinstance(machine, BuiltInStateMachine):
+    found, machine = storage.recovered, application.hooks
+    if not application.is_built_in:
         return
     if found.cluster_version > VERSION_2 and not _was_just_recovered(storage):
         return  # a directory has passed this check before a leader raises its version

@@ -24,7 +24,7 @@ from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
 from replog.node.status import machine_name
 from replog.replica.replica import Replica
-from replog.statemachine import BuiltInStateMachine, StateMachine
+from replog.statemachine import StateMachine, internal_hooks
 from replog.types import EntryKind, Index, SnapshotMeta, Term, Time
 
 _T = TypeVar("_T")
@@ -42,7 +42,7 @@ class Exporter:
 
     def __init__(self, group: Group, machine: StateMachine | None, wall_clock: WallClock | None = None) -> None:
         self._group = group
-        self._blank_type = machine._replog_blank_type() if isinstance(machine, BuiltInStateMachine) else None
+        self._blank_type = internal_hooks(machine)._replog_blank_type()
         self._wall_clock = wall_clock or WallClock()
 
     def after_stop(self) -> Exporter:

@@ -36,7 +36,7 @@ from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
-from replog.statemachine import BuiltInStateMachine
+from replog.statemachine import internal_hooks
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 from replog.transport.limits import WireLimits
@@ -288,9 +288,9 @@ class Session:
 
     def _is_of_format_1(self, request: pb.Request) -> bool:
         """Whether the state machine would misread it; see `replog.kv.legacy.format_1_wire`."""
-        machine = self._group.state_machine
-        if not isinstance(machine, BuiltInStateMachine) or request.propose.session:  # that client had none
+        if request.propose.session:  # that client had none
             return False
+        machine = internal_hooks(self._group.state_machine)
         is_query = request.HasField("query")
         items = request.query.requests if is_query else request.propose.commands
         return any(machine.is_of_format_1(item, is_query=is_query) for item in islice(items, REQUEST_ITEMS_MAX))

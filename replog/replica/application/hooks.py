@@ -25,13 +25,13 @@ from replog.replica.sessions.format import read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import Sessions
 from replog.statemachine import (
-    BuiltInStateMachine,
     CommandError,
     Digest,
     DiskStateMachine,
     StateMachine,
     VersionedStateMachine,
     apply_each,
+    internal_hooks,
 )
 from replog.storage import format_1
 from replog.system.interrupts import pass_on_ctrl_c
@@ -85,10 +85,12 @@ class Application:
         self.cluster_version = VERSION_2
         """The cluster version in effect at the applied index."""
         self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
-        self.built_in = built_in = state_machine if isinstance(state_machine, BuiltInStateMachine) else None
-        self.may_change = built_in is None or not built_in._replog_has_fixed_rules
+        self.versioned = state_machine if isinstance(state_machine, VersionedStateMachine) else None
+        self.hooks = internal_hooks(state_machine)
+        self.is_built_in = self.hooks is state_machine
+        self.may_change = not self.hooks._replog_has_fixed_rules
         """Whether the application's code decides what a command does."""
-        self.compares_results = built_in is None or built_in._replog_compares_results
+        self.compares_results = self.hooks._replog_compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
         self.is_state_missing = False
@@ -97,8 +99,8 @@ class Application:
         """How far `restore`, in its thread, has read the snapshot."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
-        if self.disk_machine is not None and isinstance(state_machine, BuiltInStateMachine):
-            state_machine._step_clock = seconds
+        if self.disk_machine is not None:
+            self.hooks._step_clock = seconds
 
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:
@@ -128,8 +130,7 @@ class Application:
         self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], start: int, end: int
     ) -> tuple[list[Result], bool]:
         """As `apply`, but there may be no result yet: a long command may take several turns."""
-        may_pause = isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._can_pause
-        return self.apply(first, term, time, payloads, start, end, may_pause=may_pause)
+        return self.apply(first, term, time, payloads, start, end, may_pause=self.hooks._can_pause)
 
     def apply(
         self,
@@ -157,8 +158,7 @@ class Application:
         else:
             try:
                 if may_pause:
-                    assert isinstance(machine, BuiltInStateMachine)
-                    results = machine._apply_some(first, term, time, given, lambda: self.is_turn_over)
+                    results = self.hooks._apply_some(first, term, time, given, lambda: self.is_turn_over)
                     if not (count := len(results)):
                         self.paused_seconds += self.now() - began
                         return [], True
@@ -249,8 +249,8 @@ class Application:
 
     def announce(self, versions: bytes) -> None:
         """Apply the leader's announcement of the members' application versions."""
-        if isinstance(self.state_machine, VersionedStateMachine):
-            self.state_machine.announce(versions, self.sessions.time)
+        if self.versioned is not None:
+            self.versioned.announce(versions, self.sessions.time)
 
     def set_cluster_version(self, version: int, index: Index) -> None:
         """The entries after `index` are applied under `version`."""
@@ -262,8 +262,7 @@ class Application:
 
     def prepare_advance(self, time: Time) -> bool:
         """Whether `advance` may be called now. False: the state machine needs another turn."""
-        machine = self.state_machine
-        return not isinstance(machine, BuiltInStateMachine) or machine._prepare_advance(time, lambda: self.is_turn_over)
+        return self.hooks._prepare_advance(time, lambda: self.is_turn_over)
 
     def advance(self, time: Time, index: Index) -> None:
         """Advance the cluster time to `time`, at the entry `index`."""
@@ -368,12 +367,12 @@ class Application:
 
     def run_background_step(self) -> None:
         """See `BuiltInStateMachine._run_background_step`. Raises `LocalFailure`."""
-        if self.disk_machine is not None and isinstance(self.state_machine, BuiltInStateMachine):
-            self.state_machine._run_background_step()
+        if self.disk_machine is not None:
+            self.hooks._run_background_step()
 
     def shed(self) -> bool:
         """See `BuiltInStateMachine._shed`."""
-        return isinstance(self.state_machine, BuiltInStateMachine) and self.state_machine._shed()
+        return self.hooks._shed()
 
     def checkpoint_space_needed(self) -> int:
         """0 if the hook fails."""
@@ -402,7 +401,7 @@ class Application:
             own = self._call("state_digest", index, self.state_machine.state_digest)
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
-        found = (yield from self.built_in._replog_digest(sweep)) if self.built_in is not None else Digest({})
+        found = yield from self.hooks._replog_digest(sweep)
         if own and isinstance(own, bytes):
             return found._replace(parts={"the state digest": crc32(own), **found.parts})
         return found
@@ -423,8 +422,7 @@ class Application:
         """Raise `FormatUnknown` if a newer release wrote this body. `restore` reports the rest."""
         with suppress(MalformedMessage):
             read_table(source)
-            if isinstance(self.state_machine, BuiltInStateMachine):
-                self.state_machine.check_snapshot(source)
+            self.hooks.check_snapshot(source)
 
     def restore(
         self, index: Index, source: BinaryIO, *, cluster_version: int = VERSION_2, sessions_only: bool = False

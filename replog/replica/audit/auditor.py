@@ -87,7 +87,7 @@ class Auditor(Audit):
         self._events: list[StateDiverged] = []
         self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
         """The last verdict that was reported."""
-        self._has_digest = application.built_in is not None
+        self._has_digest = application.is_built_in
         self._sent_tick = -cluster.heartbeat_ticks
         self._quiet: tuple[Index, int] = (-1, 0)
         """The applied index at the last tick, and the tick since which it has been there."""

@@ -210,7 +210,7 @@ class Snapshots:
 
     def take_due(self) -> Iterator[Effect]:
         """Begin the snapshot that `is_due`."""
-        if not self.is_writing and self._applier.applied_index == self.index and self._application.built_in:
+        if not self.is_writing and self._applier.applied_index == self.index and self._application.is_built_in:
             if not self._is_flushing and self._auditor.may_store:  # background work has changed the files
                 yield from self._flush_meanwhile()
         elif not self.is_writing:
@@ -296,9 +296,7 @@ class Snapshots:
             bool(config.snapshot_replay_seconds and (config.snapshot_entries or config.snapshot_bytes))
             and self._applier.last_command > (newest.index if newest is not None else 0)
             and (application.may_change or application.replay_seconds >= config.snapshot_replay_seconds / 4)
-            and not (
-                application.is_durable or (application.built_in and application.built_in._replog_would_lose_state())
-            )
+            and not (application.is_durable or application.hooks._replog_would_lose_state())
         )
         if not is_wanted:
             return None
