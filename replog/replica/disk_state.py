@@ -27,6 +27,7 @@ from replog.errors import CommittedEntriesLost, SnapshotDamaged, StateCorrupt, S
 from replog.replica.application import Application
 from replog.replica.application.checkpoint_record import StoredCheckpoint
 from replog.replica.apply import Applier
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.state_directory import StateDirectory
 from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Term
@@ -88,21 +89,20 @@ def load_disk_state(storage: Storage, application: Application) -> None:
 
 def invalidate_state(storage: Storage) -> None:
     """Make the next start discard the state machine's files."""
-    files: StateDirectory | None = getattr(storage, "state_directory", None)
-    if files is not None:
+    if directory := data_directory_of(storage):
         with suppress(OSError):  # the next run then meets the corruption again
-            files.invalidate()
+            directory.state_directory.invalidate()
 
 
 def _open(storage: Storage, application: Application) -> tuple[StateDirectory | None, StoredCheckpoint | None, str]:
     """The state machine's directory, its checkpoint, and why its files must be discarded."""
     if application.disk_machine is None:
         return None, None, ""
-    files: StateDirectory | None = getattr(storage, "state_directory", None)
-    if files is None:
+    if (directory := data_directory_of(storage)) is None:
         raise StateMachineFailed(
             "open", None, f"a DiskStateMachine needs a data directory, not {type(storage).__name__}"
         )
+    files = directory.state_directory
     files.create()
     if files.is_invalid:
         return files, None, f"{files.path} was found corrupt, or is from before a restore"
@@ -148,8 +148,8 @@ def _local_base(storage: Storage) -> SnapshotMeta | None:
     found = storage.recovered
     if found.snapshot is None or not found.snapshot.is_checkpoint:
         return found.snapshot
-    retained: tuple[SnapshotMeta, ...] = getattr(storage, "snapshots", tuple)()
-    for meta in reversed(retained):
+    directory = data_directory_of(storage)
+    for meta in reversed(directory.snapshots() if directory else ()):
         if not meta.is_checkpoint and meta.index + 1 >= found.first_index:
             try:
                 storage.open_snapshot(meta).close()

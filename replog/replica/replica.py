@@ -73,6 +73,7 @@ from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.replica.start import base_membership, initial_applied_index, membership_at, newest_time, start_core
 from replog.statemachine import StateMachine
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
 from replog.storage.repairs import RepairKind
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term, Time
@@ -109,7 +110,7 @@ class Replica:
         `application` wraps it, by default without logging or a clock. `draw_entropy` adds random
         bits to history ids and nonces, which otherwise follow from the directory and the timeouts.
         """
-        found = storage.recovered
+        found, files = storage.recovered, data_directory_of(storage)
         self.config = config
         self.storage = storage
         self.repairs = RepairJournal(config.node.node_id)
@@ -131,14 +132,14 @@ class Replica:
         self._applier = Applier(self.application, self._entries, applied_index, membership)
         self.history = History(storage, self._entries, self._applier)
         self.state_repair = StateRepair(
-            config.node.node_id, self.core, getattr(storage, "suspects", None), applied_index
+            config.node.node_id, self.core, files.suspects if files else None, applied_index
         )
         self.auditor = self._applier.audit = Auditor(
             config.node.node_id,
             config.cluster,
             self.core,
             found,
-            getattr(storage, "_replog_outcomes", None),
+            files._replog_outcomes if files else None,
             self.application,
             self._applier,
             self.state_repair,
@@ -182,7 +183,7 @@ class Replica:
             config.cluster,
             config.node,
             self.core,
-            getattr(storage, "space", None),
+            files.space if files else None,
             memory,
             self.snapshots,
             self.application,
@@ -205,8 +206,7 @@ class Replica:
             time,
             draw_entropy,
         )
-        is_built_in = hasattr(storage, "repairer")  # no other promises reads during a write
-        self.sampler = Sampler(self.core, self._timeline, self._entries, frame_codec, storage if is_built_in else None)
+        self.sampler = Sampler(self.core, self._timeline, self._entries, frame_codec, storage if files else None)
         self._entries.begin_term = self._begin_term
         self.announcer.history = lambda: self.admission.history
         self.announcer.may_announce = lambda: self.auditor.may_announce

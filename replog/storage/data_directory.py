@@ -62,7 +62,7 @@ from replog.storage.corruption import salvage
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
-from replog.storage.interface import Recovered, Write
+from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
 from replog.storage.lost_hard_state import replace_hard_state
 from replog.storage.opening import (
@@ -175,6 +175,11 @@ class DiskStorage:
         self._restored = (
             [restored(directory, stored.node_id, stored.copied_from, stored.incarnation)] if stored.copied_from else []
         )
+
+    @property
+    def _replog_directory(self) -> DiskStorage:
+        """See `data_directory_of`."""
+        return self
 
     @classmethod
     def open(
@@ -522,3 +527,13 @@ class DiskStorage:
             raise self._failure
         if not self._is_open:
             raise StorageFailed(f"{self.directory}: the storage is closed")
+
+
+def data_directory_of(storage: Storage) -> DiskStorage | None:
+    """The data directory that `storage` is, or wraps by forwarding unknown attributes.
+
+    Only a data directory has repair, space limits, state files and the small records, and can be
+    read during a write. Any other storage needs nothing beyond `Storage`.
+    """
+    found = getattr(storage, "_replog_directory", None)
+    return found if isinstance(found, DiskStorage) else None

@@ -199,6 +199,20 @@ async def test_an_own_storage_without_the_newer_members_still_compacts_its_log()
         await node.stop()
 
 
+@pytest.mark.parametrize("name", ["space", "repairer", "suspects", "join_record"])
+async def test_an_own_storage_may_have_any_further_attribute(name):
+    def open_storage(cluster, config):
+        storage = replog.testing.MemoryStorage.open(replog.testing.MemoryDisk(), cluster, config)
+        setattr(storage, name, "the application's")
+        return storage
+
+    cluster = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
+    config = replog.NodeConfig(node_id="n1", data_dir="unused")
+    async with replog.Node(cluster, config, KeyValueStore(), open_storage=open_storage) as node:
+        await node.propose(replog.kv.commands.encode_put(b"k", b"v"), timeout=30)
+        assert node.state_machine.versions.live(b"k").value == b"v"
+
+
 def test_the_store_workloads_of_62e0f62_are_part_of_the_installed_package():
     names = (
         "Channel",

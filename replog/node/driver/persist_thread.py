@@ -20,11 +20,11 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor
 from queue import SimpleQueue
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from replog.config import KIB
 from replog.errors import DiskFull
-from replog.storage.data_directory import DiskStorage
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage, Write
 
 _T = TypeVar("_T")
@@ -51,6 +51,7 @@ class Persister:
 
     def __init__(self, storage: Storage, mode: str, clock: Callable[[], float] = time.monotonic) -> None:
         self._storage = storage
+        self._directory = data_directory_of(storage)
         self._mode = mode
         self._clock = clock
         self._loop = asyncio.get_running_loop()
@@ -93,11 +94,12 @@ class Persister:
     @property
     def can_resume(self) -> bool:
         """Whether the storage lets a write be repeated after `DiskFull`."""
-        return hasattr(self._storage, "resume")
+        return self._directory is not None
 
     async def resume(self, write: Write) -> None:
         """Repeat a write that raised `DiskFull`; see `DiskStorage.resume`."""
-        await self._loop.run_in_executor(self._thread, cast("DiskStorage", self._storage).resume, write)
+        assert self._directory is not None
+        await self._loop.run_in_executor(self._thread, self._directory.resume, write)
         await self._loop.run_in_executor(self._thread, self._timed, write)
 
     def _timed(self, write: Write) -> float:

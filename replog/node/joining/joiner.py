@@ -27,6 +27,7 @@ from replog.node.status import machine_name
 from replog.replica.log.entries import range_with_memberships
 from replog.replica.replica import Replica
 from replog.rpc import methods
+from replog.storage.data_directory import data_directory_of
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
 from replog.storage.join_record import NO_RECORD, JoinRecord, JoinRecordFile, Pledge
@@ -76,8 +77,8 @@ class Joiner:
     def open(self, storage: Storage, address: Callable[[], str]) -> None:
         """`address` returns the advertised address. Raises `StorageError` or `ConfigError`."""
         self._address = address
-        self._file = getattr(storage, "join_record", None)
-        if self._file is not None:
+        if directory := data_directory_of(storage):
+            self._file = directory.join_record
             self._record = self._file.load()
         elif self._config.join:
             raise ConfigError("join", self._config.join, "no value, because this node has no data directory")

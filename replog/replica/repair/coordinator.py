@@ -23,8 +23,8 @@ from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.repair_journal import RepairJournal
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
-from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import FrameCodec, Storage, Write
 from replog.storage.repair_steps import RewriteHardState, SetAside
 from replog.storage.repairs import RepairKind
@@ -58,7 +58,8 @@ class CorruptionRepair:
     ) -> None:
         """`understands` says whether a peer is connected and knows the repair messages."""
         self._hard_state_problem = hard_state_problem
-        self.repairer: Repairer | None = getattr(storage, "repairer", None)
+        files = data_directory_of(storage)
+        self.repairer = files.repairer if files else None
         self._salvages = self.repairer.salvages if self.repairer is not None else []
         self._replaced = self.repairer.replaced if self.repairer is not None else []
         self.is_rebuilding = bool(self._salvages)

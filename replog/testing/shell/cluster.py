@@ -40,8 +40,8 @@ from replog.node.services.interfaces import MoreServices
 from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
 from replog.statemachine import DiskStateMachine, StateMachine
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage
-from replog.storage.state_directory import StateDirectory
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.shell.running import virtual_loop
@@ -197,8 +197,8 @@ class VirtualCluster:
 
         def open_storage(cluster: ClusterConfig, config: NodeConfig) -> Storage:
             storage = open_virtual_storage(disk, ReplicaConfig(cluster=cluster, node=config))
-            files: StateDirectory | None = getattr(storage, "state_directory", None)
-            if files is not None and isinstance(state_machine, DiskStateMachine):
+            if (directory := data_directory_of(storage)) and isinstance(state_machine, DiskStateMachine):
+                files = directory.state_directory
                 state_machine._may_use_threads = False
                 files.path = self.state_directory(name)
                 if not files.exists:  # the virtual disk is new or was wiped
