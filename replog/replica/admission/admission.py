@@ -424,7 +424,9 @@ class Admission:
             return True
         if not is_from_leader or message.term < self._core.term:
             return True  # the core answers a deposed leader with its term
-        if not self._understands(source):
+        # A message can outlast its connection, and with it what is known of the sender's version.
+        is_gone = not self._announcer.is_connected(source) and self._announcer.required_version() >= VERSION_5
+        if not (is_gone or self._understands(source)):
             self.verified_term, self._verified_leader = message.term, source
             return True
         if self._asked != (source, self._now_ticks):  # a leader answers a claim with its own

@@ -139,6 +139,22 @@ def test_only_a_leader_of_an_earlier_release_is_followed_without_a_sample(versio
     assert (cluster["n3"].replica.admission.verified_term == 2) == is_followed
 
 
+def test_a_leader_that_has_just_disconnected_is_not_taken_for_an_earlier_release() -> None:
+    cluster, sent = of_version(7), []
+    cluster.elect()
+    cluster.tick(3)
+    cluster.passes = lambda message: message.target != "n3" or sent.append(message)
+    cluster["n1"].replica.core.transfer_leadership("n2")
+    cluster.tick(2)
+    appends = [each for each in sent if type(each) is AppendEntries and each.source == "n2"]
+    follower = cluster["n3"]
+    follower.inputs.messages += appends
+    follower.replica.announcer.disconnected("n2")
+    follower.turn()
+    assert appends
+    assert follower.replica.core.last_entry.term == 1
+
+
 def test_a_sample_does_not_cover_entries_that_arrive_in_the_same_turn() -> None:
     cluster, sent = of_version(7), []
     cluster.elect()
