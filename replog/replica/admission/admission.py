@@ -404,7 +404,10 @@ class Admission:
         own = self._timeline.current()
         shared, last = own.stamp(own.shared_index(leader.timeline)), own.stamp(own.last_index)
         is_current = self._core.last_entry == (last.term, last.index)  # it may have appended in this turn
-        return is_current and (not shared.nonce or shared in dict(leader.samples))
+        # A rebuild outgrows every sample in flight. The log is compared again afterwards.
+        is_rebuilding = self._core.may_have_lost_entries and own.last_index < self._storage.recovered.salvaged_upto
+        has_sample = any(end == shared or (is_rebuilding and end == own.stamp(end.index)) for end, _ in leader.samples)
+        return is_current and (has_sample or not shared.nonce)
 
     def shared_version(self, peer: Claim) -> int:
         """The newest cluster version that both this node and `peer` support."""

@@ -511,3 +511,24 @@ def test_a_crashed_leader_bounds_nothing_until_every_member_has_answered():
             await scene.check_everything_is_served()
 
     run(main())
+
+
+def test_a_node_follows_a_new_leader_while_it_rebuilds_its_log():
+    async def main():
+        async with scene_with(commands=1) as scene:
+            await scene.write(2500)
+            cluster, (leader, successor, name) = scene.cluster, await scene.roles()
+            cluster.kill(name)
+            scene.remove(name, *scene.paths(name, ".wal")[2:-2:2])
+            for peer in (leader, successor):
+                cluster.network.link(peer, name).change(latency_seconds=0.06)
+            await cluster.start(name)
+            node = cluster.nodes[name]
+            await until(lambda: node.status().leader == leader)
+
+            await cluster.nodes[leader].transfer_leadership(successor)
+
+            await until(lambda: node.status().leader == successor)
+            assert node.status().last_index < 2000
+
+    run(main())
