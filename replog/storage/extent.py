@@ -33,7 +33,7 @@ from replog.storage.snapshots.files import is_medium_error, storage_error
 from replog.types import Index
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES
-from replog.wal.segment import is_zero, parse_segment_name, scan_segment, segment_name
+from replog.wal.segment import firsts_among, is_zero, scan_segment, segment_name
 
 FILE_NAME: Final = "extent"
 MAGIC: Final = b"RPEX"
@@ -84,7 +84,7 @@ def shortfall(fs: FileSystem, directory: str, log_directory: str, last_run: Run 
     if extent is None or (last_run is not None and extent.run != _identify(last_run)):
         return ""
     names = fs.list(log_directory) if fs.exists(log_directory) else []
-    last = max((first for name in names if (first := parse_segment_name(name)) is not None), default=0)
+    last = max(firsts_among(names), default=0)
     path = join(log_directory, segment_name(extent.segment))
     if last < extent.segment:
         return f"{path}: the last segment is missing"

@@ -25,7 +25,7 @@ from replog.filesystem import SECTOR_BYTES, FileSystem, join
 from replog.types import Index
 from replog.wal.format import Codec
 from replog.wal.options import WalOptions
-from replog.wal.segment import last_nonzero_end, parse_segment_name, scan_segment, segment_name
+from replog.wal.segment import firsts_among, last_nonzero_end, scan_segment, segment_name
 
 _SEARCH_BYTES_MAX: Final = 1 << 20
 """Searching is slow, so further bytes contribute to the bound by their size alone."""
@@ -39,7 +39,7 @@ def possible_end(
 
     Read-only. Raises `OSError`.
     """
-    firsts = sorted(first for name in fs.list(wal_directory) if (first := parse_segment_name(name)) is not None)
+    firsts = firsts_among(fs.list(wal_directory))
     if not firsts:
         return 0
     path = join(wal_directory, segment_name(firsts[-1]))

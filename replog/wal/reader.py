@@ -27,7 +27,7 @@ from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import ENTRY_BYTES_MAX_DEFAULT, WalOptions
 from replog.wal.recovery import inspect
 from replog.wal.recovery.decisions import ROWS, Action, Found, Location
-from replog.wal.segment import BLOCK_BYTES, SparseIndex, is_zero, parse_segment_name, segment_name
+from replog.wal.segment import BLOCK_BYTES, SparseIndex, firsts_among, is_zero, segment_name
 from replog.wal.segment_set import Frames
 
 if TYPE_CHECKING:
@@ -256,7 +256,7 @@ class Reader:
             raise WalMissing(self._directory) from None
         except OSError as error:
             raise WalFailed(f"{self._directory}: {error}") from error
-        return sorted(first for name in names if (first := parse_segment_name(name)) is not None)
+        return firsts_among(names)
 
     def _is_passed(self) -> bool:
         """Whether later segments exist, but none starts at the reader's position."""

@@ -21,9 +21,11 @@ from __future__ import annotations
 import re
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
+from replog.errors import WalMissing
 from replog.filesystem import File, FileSystem, join, write_all
 from replog.wal.format import Codec, Scan, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, HeaderFault, decode_header, encode_header
@@ -52,6 +54,19 @@ def parse_segment_name(name: str) -> int | None:
     """The first sequence number of the segment with this name; None if it is no segment's."""
     match = _SEGMENT.fullmatch(name)
     return int(match[1]) if match and int(match[1]) < 2**64 else None
+
+
+def firsts_among(names: Iterable[str]) -> list[int]:
+    """The first sequence numbers of the segments among these file names, ascending."""
+    return sorted(first for name in names if (first := parse_segment_name(name)) is not None)
+
+
+def segment_firsts(fs: FileSystem, directory: str) -> list[int]:
+    """Those of the segments in `directory`. Raises `WalMissing` if there is none."""
+    with suppress(FileNotFoundError):
+        if firsts := firsts_among(fs.list(directory)):
+            return firsts
+    raise WalMissing(directory)
 
 
 def reset_name(first_sequence: int) -> str:

@@ -20,16 +20,16 @@ from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.output import JSON_OPTION, YAML_OPTION, Form, Json, emit, emit_one, form_of, progress, say
 from replog.cli.wal import bench as wal_bench
 from replog.cli.wal import render as wal_render
-from replog.cli.wal import repair as wal_repair
 from replog.cli.wal import report as wal_report
 from replog.cli.wal import rewrite as wal_rewrite
-from replog.cli.wal.entries import Batch, Walk, segment_firsts
+from replog.cli.wal.entries import Batch, Walk
 from replog.filesystem import OS_FILE_SYSTEM, join
+from replog.storage import offline_repair
 from replog.system.ownership import keeping_owner
 from replog.wal.opening import lock_log
 from replog.wal.options import SEQUENCE_MAX, ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery import inspect
-from replog.wal.segment import segment_name
+from replog.wal.segment import segment_firsts, segment_name
 
 _FS: Final = OS_FILE_SYSTEM
 
@@ -181,11 +181,11 @@ def repair(
         try:
             with progress("reading", _size(name)) as on_bytes:
                 inspection = inspect.inspect(_FS, name, options, on_bytes)
-            plan = wal_repair.plan_repair(_FS, inspection)
+            plan = offline_repair.plan_repair(_FS, inspection)
             if yes and plan.steps:
-                wal_repair.repair(_FS, plan, wal_repair.settings_of(inspection, options))
+                offline_repair.repair(_FS, plan, offline_repair.settings_of(inspection, options))
                 plan = replace(plan, done=True)
-                assert not wal_repair.plan_repair(_FS, inspect.inspect(_FS, name, options)).steps, (
+                assert not offline_repair.plan_repair(_FS, inspect.inspect(_FS, name, options)).steps, (
                     "the repaired log does not verify"
                 )
         finally:

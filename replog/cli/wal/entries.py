@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from replog.errors import WalMissing
 from replog.filesystem import File, FileSystem, join
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
-from replog.wal.segment import BLOCK_BYTES, is_zero, parse_segment_name, segment_name
+from replog.wal.segment import BLOCK_BYTES, is_zero, segment_firsts, segment_name
 
 _DUMP_BATCH_ENTRIES_MAX: Final = 4096
 
@@ -105,18 +104,3 @@ def _cut(
         start = ends[at - 1] if at else 0
         offsets = [base + start, *(base + end for end in part[:-1])]
         yield Batch(name, sequence + at, offsets, codec.split(buffer, start, part))
-
-
-def segment_firsts(fs: FileSystem, directory: str) -> list[int]:
-    """First sequence numbers of all segment files, ascending.
-
-    Raises WalMissing if there is none.
-    """
-    try:
-        names = fs.list(directory)
-    except FileNotFoundError:
-        raise WalMissing(directory) from None
-    firsts = sorted(first for name in names if (first := parse_segment_name(name)) is not None)
-    if not firsts:
-        raise WalMissing(directory)
-    return firsts

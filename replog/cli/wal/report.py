@@ -7,14 +7,13 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from replog.cli.output import Json
-from replog.cli.wal.entries import segment_firsts
 from replog.filesystem import FileSystem, join
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
 from replog.wal.recovery.decisions import Action, Found
 from replog.wal.recovery.inspect import Finding, Inspection
-from replog.wal.segment import SegmentScan, is_zero, scan_segment, segment_name
+from replog.wal.segment import SegmentScan, is_zero, scan_segment, segment_firsts, segment_name
 
 CLEAN: Final = "clean"
 TORN: Final = "torn"

@@ -41,7 +41,7 @@ from replog.types import EntryFrames, EntryId, Index
 from replog.wal.format.header import HEADER_BYTES, Header
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import cut_and_zero
-from replog.wal.segment import last_nonzero_end, make_segment, parse_segment_name, segment_name
+from replog.wal.segment import firsts_among, last_nonzero_end, make_segment, parse_segment_name, segment_name
 
 _MARKER: Final = re.compile(r"salvage-([0-9]+)((?:-[0-9]+){12})\.(moving|open|closed)")
 _FILE: Final = re.compile(r"salvage-([0-9]+)-([0-9]{20})(\.tmp)?")
@@ -247,7 +247,7 @@ def move(fs: FileSystem, directory: str, number: int, plan: Plan, options: WalOp
 
 def preallocate_last(fs: FileSystem, directory: str, options: WalOptions) -> None:
     """Restore the size of the last segment, by which `replog.storage.extent` notices a loss."""
-    last = max(first for name in fs.list(directory) if (first := parse_segment_name(name)) is not None)
+    last = max(firsts_among(fs.list(directory)))
     with closing(fs.open(join(directory, segment_name(last)), writable=True)) as file:
         if file.size() < options.preallocation:
             try:

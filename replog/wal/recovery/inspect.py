@@ -21,11 +21,11 @@ from replog.wal.recovery.torn_write import classify_bad_entry
 from replog.wal.segment import (
     Segment,
     SegmentScan,
+    firsts_among,
     is_temporary_name,
     is_zero,
     last_nonzero_end,
     parse_reset_name,
-    parse_segment_name,
     scan_segment,
     segment_name,
 )
@@ -87,7 +87,7 @@ def inspect(
     names = _list(fs, directory)
     resets = [name for name in names if parse_reset_name(name) is not None]
     temporary = [name for name in names if is_temporary_name(name)]
-    firsts = sorted(first for name in names if (first := parse_segment_name(name)) is not None)
+    firsts = firsts_among(names)
     if not firsts and not resets:
         raise WalMissing(directory)
     findings = [_in_directory(Found.TEMPORARY, join(directory, name)) for name in temporary]

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from replog import wal
-from replog.cli.wal.repair import plan_repair, repair, settings_of
 from replog.filesystem import FileSystem
+from replog.storage.offline_repair import plan_repair, repair, settings_of
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions

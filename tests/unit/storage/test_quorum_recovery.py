@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 
 from replog import wal
-from replog.cli.wal.repair import plan_repair, repair
 from replog.codec import encode_membership
 from replog.errors import (
     CommittedEntriesLost,
@@ -23,6 +22,7 @@ from replog.errors import (
 from replog.filesystem import FileSystem
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
+from replog.storage.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem

@@ -12,8 +12,8 @@ from itertools import product
 import pytest
 
 from replog import wal
-from replog.cli.wal.repair import plan_repair, repair
 from replog.errors import WalDamaged
+from replog.storage.offline_repair import plan_repair, repair
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from tests.sweeps import sweep

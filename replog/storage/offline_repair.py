@@ -1,4 +1,4 @@
-"""`replog wal repair`: make a corrupt log openable without destroying any data.
+"""Makes a corrupt log openable without destroying any data, for `replog wal repair`.
 
 The corrupt segment is truncated, and later segments are set aside, because entries after a gap
 would get wrong sequence numbers. Every changed file is preserved as ``broken-<number>``::
@@ -16,8 +16,6 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import PurePath
 from typing import Final
 
-from replog.cli.output import Json
-from replog.cli.wal.entries import segment_firsts
 from replog.errors import WalTrailingBytes
 from replog.filesystem import FileSystem, join
 from replog.storage import hard_state, migration
@@ -28,7 +26,14 @@ from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery.apply import cut_and_zero
 from replog.wal.recovery.decisions import Action, Location
 from replog.wal.recovery.inspect import Finding, Inspection
-from replog.wal.segment import copy_aside, free_broken_name, make_segment, parse_segment_name, segment_name
+from replog.wal.segment import (
+    copy_aside,
+    free_broken_name,
+    make_segment,
+    parse_segment_name,
+    segment_firsts,
+    segment_name,
+)
 
 CUT: Final = "cut"
 SET_ASIDE: Final = "set aside"
@@ -65,8 +70,7 @@ class Plan:
     """False if a snapshot covers all that is taken out, or nothing is."""
     done: bool = False
 
-    def as_json(self) -> Json:
-        """For programs."""
+    def as_json(self) -> dict[str, object]:
         values = asdict(self)
         return {"repaired": values.pop("done"), **values}
 
