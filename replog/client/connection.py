@@ -20,7 +20,7 @@ from replog.errors import PeerRefused, ReplogError
 from replog.net import streams
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, dial
-from replog.net.frames import Frames, Goodbye
+from replog.net.frames import FramedConnection, Goodbye
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER, OLDEST_VERSION, PROTOCOL_VERSION
 
@@ -100,7 +100,7 @@ class Connection:
         self._greeted: asyncio.Future[bytes] | None = None
         """The reply to the hello."""
         self._is_writing_later = False
-        self._frames = Frames(
+        self._frames = FramedConnection(
             payload_bytes_max=message_bytes_max,
             silence_seconds_max=_SILENCE_SECONDS_UNKNOWN,
             deliver=self._deliver,

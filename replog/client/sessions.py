@@ -21,7 +21,7 @@ use a new session: the cluster refuses to open an old one, which may have expire
 """
 
 
-class Session:
+class ClientSession:
     """The client's state of one session."""
 
     def __init__(self, name: int, drawn: Time, now: float) -> None:
@@ -59,11 +59,11 @@ class Sessions:
     def __init__(self, clock: Callable[[], float], draw: Callable[[], int] = lambda: secrets.randbits(63)) -> None:
         self._clock = clock
         self._draw = draw
-        self._present: Session | None = None
+        self._present: ClientSession | None = None
         self.cluster_time: Time = 0
         """The latest cluster time reported by a node."""
 
-    def take(self, count: int) -> tuple[Session, int]:
+    def take(self, count: int) -> tuple[ClientSession, int]:
         """Allocate `count` numbers. Returns their session and the first number."""
         now = self._clock()
         session = self._present
@@ -72,10 +72,10 @@ class Sessions:
             or now > session.used + _IDLE_SECONDS_MAX
             or (not session.is_open and now > session.born + _OPENS_SECONDS_MAX)
         ):
-            session = self._present = Session(2**63 | self._draw(), self.cluster_time, now)
+            session = self._present = ClientSession(2**63 | self._draw(), self.cluster_time, now)
         return session, session.take(count, now)
 
-    def leave(self, session: Session) -> None:
+    def leave(self, session: ClientSession) -> None:
         """Abandon a session that the cluster has expired."""
         if session is self._present:
             self._present = None
@@ -87,7 +87,7 @@ class NumberedBatch:
     def __init__(self, sessions: Sessions, given: Numbers | None = None) -> None:
         """`given`: numbers that were allocated elsewhere, such as by a former leader."""
         self._sessions = sessions
-        self._session: Session | None = None
+        self._session: ClientSession | None = None
         self._given = given
         self._first = 0
         self._answered = 0

@@ -257,7 +257,7 @@ def _array_header(count: int) -> bytes:
     return b"\xdc" + count.to_bytes(2) if count < 2**16 else b"\xdd" + count.to_bytes(4)
 
 
-class Plan:
+class OperationPlan:
     """What an operation will do and return. Its generators change nothing but the plan."""
 
     def __init__(self, versions: KeySpace, leases: Leases, newest: int, *, encodes: bool) -> None:
@@ -455,13 +455,13 @@ class Transactions:
 
         Raises a `StoreRefusal`.
         """
-        plan = Plan(self._versions, self._leases, newest, encodes=encodes)
+        plan = OperationPlan(self._versions, self._leases, newest, encodes=encodes)
         yield from plan.add(operation)
         before, self.copied_bytes = self._versions.appended, 0
         result = self._carry_out(operation, newest + 1, plan)
         return result, newest + (self._versions.appended > before)
 
-    def _carry_out(self, operation: Operation, revision: int, plan: Plan) -> Result:
+    def _carry_out(self, operation: Operation, revision: int, plan: OperationPlan) -> Result:
         match operation:
             case Range():
                 items, count, more = plan.found.popleft()

@@ -18,7 +18,7 @@ import h11
 
 from replog.errors import ReplogError
 from replog.net.certificates import Certificates
-from replog.net.frames import Frames
+from replog.net.frames import FramedConnection
 from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.net.tls_errors import explain_tls_error, needs_certificate
@@ -57,7 +57,7 @@ class CertificateRejected(ConnectFailed):
 async def dial(
     address: str,
     protocol_name: str,
-    frames: Frames | None,
+    frames: FramedConnection | None,
     certificates: Certificates | None = None,
     *,
     node: NodeId | None = None,
@@ -265,7 +265,7 @@ class _Asking(asyncio.Protocol):
     """Sends the upgrade request, and hands the connection to `frames` on success."""
 
     def __init__(
-        self, address: str, protocol_name: str, frames: Frames | None, headers: Sequence[tuple[str, str]]
+        self, address: str, protocol_name: str, frames: FramedConnection | None, headers: Sequence[tuple[str, str]]
     ) -> None:
         self._headers = headers
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()

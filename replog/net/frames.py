@@ -6,8 +6,8 @@
         0xFFFFFFFE                pong
         0xFFFFFFFD | status u16 | length u16 | text     close, with the reason
 
-`Frames` is one end of such a connection. It delivers complete payloads in batches, and detects a
-peer that is dead or has stopped reading.
+`FramedConnection` is one end of such a connection. It delivers complete payloads in batches,
+and detects a peer that is dead or has stopped reading.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Goodbye(Exception):
         self.text = text
 
 
-class Frames(asyncio.Protocol):
+class FramedConnection(asyncio.Protocol):
     """One end of a framed connection.
 
     `deliver` gets the payloads of one read, in order, and must not block. `ended` is called once:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from replog.errors import Busy, MalformedMessage
-from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, Frames, Goodbye
+from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, FramedConnection, Goodbye
 from replog.net.slots import ConnectionSlot
 from replog.security.callers import STRANGER, Caller
 
@@ -84,7 +84,7 @@ class FrameStream:
         self.peer = peer
         self.caller = slot.caller if slot is not None else STRANGER
         self.fields: Mapping[str, str] = {}
-        self.frames = Frames(
+        self.frames = FramedConnection(
             payload_bytes_max=payload_bytes_max,
             silence_seconds_max=silence_seconds_max,
             deliver=self._deliver,

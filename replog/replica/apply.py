@@ -37,7 +37,7 @@ from replog.types import (
 )
 
 
-class Log(Protocol):
+class EntrySource(Protocol):
     """Where the entries come from."""
 
     def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]: ...
@@ -87,7 +87,9 @@ _READ_BYTES_MAX: Final = 512 * 1024
 class Applier:
     """Invariant: the state machine is at `applied_index`, and the backlog starts after it."""
 
-    def __init__(self, application: Application, entries: Log, applied_index: Index, membership: Membership) -> None:
+    def __init__(
+        self, application: Application, entries: EntrySource, applied_index: Index, membership: Membership
+    ) -> None:
         self.applied_index = applied_index
         self.applied_time = application.sessions.time
         """The time of that entry. The state's is later while the next command is paused."""

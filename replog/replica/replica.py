@@ -52,7 +52,7 @@ from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
-from replog.replica.log.history import History
+from replog.replica.log.history import AppliedCommands
 from replog.replica.log.sampling import Sampler
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.members import Members
@@ -130,7 +130,7 @@ class Replica:
         self._entries = Entries(memory.fitted(config.node), storage, frame_codec, self._clock)
         membership = membership_at(applied_index, base, found.memberships)
         self._applier = Applier(self.application, self._entries, applied_index, membership)
-        self.history = History(storage, self._entries, self._applier)
+        self.history = AppliedCommands(storage, self._entries, self._applier)
         self.state_repair = StateRepair(
             config.node.node_id, self.core, files.suspects if files else None, applied_index
         )

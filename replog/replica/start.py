@@ -10,7 +10,7 @@ from replog.errors import CommittedEntriesLost
 from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
-from replog.replica.apply import Applier, Log
+from replog.replica.apply import Applier, EntrySource
 from replog.replica.disk_state import StoredLog, load_disk_state
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.sessions.tally import Tally
@@ -70,7 +70,7 @@ def restore_state(storage: Storage, application: Application) -> None:
         preview_log(application.versioned, StoredLog(storage), index + 1, found.last_index)
 
 
-def preview_log(machine: VersionedStateMachine, log: Log, first: Index, last: Index) -> None:
+def preview_log(machine: VersionedStateMachine, log: EntrySource, first: Index, last: Index) -> None:
     """Raise `ApplicationOutdated` if `machine` could not replay these entries.
 
     This comes before the node joins its cluster, so that the previous version can still start.
@@ -89,7 +89,7 @@ def preview_log(machine: VersionedStateMachine, log: Log, first: Index, last: In
     machine.preview([(index, each[len(VERSIONS) :]) for index, each in system if each.startswith(VERSIONS)], commands)
 
 
-def recall_sessions(log: Log, application: Application, index: Index, applied: Index) -> None:
+def recall_sessions(log: EntrySource, application: Application, index: Index, applied: Index) -> None:
     """Rebuild the sessions for the commands that a durable state machine has after the snapshot.
 
     Their results are lost. The state machine is then given the cluster version at that index.

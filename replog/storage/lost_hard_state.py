@@ -32,7 +32,7 @@ from replog.filesystem import FileSystem, join
 from replog.storage import applied_mark, extent, migration
 from replog.storage import hard_state as hard_state_file
 from replog.storage.corruption import salvage
-from replog.storage.corruption.salvage import Plan
+from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
@@ -83,7 +83,9 @@ def replace_hard_state(
                 raise error  # nothing is unreadable, so it was never recorded
             term = max(1, term)
             nothing, end = EntryId(0, 0), EntryId(term, INDEX_MAX)
-            salvage.begin(fs, log, Plan(nothing, end, end, nothing, segment=0, offset=0, restart=1, is_sealed=True))
+            salvage.begin(
+                fs, log, SalvagePlan(nothing, end, end, nothing, segment=0, offset=0, restart=1, is_sealed=True)
+            )
     elif version < VERSION_4 and not survey.is_only_torn:
         raise error
     else:

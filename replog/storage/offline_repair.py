@@ -58,7 +58,7 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class RepairPlan:
     """All that a repair would do, or has done."""
 
     directory: str
@@ -75,14 +75,14 @@ class Plan:
         return {"repaired": values.pop("done"), **values}
 
 
-def plan_repair(fs: FileSystem, inspection: Inspection) -> Plan:
+def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
     """What has to be taken out so that the log opens. No steps: it opens as it is.
 
     Changes nothing.
     """
     directory = inspection.directory
     if not inspection.scans:  # a reset that was not finished: open finishes it
-        return Plan(directory=directory, steps=(), first_sequence=0, next_sequence=0, loses_entries=False)
+        return RepairPlan(directory=directory, steps=(), first_sequence=0, next_sequence=0, loses_entries=False)
     firsts = segment_firsts(fs, directory)
     by_path: dict[str, list[Finding]] = {}
     for finding in inspection.findings:
@@ -134,7 +134,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> Plan:
                 action=CREATE, segment=segment_name(reached), offset=0, bytes=0, entries=0, kept_as=None, reason=reason
             )
         )
-    return Plan(
+    return RepairPlan(
         directory=directory,
         steps=tuple(steps),
         first_sequence=firsts[covered],
@@ -175,7 +175,7 @@ def _covered_segments(fs: FileSystem, inspection: Inspection, firsts: list[int])
     return covered, newest.index
 
 
-def repair(fs: FileSystem, plan: Plan, options: WalOptions) -> None:
+def repair(fs: FileSystem, plan: RepairPlan, options: WalOptions) -> None:
     """Carry the plan out; the directory is locked.
 
     Durable on return. Raises OSError; what was begun can be done again.
@@ -205,7 +205,7 @@ def repair(fs: FileSystem, plan: Plan, options: WalOptions) -> None:
         make_segment(fs, directory, Header(encoding, checksum, plan.next_sequence), 0).close()
 
 
-def _note_loss(fs: FileSystem, plan: Plan) -> None:
+def _note_loss(fs: FileSystem, plan: RepairPlan) -> None:
     """Record the loss in the hard state, if the log belongs to a node.
 
     This stops the node from voting with entries missing. It must be readmitted as a learner, or

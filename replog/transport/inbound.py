@@ -12,7 +12,7 @@ from typing import Final
 
 from replog.errors import MalformedMessage
 from replog.net import streams
-from replog.net.frames import Frames
+from replog.net.frames import FramedConnection
 from replog.net.http1 import Request, Response
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
@@ -149,7 +149,7 @@ class _Inbound:
         self.incarnation = self.generation = 0
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
-        self.frames = Frames(
+        self.frames = FramedConnection(
             payload_bytes_max=all_of_them.limits.envelope_bytes_max,
             silence_seconds_max=all_of_them.silence_seconds_max,
             deliver=self._deliver,

@@ -27,7 +27,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from replog.errors import PeerError, PeerRefused, ReplogError
 from replog.net.certificates import Certificates
 from replog.net.dial import ConnectFailed, dial
-from replog.net.frames import Frames, Goodbye
+from replog.net.frames import FramedConnection, Goodbye
 from replog.net.streams import UNAVAILABLE
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
@@ -123,7 +123,7 @@ class Peer:
         self._redial_seconds_max = redial_seconds_max
         self._handshake_seconds = 0.0
         self._outbox = Outbox()
-        self._frames: Frames | None = None
+        self._frames: FramedConnection | None = None
         """Set while connected, after the handshake."""
         self._nudge = asyncio.Event()
         """The peer's connection to us has opened or ended since the last attempt began."""
@@ -219,7 +219,7 @@ class Peer:
         self._nudge.clear()
         opened_at = loop.time()
         attempt = _Attempt(self._write_on)
-        frames = Frames(
+        frames = FramedConnection(
             payload_bytes_max=self._limits.notice_bytes_max,
             silence_seconds_max=self._silence_seconds_max,
             deliver=attempt.deliver,
@@ -249,7 +249,7 @@ class Peer:
             frames.close()
             self._end()
 
-    async def _handshake(self, frames: Frames, attempt: _Attempt) -> tuple[Credential, Trust] | None:
+    async def _handshake(self, frames: FramedConnection, attempt: _Attempt) -> tuple[Credential, Trust] | None:
         """Connect, send the hello and check the reply. Returns the peer's verified certificate."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX) as self._handshake_deadline:
@@ -294,7 +294,7 @@ class Peer:
         text = f"the connection to {self._where} broke: {reason or 'closed by the other side'}"
         raise ConnectionEnded(text) if attempt.peer_stops else ConnectionBroke(text)
 
-    def _begin(self, frames: Frames) -> None:
+    def _begin(self, frames: FramedConnection) -> None:
         """The handshake has succeeded; `flush` writes to `frames` from now on."""
         self._frames = frames
         self.connected = True

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from replog.net.certificates import Certificates
 from replog.net.dial import dial
-from replog.net.frames import Frames, Goodbye
+from replog.net.frames import Goodbye
 from replog.net.grpc import Answer, Converse, GrpcMethods
 from replog.net.http1 import Handle, Request, Response, Upgrade
 from replog.net.http2.connection import Http2
@@ -91,4 +91,4 @@ async def frames_to(address: str, protocol: str, certificates: Certificates | No
         stream.frames.abort(ConnectionAbortedError("the test is over"))
 
 
-__all__ = ["Door", "Frames", "RawFrames", "frames_to", "no_pages"]
+__all__ = ["Door", "RawFrames", "frames_to", "no_pages"]

@@ -9,7 +9,7 @@ import pytest
 
 from replog.client.call import Call
 from replog.client.sessions import NumberedBatch
-from replog.net.frames import Frames
+from replog.net.frames import FramedConnection
 from replog.node.driver.read_batches import Queries, QueryBatch
 from replog.replica.sessions.ranges import Ranges
 from tests.simulation.shell_storm.ledger import Broken
@@ -73,7 +73,7 @@ PLANTED: dict[str, tuple[object, str, object, str, int]] = {
     "reads are answered without asking the others": (Queries, "ask", answer_at_once, "no order explains", 0),
     "a call's deadline is forgotten": (Call, "time_is_up", lambda _: None, "had not ended after", 0),
     "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 0),
-    "nobody looks for silence": (Frames, "_schedule_check", lambda _: None, "after the storm", 5),
+    "nobody looks for silence": (FramedConnection, "_schedule_check", lambda _: None, "after the storm", 5),
 }
 """Where a fault is planted, what the verdict says then, and a seed that finds it.
 

@@ -15,7 +15,7 @@ from replog.cli.rendering import print_table, styled
 from replog.cli.wal.entries import Batch
 from replog.cli.wal.report import CLEAN, DAMAGED, NOT_READ, LogReport, SegmentReport
 from replog.cli.wal.rewrite import Rewritten
-from replog.storage.offline_repair import CUT, Plan
+from replog.storage.offline_repair import CUT, RepairPlan
 from replog.text.escaping import quote
 
 _STYLES = {CLEAN: "green", DAMAGED: "bold red", NOT_READ: "dim", "torn": "yellow"}
@@ -111,7 +111,7 @@ def _preview(data: bytes) -> str:
     return shown + ("..." if len(data) > _PREVIEW_BYTES else "")
 
 
-def print_plan(plan: Plan) -> None:
+def print_plan(plan: RepairPlan) -> None:
     """`repair`: what would be done, or was."""
     out = console()
     if not plan.steps:

@@ -11,7 +11,7 @@ from replog.kv.disk import versions
 from replog.kv.leases import Leases
 from replog.kv.ranges import NEWEST
 from replog.kv.steps import finished
-from replog.kv.transactions import Plan, Transactions, has_single_mark, is_large
+from replog.kv.transactions import OperationPlan, Transactions, has_single_mark, is_large
 from replog.kv.versions import scan
 
 _LEASED_AT_ONCE: Final = 8
@@ -66,7 +66,7 @@ class DiskTransactions(Transactions):
     def run(
         self, operation: Operation, newest: int, *, encodes: bool = False
     ) -> Generator[None, None, tuple[Result, int]]:
-        plan = Plan(self._versions, self._leases, newest, encodes=encodes)
+        plan = OperationPlan(self._versions, self._leases, newest, encodes=encodes)
         yield from plan.add(operation)
         before, self.copied_bytes = self._versions.appended, 0
         if plan.writes <= versions.STEP:
@@ -79,7 +79,9 @@ class DiskTransactions(Transactions):
             self.copied_bytes = on_branch.copied_bytes
         return result, newest + (self._versions.appended > before)
 
-    def _carry_out_in_steps(self, operation: Operation, revision: int, plan: Plan) -> Generator[None, None, Result]:
+    def _carry_out_in_steps(
+        self, operation: Operation, revision: int, plan: OperationPlan
+    ) -> Generator[None, None, Result]:
         yield
         if isinstance(operation, Transaction):
             holds, results = plan.branches.popleft(), []

@@ -13,13 +13,13 @@ from msgspec import Struct
 
 from replog.net.http2 import wire
 from replog.net.http2.headers import Head
-from replog.net.http2.streams import NOBODY, Connection, Stream
+from replog.net.http2.streams import NOBODY, Stream, StreamHost
 from replog.security.callers import Caller
 
 _SIZES_MAX = 4096
 
 
-class FastPathConnection(Connection, Protocol):
+class FastPathConnection(StreamHost, Protocol):
     """What a `SmallRequest` needs of its connection."""
 
     streams: dict[int, Stream | SmallRequest]

@@ -22,7 +22,7 @@ _SMALL_BYTES: Final = 4 * 1024
 """A write of up to this size bypasses the send queue. Every client accepts such a frame."""
 
 
-class Connection(Protocol):
+class StreamHost(Protocol):
     """What a stream needs of `replog.net.http2.connection.Http2`, which documents the members."""
 
     slot: ConnectionSlot
@@ -117,7 +117,7 @@ class Stream:
         "window",
     )
 
-    def __init__(self, connection: Connection, number: int, head: Head, timeout: str) -> None:
+    def __init__(self, connection: StreamHost, number: int, head: Head, timeout: str) -> None:
         self.number = number
         self.head = head
         self.timeout = timeout

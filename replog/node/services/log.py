@@ -22,7 +22,7 @@ from replog.net.slots import ConnectionSlot
 from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
 from replog.node.services.interfaces import ServedGroup
 from replog.node.services.roles import Roles
-from replog.node.services.session import Session, Shared
+from replog.node.services.session import ServedStream, Shared
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER
 from replog.text.loggers import named_logger
 from replog.transport.limits import WireLimits
@@ -52,7 +52,7 @@ class ClientService:
         self.message_bytes_max = WireLimits.of(group.cluster).envelope_bytes_max
         self._shared = Shared(group, roles if roles is not None else Roles(), self.proposals, self.answers)
         self.requests = self._shared.requests
-        self._sessions: dict[Session, None] = {}
+        self._sessions: dict[ServedStream, None] = {}
         """The oldest first."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._closing = False
@@ -121,7 +121,7 @@ class ClientService:
             raise Refused(streams.UNAVAILABLE, "this node is stopping")
         if len(self._sessions) >= SESSIONS_MAX:
             self._make_room()
-        session = Session(self._shared, stream)
+        session = ServedStream(self._shared, stream)
         self._sessions[session] = None
         if slot is not None:
             slot.drain = session.stop_reading

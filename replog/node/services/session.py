@@ -97,7 +97,7 @@ class Shared:
         """Seconds. If the state is older, readers of the change feed are sent to another node."""
 
 
-class Session:
+class ServedStream:
     """Serves one stream."""
 
     def __init__(self, shared: Shared, stream: Stream) -> None:

@@ -23,7 +23,7 @@ _PAGE_ENTRIES_MAX: Final = 16_384
 """The number of entries scanned per page."""
 
 
-class History:
+class AppliedCommands:
     """Reads pages. Use it only on the replica's thread, and not during a restore."""
 
     def __init__(self, storage: Storage, entries: Entries, applier: Applier) -> None:

@@ -20,8 +20,8 @@ only if the log provably has its entries (`replog.replica.repair.disposal`).
     wal/broken-salvage-<number>-*          segments that only an operator deletes
     wal/broken-tail-<number>-*             segments whose last entries a leader has overwritten
 
-The `Plan` is in the name of an empty file, where the next flipped bit cannot reach it. Corruption
-during a repair makes another salvage, with a higher number.
+The `SalvagePlan` is in the name of an empty file, where the next flipped bit cannot reach it.
+Corruption during a repair makes another salvage, with a higher number.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _FILE: Final = re.compile(r"salvage-([0-9]+)-([0-9]{20})(\.tmp)?")
 _KEPT: Final = re.compile(r"broken-(salvage|tail)-([0-9]+)-[0-9]{20}.*")
 
 
-class Plan(NamedTuple):
+class SalvagePlan(NamedTuple):
     """Where a corrupt log is split, and what it held."""
 
     base: EntryId
@@ -78,7 +78,7 @@ class Plan(NamedTuple):
         return "".join(f"-{number}" for number in (*numbers, int(self.is_sealed)))
 
     @classmethod
-    def decoded(cls, text: str) -> Plan:
+    def decoded(cls, text: str) -> SalvagePlan:
         n = [int(part) for part in text.split("-")[1:]]
         base, certain, possible, applied = (EntryId(*n[at : at + 2]) for at in range(0, 8, 2))
         return cls(base, certain, possible, applied, n[8], n[9], n[10], bool(n[11]))
@@ -88,7 +88,7 @@ class Salvage:
     """The intact entries of one salvage."""
 
     def __init__(
-        self, fs: FileSystem, directory: str, number: int, plan: Plan, codec: EntryFrameCodec, *, is_closed: bool
+        self, fs: FileSystem, directory: str, number: int, plan: SalvagePlan, codec: EntryFrameCodec, *, is_closed: bool
     ) -> None:
         """Scan its files. Raises `OSError`."""
         self.number = number
@@ -201,7 +201,7 @@ class Salvage:
         }
 
 
-def begin(fs: FileSystem, directory: str, plan: Plan) -> None:
+def begin(fs: FileSystem, directory: str, plan: SalvagePlan) -> None:
     """Durably record the decision to split the log. `move` carries it out."""
     _keep_unmarked(fs, directory)
     number = max([0, *(each[0] for each in _markers(fs, directory)), *(each[1] for each in _kept(fs, directory))]) + 1
@@ -210,12 +210,12 @@ def begin(fs: FileSystem, directory: str, plan: Plan) -> None:
     fs.sync_dir(directory)
 
 
-def unfinished(fs: FileSystem, directory: str) -> tuple[int, Plan] | None:
+def unfinished(fs: FileSystem, directory: str) -> tuple[int, SalvagePlan] | None:
     """The split that has begun and is not complete, if any."""
     return next(((number, plan) for number, plan, state in _markers(fs, directory) if state == "moving"), None)
 
 
-def move(fs: FileSystem, directory: str, number: int, plan: Plan, options: WalOptions) -> None:
+def move(fs: FileSystem, directory: str, number: int, plan: SalvagePlan, options: WalOptions) -> None:
     """Split the log. Every step can be repeated after a crash."""
     for name in fs.list(directory):
         first = parse_segment_name(name)
@@ -270,7 +270,7 @@ def load(fs: FileSystem, directory: str, codec: EntryFrameCodec) -> list[Salvage
     return list(found.values())
 
 
-def plans(fs: FileSystem, directory: str) -> list[Plan]:
+def plans(fs: FileSystem, directory: str) -> list[SalvagePlan]:
     """The plans of the salvages that the log in `directory` has yet to replace."""
     return [plan for _, plan, state in _markers(fs, directory) if state != "closed"]
 
@@ -321,13 +321,15 @@ def _trim(fs: FileSystem, path: str, size_bytes: int) -> None:
             file.sync()
 
 
-def _marker(directory: str, number: int, plan: Plan, state: str) -> str:
+def _marker(directory: str, number: int, plan: SalvagePlan, state: str) -> str:
     return join(directory, f"salvage-{number}{plan.encoded()}.{state}")
 
 
-def _markers(fs: FileSystem, directory: str) -> list[tuple[int, Plan, str]]:
+def _markers(fs: FileSystem, directory: str) -> list[tuple[int, SalvagePlan, str]]:
     names = fs.list(directory) if fs.exists(directory) else []
-    return [(int(match[1]), Plan.decoded(match[2]), match[3]) for name in names if (match := _MARKER.fullmatch(name))]
+    return [
+        (int(match[1]), SalvagePlan.decoded(match[2]), match[3]) for name in names if (match := _MARKER.fullmatch(name))
+    ]
 
 
 def _keep_unmarked(fs: FileSystem, directory: str) -> None:

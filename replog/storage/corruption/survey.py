@@ -39,7 +39,7 @@ from replog.storage.corruption.blocks import (
 )
 from replog.storage.corruption.evidence import EXCERPT_BYTES_MAX, Evidence
 from replog.storage.corruption.lineage import Lineage
-from replog.storage.corruption.salvage import Plan
+from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
@@ -157,7 +157,7 @@ class Survey:
     # -- the end of the former log --
 
     def _ends(self) -> tuple[EntryId, EntryId]:
-        """`Plan.certain` and `Plan.possible`."""
+        """`SalvagePlan.certain` and `SalvagePlan.possible`."""
         mark, durable = self._mark, self.durable_index
         last_file = self._files[-1] if self._files else None
         seen = max([0, *(block.last for block in self._blocks), *(file.first - 1 for file in self._files)])
@@ -219,7 +219,7 @@ class Survey:
 
     # -- the usable prefix --
 
-    def _split(self, certain: EntryId, possible: EntryId) -> Plan:
+    def _split(self, certain: EntryId, possible: EntryId) -> SalvagePlan:
         origin = self._origin
         applied = self._mark.entry if self._mark is not None else EntryId(0, 0)
         prefix: list[Block] = []
@@ -236,11 +236,11 @@ class Survey:
                 segment, offset = file.first, kept[-1].stop if kept else 0
                 break
         if prefix and prefix[0].first <= origin.index + 1 and prefix[-1].last >= origin.index:
-            return Plan(prefix[-1].ends[-1], certain, possible, applied, segment, offset, restart=0)
+            return SalvagePlan(prefix[-1].ends[-1], certain, possible, applied, segment, offset, restart=0)
         # The log of an interrupted installation may conflict with its snapshot.
         is_installing = self._stored.installing == (origin.index, origin.term)
         base = EntryId(0, 0) if is_installing and not self._known.has(origin) else origin
-        return Plan(base, certain, possible, applied, segment=0, offset=0, restart=origin.index + 1)
+        return SalvagePlan(base, certain, possible, applied, segment=0, offset=0, restart=origin.index + 1)
 
 
 def _gaps(file: SegmentContents) -> Iterator[Gap]:

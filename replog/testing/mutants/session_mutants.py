@@ -63,7 +63,7 @@ SESSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="results forgotten before they are settled",
         breaks="a client acknowledges results that it is still waiting for",
-        edits=(Edit("replog.client.sessions", "Session.take", "self._unsettled[first] = None", "pass"),),
+        edits=(Edit("replog.client.sessions", "ClientSession.take", "self._unsettled[first] = None", "pass"),),
         kills=(Seed(profile="crash-loop", seed=31, breaks=("S13",)),),
     ),
     Mutant(

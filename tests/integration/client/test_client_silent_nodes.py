@@ -16,7 +16,7 @@ import pytest
 from replog.client import ReplogClient, connection, connections
 from replog.errors import PeerRefused, ReplogError, Unavailable
 from replog.net import scheduling
-from replog.net.frames import Frames
+from replog.net.frames import FramedConnection
 from replog.net.http1 import Request
 from replog.rpc.methods import CLIENT_PROTOCOL
 from tests.integration.door import Door
@@ -261,7 +261,9 @@ async def test_a_server_of_something_else_keeps_nobody_from_the_nodes(words: byt
         def answer(_payloads: list[bytes]) -> None:
             frames.write((words,))
 
-        frames = Frames(payload_bytes_max=1_000, silence_seconds_max=10.0, deliver=answer, ended=lambda _: None)
+        frames = FramedConnection(
+            payload_bytes_max=1_000, silence_seconds_max=10.0, deliver=answer, ended=lambda _: None
+        )
         return frames
 
     other = Door(upgrades={CLIENT_PROTOCOL: babble})

@@ -7,14 +7,14 @@ from itertools import count
 import pytest
 
 from replog.errors import OutcomeUnknown
-from replog.net.frames import Frames
+from replog.net.frames import FramedConnection
 from replog.raft.state import State
 from replog.transport.peer import Peer
 from tests.integration.limits import test_odd_peers as stories
 
 
 def test_it_is_found_that_nothing_limits_the_time_of_unanswered_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Frames, "_schedule_check", lambda _: None)
+    monkeypatch.setattr(FramedConnection, "_schedule_check", lambda _: None)
 
     with pytest.raises(AssertionError, match="the follower stays behind"):
         stories.test_a_link_that_swallows_bytes_is_noticed_within_an_election_timeout_and_replaced()

@@ -13,7 +13,7 @@ from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
 from replog.storage.corruption.blocks import frames_in
 from replog.storage.corruption.evidence import Evidence
-from replog.storage.corruption.salvage import Plan
+from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.interface import Write
 from replog.storage.repair_steps import CloseSalvage, KeepSalvage
 from replog.storage.snapshots.format import snapshot_name
@@ -50,7 +50,7 @@ async def salvage_of_another_log(scene, name):
     header = scene.read(name, scene.paths(name, ".wal")[0])[:8] + (10).to_bytes(8, "little")
     frames = CODEC.encode(10, term, EntryKind.COMMAND, [b"the last copy"] * 5)
     disk.create(f"data/wal/salvage-1-{10:020d}").pwrite(header + frames.buffer, 0)
-    plan = Plan(EntryId(term, 9), end, end, none, segment=10, offset=0, restart=0)
+    plan = SalvagePlan(EntryId(term, 9), end, end, none, segment=10, offset=0, restart=0)
     disk.create(f"data/wal/salvage-1{plan.encoded()}.open")
 
 

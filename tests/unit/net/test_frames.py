@@ -8,7 +8,7 @@ import random
 import pytest
 
 from replog.errors import Busy, MalformedMessage
-from replog.net.frames import LENGTH, Frames, Goodbye
+from replog.net.frames import LENGTH, FramedConnection, Goodbye
 from replog.net.slots import ConnectionSlots
 from tests.unit.net.wire import MIB, Wire
 
@@ -32,7 +32,7 @@ class End:
         self.received: list[bytes] = []
         self.ends: list[Exception | None] = []
         slot = (ConnectionSlots(10) if slots is None else slots).take(self.wire, f"{machine}:1")
-        self.frames = Frames(
+        self.frames = FramedConnection(
             payload_bytes_max=4 * MIB,
             silence_seconds_max=silence_seconds_max,
             deliver=self.received.extend,
