@@ -49,6 +49,14 @@ _INT = _kind(
     ("$ += n", lambda old, n, word: old + n),
     ("$ = ($ * 3 + n) % 1000", lambda old, n, word: (old * 3 + n) % 1000),
 )
+_LARGE = 2**53 + 1
+_LARGE_INT = _kind(
+    "int",
+    "0",
+    0,
+    ("$ += n", lambda old, n, word: old + n),
+    (f"$ += {_LARGE} * (n % 2)", lambda old, n, word: old + _LARGE * (n % 2)),
+)
 _RECORDS = _kind(
     "list[Item]",
     "[]",
@@ -99,6 +107,25 @@ _KINDS = (
     _kind("Color", "Color.RED", 0, ("$ = Color(($.value + n) % 3)", lambda old, n, word: (old + n) % 3)),
     _kind("dict[str, Color]", "{}", {}, ("$[word] = Color(n % 3)", lambda old, n, word: {**old, word: n % 3})),
 )
+_SUBTLE_KINDS = (
+    _kind(
+        "tuple[list[int], set[int]]",
+        "[0], set()",
+        ([0], set()),
+        (
+            "$[0].insert(n % 2, len($[0]))",
+            lambda old, n, word: ([*old[0][: n % 2], len(old[0]), *old[0][n % 2 :]], old[1]),
+        ),
+        ("$[1].add(8 * n)", lambda old, n, word: (old[0], old[1] | {8 * n})),
+    ),
+    _kind(
+        "dict[str, dict[int, int]]",
+        "defaultdict(dict)",
+        {},
+        ("$[word][n] = 0", lambda old, n, word: {**old, word: {**old.get(word, {}), n: 0}}),
+    ),
+)
+"""With another `n`, their first operation changes only an order, or the key of an empty value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,6 +158,8 @@ class Release:
     """The commands have another parameter."""
     migration: str | None = None
     """The arguments of `replog.migration`."""
+    misfit: str | None = None
+    """The annotation of an attribute in which the command `spoil` can store a fraction."""
 
     def name(self, original):
         return f"new_{original}" if self.is_renamed else original
@@ -145,6 +174,9 @@ class Release:
         for name, kind in order(self.attributes.items()):
             lines.append(f"        self.{self.name(name)}: {kind.annotation} = {kind.initial_source}")
         lines += [f"        self.{name}: int = 0" for name in self.counters]
+        if self.misfit is not None:
+            lines += [f"        self.misfit: {self.misfit} = 0", "    @replog.command(undo=False)"]  # it is not checked
+            lines += ["    def spoil(self, on: bool) -> None:", "        self.misfit = 0.5 if on else 0"]
         for name, command in order(self.commands.items()):
             lines += [f"    {line}" for line in self._method(name, command)]
         values = [f"{name!r}: self.{self.name(name)}" for name in self.attributes]
@@ -182,6 +214,7 @@ class Release:
 
 _PRELUDE = """\
 import enum
+from collections import defaultdict
 from dataclasses import dataclass
 import replog
 from tests.simulation.evolution.classes import plain
@@ -207,10 +240,10 @@ HARMLESS = (
     "removed attribute",
     "migration",
     "migration with another effect",
-)
-HARMFUL = (
     "widened parameter with //",
     "widened attribute with //",
+)
+HARMFUL = (
     "removed command",
     "undeclared removal",
     *("another effect", "now fails", "now succeeds") * 3,
@@ -232,7 +265,9 @@ def _first_release(random, change):
     """`c0` is the command that changes, and `a0` its attribute."""
     kinds = random.choices(_KINDS, k=random.randint(3, 6))
     if change.startswith("widened"):
-        kinds[0] = _INT
+        kinds[0] = random.choice((_INT, _LARGE_INT))
+    elif change == "another effect" and random.random() < 0.5:
+        kinds[0] = random.choice(_SUBTLE_KINDS)
     elif change == "added field":
         kinds[0] = _RECORDS
     attributes = {f"a{number}": kind for number, kind in enumerate(kinds)}
@@ -254,14 +289,17 @@ def _first_release(random, change):
         "widened attribute with //": {"indexes_by": "$"},
     }
     commands["c0"] = replace(commands["c0"], **prepared.get(change, {}))
-    return Release(attributes=attributes, commands=commands)
+    # A state that does not fit its annotations cannot be converted to another schema.
+    may_misfit = change.startswith(("widened", "another effect"))
+    return Release(attributes=attributes, commands=commands, misfit="int" if may_misfit else None)
 
 
 def _second_release(random, change, old):
     def with_command(**changes):
         return replace(old, commands={**old.commands, "c0": replace(old.commands["c0"], **changes)})
 
-    widened = {**old.attributes, "a0": _INT._replace(annotation="float", initial_source=random.choice(("0", "0.0")))}
+    a0 = old.attributes["a0"]._replace(annotation="float", initial_source=random.choice(("0", "0.0")))
+    widened = {"attributes": {**old.attributes, "a0": a0}, "misfit": "float"}
     others = {name: command for name, command in old.commands.items() if name != "c0"}
     return {
         "none": old,
@@ -270,13 +308,13 @@ def _second_release(random, change, old):
         "added attribute": replace(old, counters=("visits", "changes")),
         "added field": replace(old, has_rank=True),
         "added parameter": replace(old, has_note=True),
-        "widened type": replace(with_command(n_type="float"), attributes=widened),
+        "widened type": replace(with_command(n_type="float"), **widened),
         "renames": replace(old, is_renamed=True),
         "removed attribute": replace(old, counters=(), removed=("visits",)),
         "migration": replace(old, migration="2"),
         "migration with another effect": replace(with_command(shifts=1), migration="2, previous=Previous"),
-        "widened parameter with //": replace(with_command(n_type="float"), attributes=widened),
-        "widened attribute with //": replace(old, attributes=widened),
+        "widened parameter with //": replace(with_command(n_type="float"), **widened),
+        "widened attribute with //": replace(old, **widened),
         "removed command": replace(old, commands=others, removed=("c0",)),
         "undeclared removal": replace(old, counters=()),
         "another effect": with_command(shifts=random.choice((1, 3))),
@@ -306,7 +344,8 @@ class ObjectCase(Case):
         old = _first_release(random, self.change)
         new = _second_release(random, self.change, old)
         self._seed, self._releases, self._classes = seed, (old, new), ()
-        if old.commands["c0"] != new.commands.get("c0") or "//" in self.change:
+        self.may_misfit = old.misfit is not None
+        if old.commands["c0"] != new.commands.get("c0") and not self.change.startswith("widened"):
             self.changed_command = "c0"
         prelude = _PRELUDE + ("    rank: int = 0\n" if new.has_rank else "")
         previous = old.source("Previous") if "previous" in (new.migration or "") else ""
@@ -331,16 +370,19 @@ class ObjectCase(Case):
     def random_call(self, random, *, is_new):
         names = list(self._releases[is_new].commands)
         name = names[0] if random.random() < 0.3 else random.choice(names)
-        return Call(name, random.randrange(20), random.choice(WORDS))
+        n_type = float if self._releases[is_new].commands[name].n_type == "float" else int
+        return Call(name, n_type(random.randrange(20)), random.choice(WORDS))
 
     async def propose(self, node, call, *, is_new):
         release = self._releases[is_new]
         method = getattr(self._stubs[is_new], release.name(call.command))
-        n = float(call.n) if release.commands[call.command].n_type == "float" else call.n
         try:
-            return await node.call(method, n, call.word)
+            return await node.call(method, call.n, call.word)
         except (ValueError, LookupError, TypeError):
             return FAILED
+
+    async def spoil(self, node, *, on):
+        await node.call(self._stubs[0].spoil, on)
 
     async def read(self, node, consistency, *, is_new):
         return ast.literal_eval(await node.options(consistency=consistency, timeout=1).read(self._stubs[is_new].state))
@@ -358,10 +400,8 @@ class ObjectCase(Case):
         if command is None or n % 3 == command.rejects:
             raise Rejected
         if command.indexes_by is not None:
-            value, annotation = n, command.n_type
-            if command.indexes_by == "$":
-                value, annotation = state[command.attribute], release.attributes[command.attribute].annotation
-            if annotation == "float":
+            value = state[command.attribute] if command.indexes_by == "$" else n
+            if type(value) is float:
                 raise Rejected
             word += "xyz"[value // 2 % 3]
         if command.shifts and n % command.shifts == 0:
@@ -377,6 +417,8 @@ class ObjectCase(Case):
         new = self._releases[1]
         state = {name: deepcopy(state.get(name, value)) for name, value in self.initial(is_new=True).items()}
         for name, kind in new.attributes.items():
+            if kind.annotation == "float" and float(state[name]) == state[name]:
+                state[name] = float(state[name])
             if new.has_rank and kind is _RECORDS:
                 state[name] = [{**item, "rank": 0} for item in state[name]]
         if new.migration is not None:

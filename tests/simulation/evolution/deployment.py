@@ -67,6 +67,8 @@ class Case(ABC):
     is_harmless: bool
     changed_command: str | None = None
     """The command that must not be proposed while the releases are mixed."""
+    may_misfit = False
+    """Whether it has `spoil`, which sets or clears a value that the old release cannot encode."""
 
     @abstractmethod
     def machine(self, *, is_new):
@@ -182,11 +184,14 @@ class Deployment:
         self._start_errors = {}
         self._divergences = 0
         self._wrong_reads = []
+        # No snapshot can be taken meanwhile, so a cluster could not repair its nodes.
+        self._has_misfit = case.may_misfit and len(plan.order) == 1 and not plan.snapshots
 
     async def run(self):
         readers = []
         try:
             await self._start(self._cluster.names, is_new=False)
+            await self._spoil(on=True)
             await self._run_history()
             readers = [
                 asyncio.create_task(self._keep_reading(name, consistency))
@@ -215,6 +220,10 @@ class Deployment:
                     await self._cluster.nodes[name].read_barrier()
                     await self._cluster.nodes[name].take_snapshot()
         await self._pause()
+
+    async def _spoil(self, *, on):
+        if self._has_misfit:
+            await self._case.spoil(self._cluster.nodes[await self._cluster.leader()], on=on)
 
     async def _pause(self):
         # Wiping the only node that has applied a command destroys the only record of its outcome.
@@ -289,7 +298,7 @@ class Deployment:
         state = await self._settle(candidates)
         if state is None:
             raise Violation(f"refused {when}: {self._refusals()}")
-        self._state = state
+        self._state = candidates[candidates.index(state)]  # an equal state may have other types of numbers
 
     # -- stopping and starting --
 
@@ -398,6 +407,7 @@ class Deployment:
         await self._expect([self._state], "by the old release")
 
         if ending is not Ending.INCOMPATIBLE:
+            await self._spoil(on=False)
             await self._halt(names)
             await self._start(names, is_new=True)
             await self._expect(self._case.upgraded(self._state), "after a clean stop of the old release")

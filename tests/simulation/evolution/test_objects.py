@@ -5,10 +5,45 @@
 
 import pytest
 
+from replog.testing.mutants.planting import Edit, Mutant
 from tests.simulation.evolution.classes import ObjectCase
 from tests.simulation.evolution.deployment import MUTANTS, check, check_all, is_found
 
-MUTANT_SEEDS = {"no_replay_check": (22, 47, 43), "no_state_check": (39, 42, 63, 87, 90), "never_late": (18, 11, 40)}
+_DIGEST = "replog.objects.digest"
+OBJECT_MUTANTS = tuple(
+    Mutant(name=name, breaks=breaks, edits=(Edit(*edit),), kills=())
+    for name, breaks, *edit in (
+        (
+            "early_floats",
+            "A snapshot's ints become floats before the widening is announced.",
+            *("replog.objects.snapshot", "prepare_restore", "always if versions.keeps_ints else None", "None"),
+        ),
+        (
+            "object_skipped",
+            "One invalid attribute leaves its object out of the digest.",
+            *(_DIGEST, "Digests._capture", "_one_by_one(active, stored.state)", "{}"),
+        ),
+        (
+            "tuple_unordered",
+            "A set in a tuple hides the order of a list beside it.",
+            *(_DIGEST, "_Layout.each_item", "if self._positions else", "if False else"),
+        ),
+        (
+            "empty_skipped",
+            "A plain dict inside a defaultdict ignores its empty values.",
+            *(_DIGEST, "_Layout.__init__", "self.skips_empty = False", "self.skips_empty = True"),
+        ),
+    )
+)
+MUTANT_SEEDS = {
+    "no_replay_check": (22, 47, 43),
+    "no_state_check": (39, 42, 63, 87, 90),
+    "never_late": (18, 40),
+    "early_floats": (107, 132, 198),
+    "object_skipped": (42, 63, 159),
+    "tuple_unordered": (63, 525, 1029),
+    "empty_skipped": (42, 1245, 1434),
+}
 
 
 def check_seed(seed):
@@ -27,6 +62,6 @@ def test_many_code_changes_keep_the_acknowledged_history_or_are_refused():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", MUTANTS + OBJECT_MUTANTS, ids=lambda mutant: mutant.name)
 def test_the_property_fails_without_a_check(mutant):
     assert is_found(mutant, check_seed, MUTANT_SEEDS[mutant.name])
