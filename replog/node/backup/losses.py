@@ -29,7 +29,8 @@ class Losses:
         self._first_index: Index = 0
         self._checked_index: Index = 0
         """The snapshot at which the log that was checked last begins."""
-        self._holes: set[tuple[str, Index]] = set()
+        self._log_ends: dict[tuple[Part, Part], Index] = {}
+        """Where the log between two adjacent snapshots ended when it was last checked."""
 
     async def watch(self, worker: Worker, folder: str, first_index: Index) -> None:
         """Check the former folder, and turn to one that has a snapshot at `first_index`."""
@@ -59,24 +60,24 @@ class Losses:
         folder, spans = self.folder, [span for span in pairwise(snapshots) if span[0].last_index < span[1].last_index]
         if not spans:
             return
-        base, following = next((span for span in spans if span[0].last_index > self._checked_index), spans[0])
+        base, following = span = next((span for span in spans if span[0].last_index > self._checked_index), spans[0])
         self._checked_index = base.last_index
         # The file that reaches `following` rarely ends after the next snapshot.
         upto = next((each.last_index for each in snapshots if each.last_index > following.last_index), INDEX_MAX)
-        end = await worker.run(self._end_of_log, folder, base, following, upto)
-        if end < following.last_index and (folder, end) not in self._holes:
-            self._holes.add((folder, end))
+        end, expected = await worker.run(self._end_of_log, folder, base, following, upto)
+        if end < self._log_ends.get(span, expected):
             self._lost(folder, f"log files between index {end} and {following.last_index} have disappeared")
+        self._log_ends = {each: self._log_ends[each] for each in spans if each in self._log_ends} | {span: end}
 
-    def _end_of_log(self, folder: str, base: Part, following: Part, upto: Index) -> Index:
-        """Where the log after `base` ends. A gap that an outage left was reported at the time."""
-        end = layout.chain(base, layout.list_log(self._store, folder, base.last_index, upto))[-1].last_index
-        if end < following.last_index:
+    def _end_of_log(self, folder: str, base: Part, following: Part, upto: Index) -> tuple[Index, Index]:
+        """Where the log from `base` to `following` ends, and how far it must once have reached."""
+        log, expected = layout.list_log(self._store, folder, base.last_index, upto), following.last_index
+        if (end := layout.chain(base, log)[-1].last_index) < expected:
             with suppress(BackupCorrupt):
-                if following.inspect(self._store).manifest.follows_gap:
-                    return following.last_index
+                if following.inspect(self._store).manifest.follows_gap:  # that was reported at the time
+                    return end, max((part.last_index for part in log if part.last_index < expected), default=end)
             end = layout.chain(base, layout.list_log(self._store, folder, base.last_index))[-1].last_index
-        return end
+        return min(end, expected), expected
 
     def _lost(self, folder: str, what: str) -> None:
         self._report(f"restore points were lost from {self._store.describe(folder)}: {what}")

@@ -346,6 +346,35 @@ async def test_a_loss_of_restore_points_is_reported_once(loss, tmp_path, monkeyp
         assert folder.name in note
 
 
+@pytest.mark.parametrize("loss", ["a log file before it", "the last log file before it", "the snapshot after it"])
+async def test_a_gap_from_an_outage_hides_no_other_loss(loss, tmp_path, outage):
+    async with nodes(1, backup_to=tmp_path, **NEVER, **COMPACTING) as cluster:
+        await shipped(node := await cluster.leader())
+        tenure, writer = node._shipper._tenure, Writer()
+        for _ in range(2):
+            for _ in range(3):
+                await writer.write(node)
+                await shipped(node)
+            outage.set()
+            for _ in range(4):
+                await writer.write(node, 50, b"x" * 100)
+            await node.take_snapshot()
+            outage.clear()
+            await shipped(node)
+        for _ in range(0 if loss == "a log file before it" else 2):
+            await tenure._check_history()
+        assert node.status().backup.gaps == 2
+
+        snapshot = sorted(tmp_path.glob("*/snapshots/*"))[1]
+        *_, middle, last = sorted(path for path in tmp_path.glob("*/log/*") if path.name < snapshot.name)
+        {"a log file before it": middle, "the last log file before it": last}.get(loss, snapshot).unlink()
+        for _ in range(4):
+            await tenure._check_history()
+
+        assert node.status().backup.gaps == 3
+        assert "restore points were lost" in node.status().backup.gap
+
+
 async def test_a_backup_that_vanishes_with_its_leader_is_reported_by_the_others(tmp_path):
     store = tmp_path / "store"
     async with nodes(3, backup_to=store, **OFTEN) as cluster:
