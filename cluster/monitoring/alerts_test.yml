@@ -342,11 +342,28 @@ tests:
     input_series:
       - series: replog_backup_age_seconds{job="replog", instance="n1"}
         values: 3+60x10
+      # The leader has no backup_to, unlike a follower.
+      - series: replog_is_leader{job="unset", instance="n1"}
+        values: 1x10
+      - series: replog_backup_failing{job="unset", instance="n2"}
+        values: 0x10
+      - series: replog_is_leader{job="uploads", instance="n1"}
+        values: 1x10
+      - series: replog_backup_failing{job="uploads", instance="n1"}
+        values: 0x10
+      - series: replog_backup_age_seconds{job="uploads", instance="n1"}
+        values: 3x10
+      - series: replog_is_leader{job="no backups", instance="n1"}
+        values: 1x10
     alert_rule_test:
       - {eval_time: 4m, alertname: ReplogBackupStale}
       - eval_time: 7m
         alertname: ReplogBackupStale
         exp_alerts:
+          - exp_labels: {job: unset, severity: critical}
+            exp_annotations:
+              summary: "The continuous backup is more than five minutes old."
+              runbook: docs/monitoring.md#replogbackupstale
           - exp_labels: {job: replog, severity: critical}
             exp_annotations:
               summary: "The continuous backup is more than five minutes old."

@@ -171,7 +171,14 @@ groups:
           summary: "The {{ $labels.alarm }} alarm is raised, so the etcd API refuses writes."
           runbook: docs/monitoring.md#replogstorealarm
       - alert: ReplogBackupStale
-        expr: max by (namespace, job) (replog_backup_age_seconds) > 300
+        # A leader without backup_to exports no age.
+        expr: |-
+          max by (namespace, job) (replog_backup_age_seconds) > 300
+          or (
+            count by (namespace, job) (replog_backup_failing and replog_backup_failing offset 5m)
+            and count by (namespace, job) (replog_is_leader == 1)
+            unless count by (namespace, job) (last_over_time(replog_backup_age_seconds[5m]))
+          )
         for: 1m
         labels:
           severity: critical
