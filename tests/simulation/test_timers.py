@@ -1,11 +1,14 @@
 """Leader changes and restarts delay a timer by the time without a leader, plus a bound."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
+from replog import ReplogError
 from replog.kv import KeyValueClient, KeyValueStore
 from replog.objects import Queue
+from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import Pairs, cluster_of, until, virtual, whole
 
 SECONDS = 4
@@ -96,6 +99,48 @@ async def test_an_idle_leader_writes_once_a_second_while_a_timer_is_pending_and_
         assert await entries_in(3.5) == 3
         await until(lambda: not node.state_machine.pairs, "the alarm rings")
         assert await entries_in(5) == 0
+
+
+SLOW = {"tick_ms": 100, "heartbeat_ticks": 15, "election_timeout_ticks_min": 45, "election_timeout_ticks_max": 60}
+
+
+class ProbedAlarm(Alarm):
+    def apply(self, entry):
+        return b"" if entry.payload == b"probe" else super().apply(entry)
+
+
+async def commit_a_write(node):
+    while True:
+        with suppress(ReplogError):
+            return await node.propose(b"probe")
+        await asyncio.sleep(0.02)
+
+
+@pytest.mark.parametrize(("partition_seconds", "seed"), [(1.9, 3), (4.1, 18), (6.9, 29)])
+def test_a_partition_delays_a_timer_by_the_time_in_which_no_write_commits(partition_seconds, seed):
+    async def scenario():
+        loop = asyncio.get_running_loop()
+        async with VirtualCluster(ProbedAlarm, cluster_options=SLOW) as cluster:
+            leader, nodes = await cluster.leader(), cluster.nodes.values()
+            await cluster.nodes[leader].propose(b"10000")
+            due = loop.time() + 10
+            await asyncio.sleep(9.9)
+            cluster.cut(leader)
+            began = loop.time()
+            loop.call_later(partition_seconds, cluster.heal)
+            writes = [asyncio.create_task(commit_a_write(node)) for node in nodes]
+            await asyncio.wait(writes, return_when=asyncio.FIRST_COMPLETED)
+            outage_seconds = loop.time() - began
+            for write in writes:
+                write.cancel()
+            await until(lambda: not all(node.state_machine.pairs for node in nodes), "the alarm rings")
+            cluster.heal()
+            return loop.time() - due, outage_seconds
+
+    late_seconds, outage_seconds = run(scenario(), seed=seed)
+
+    assert 0 <= late_seconds <= outage_seconds + 1 + SLOW["tick_ms"] / 1000
+    assert outage_seconds > partition_seconds
 
 
 async def lose_quorum(cluster, leader):
