@@ -226,6 +226,8 @@ class Database:
                 if not _NO_SPACE.search(str(error)):
                     raise self._failed(error) from None
                 self._has_met_full_disk = True
+                # Once there is space, RocksDB would resume by flushing the part that it has.
+                self._db.cancel_all_background(False)
             if self._has_met_full_disk:  # without a context, as in `scan`
                 self.may_have_garbage |= reclaims
                 raise DiskFull(f"{self.path}: no space left for a checkpoint")

@@ -1,6 +1,9 @@
 """Another program fills the disk after a checkpoint has found space. The argument is a tmpfs."""
 
+import shutil
+import subprocess
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,6 +15,7 @@ from replog import DiskFull
 from replog.config import KIB, MIB
 from replog.kv import DiskKeyValueStore, Range
 from replog.kv.commands import encode_put
+from replog.kv.disk.database import Database
 from tests.fault.space.machines import Table
 
 
@@ -43,7 +47,37 @@ def check(machine, directory, count):
     machine.close()
 
 
+def check_half_a_commit(root):
+    """A merge that cannot extend the manifest fails a commit in the middle.
+
+    RocksDB then polls every 5 s for as much space as its write buffer, to flush what it has.
+    """
+
+    def resize(size_bytes):
+        subprocess.run(["mount", "--options-mode=ignore", "-o", f"remount,size={size_bytes}", root], check=True)
+
+    def rows():
+        yield from ((b"a%d" % number, b"x") for number in range(2000))
+        resize(shutil.disk_usage(root).used + 500_000)  # enough for the merged file alone
+        database._db.set_options({"disable_auto_compactions": "false"})
+        while not database._number("background-errors"):
+            time.sleep(0.01)
+
+    database = Database(str(root / "half"), MIB, create=True)
+    with patch.object(database, "_allow_merges"):
+        for _ in range(4):
+            database.commit([(b"k" * 100_000, b"x")])
+        with pytest.raises(DiskFull):
+            database.commit(rows())
+    assert (database.get(b"a0"), database.get(b"a1999")) == (b"x", None)
+    resize(2**38)
+    time.sleep(5.5)
+    database.close()
+    assert Database(database.path, MIB, create=False).get(b"a0") is None
+
+
 if __name__ == "__main__":
     root = Path(sys.argv[1])
     check(Table(), root / "table", lambda table: int(table.query(b"")))
     check(DiskKeyValueStore(), root / "store", lambda store: store.find(Range(key=b"k", end=b"l")).result.count)
+    check_half_a_commit(root)
