@@ -98,7 +98,7 @@ def _digest_table(size: int) -> tuple[float, float, float]:
     with closing(sqlite3.connect(":memory:")) as connection:
         connection.execute(_SCHEMA)
         connection.executemany("INSERT INTO prices VALUES (?, ?)", ((f"key{each}", each) for each in range(size)))
-        found = digest(connection, 1, time.thread_time)
+        found = digest(connection, 1, time.thread_time, NEWEST_VERSION)
     rows = BLOCK_ROWS * sum(name.startswith("table ") for name in found.parts)
     return found.thread_seconds, found.thread_seconds, min(1, rows / size)
 

@@ -2,6 +2,8 @@
 
 Commands wait while the database is read, so one digest covers the schema, the number of rows in
 each table, and as many blocks of rows as fit its time. The *sweep* number selects where it begins.
+
+Peers and the file `outcomes` hold these checksums, so they change only with the cluster version.
 """
 
 from __future__ import annotations
@@ -17,19 +19,41 @@ from zlib import crc32
 
 import msgspec
 
+from replog.cluster_version import VERSION_6, VERSION_7
 from replog.sqlite.database import RECORD_TABLE
 from replog.sqlite.failures import suggests_corruption
-from replog.sqlite.rowids import quoted
+from replog.sqlite.rowids import quoted, rowid_of
 from replog.statemachine import Digest, Parts
 
 BLOCK_ROWS: Final = 256
 _SECONDS: Final = 0.02
 _GOLDEN_RATIO: Final = 0.6180339887498949
 """Its multiples spread evenly, so that consecutive sweeps soon cover all blocks."""
-_INDEX_SUFFIXES: Final = ("data", "idx", "docsize", "config", "segments", "segdir", "stat", "node", "parent", "rowid")
-"""The tables in which a virtual table keeps its index. Their contents vary between versions."""
+_RTREE: Final = r"using '?(?:rtree|rtree_i32|geopoly)\b"
+_FTS5: Final = r"using '?fts5\b"
+_INDEX_SUFFIXES: Final = {
+    _RTREE: ("node", "parent", "rowid"),
+    _FTS5: ("data", "idx", "config"),
+    r"using '?fts[34]\b": ("segments", "segdir", "stat"),
+    r"using '?(?:fts5\b(?!.* columnsize = '?0)|fts4\b(?!.* matchinfo = '?fts3))": ("docsize",),
+}
+"""The tables of a virtual table's index, by its `_tokens`. They vary with SQLite's version."""
 _TOKEN: Final = re.compile(r"""--[^\n]*|/\*.*?\*/|('[^']*')|(\w+|[^\s"`\[\]])""", re.DOTALL)
 _encode: Final = msgspec.msgpack.Encoder().encode
+_as_text: Final = partial(msgspec.msgpack.Ext, 0)
+"""Tells text from a blob without decoding it. SQLite does not validate text."""
+
+
+class _Definition(NamedTuple):
+    name: str
+    table: str
+    """The one that an index or a trigger belongs to, and otherwise `name`."""
+    sql: str
+    is_stored: bool
+    is_virtual: bool
+
+    def uses(self, module: str) -> bool:
+        return self.is_virtual and re.search(module, _tokens(self.sql), re.IGNORECASE | re.DOTALL) is not None
 
 
 class _Table(NamedTuple):
@@ -38,13 +62,13 @@ class _Table(NamedTuple):
     blocks: int
 
 
-def digest(connection: sqlite3.Connection, sweep: int, clock: Callable[[], float]) -> Digest:
+def digest(connection: sqlite3.Connection, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:
     """A statement that fails leaves out the remaining parts, unless it suggests corruption."""
     began, parts, all_parts = clock(), Parts(), None
     try:
-        tables = _survey(connection, parts)
+        tables = _survey(connection, parts, cluster_version)
         all_parts = partial(_all_parts, [*parts], tables)
-        connection.text_factory = bytes  # SQLite does not validate text
+        connection.text_factory = _as_text if cluster_version >= VERSION_7 else bytes
         _digest_rows(connection, tables, sweep, parts, clock)
     except sqlite3.Error as error:
         if suggests_corruption(error):
@@ -64,44 +88,70 @@ def _block_name(table: _Table, block: int) -> str:
 
 
 def count_rows(connection: sqlite3.Connection) -> int:
-    """The number of rows in all tables, which is the same on every node."""
-    return sum(_count(connection, name) for name, _, is_table in _definitions(connection) if is_table)
+    """The number of rows in all tables, which is the same on every node.
+
+    Outcomes depend on it (`replog.sqlite.budget`), so it keeps the tables of cluster version 6.
+    """
+    return sum(_count(connection, each.name) for each in _definitions(connection, VERSION_6) if each.is_stored)
 
 
 def _count(connection: sqlite3.Connection, table: str) -> int:
     return int(connection.execute(f"SELECT count(*) FROM main.{quoted(table)}").fetchall()[0][0])  # noqa: S608 - quoted
 
 
-def _definitions(connection: sqlite3.Connection) -> list[tuple[str, str, bool]]:
-    """The name and SQL of each replicated object, and whether it is a table with stored rows."""
-    objects = connection.execute(
-        "SELECT type, name, tbl_name, rootpage > 0, sql FROM main.sqlite_master WHERE name != ? ORDER BY name, type",
+def _definitions(connection: sqlite3.Connection, cluster_version: int) -> list[_Definition]:
+    """The replicated objects. Before version 7, a table's name alone made it part of an index."""
+    rows = connection.execute(
+        "SELECT name, tbl_name, ifnull(sql, ''), type = 'table' AND rootpage, type = 'table' AND NOT rootpage"
+        " FROM main.sqlite_master WHERE name != ? ORDER BY name, type",
         [RECORD_TABLE],
-    ).fetchall()
-    virtual = [name for kind, name, _, is_stored, _ in objects if kind == "table" and not is_stored]
-    indexes = {f"{name}_{suffix}" for name in virtual for suffix in _INDEX_SUFFIXES}
-    return [
-        (name, sql or "", kind == "table" and is_stored)
-        for kind, name, table, is_stored, sql in objects
-        if table not in indexes
-    ]
+    )
+    objects = [_Definition(*row) for row in rows.fetchall()]
+    indexes = {
+        f"{each.name}_{suffix}"
+        for each in objects
+        if each.is_virtual
+        for module, suffixes in _INDEX_SUFFIXES.items()
+        if cluster_version < VERSION_7 or each.uses(module)
+        for suffix in suffixes
+    }
+    return [each for each in objects if each.table not in indexes]
 
 
-def _survey(connection: sqlite3.Connection, parts: Parts) -> list[_Table]:
-    definitions = _definitions(connection)
-    parts["the schema"] = _checksum((name, _tokens(sql)) for name, sql, _ in definitions)
+def _survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) -> list[_Table]:
+    definitions, is_complete = _definitions(connection, cluster_version), cluster_version >= VERSION_7
+    parts["the schema"] = _checksum((each.name, _tokens(each.sql)) for each in definitions)
+    if is_complete:
+        parts["the user_version"] = _checksum(connection.execute("PRAGMA main.user_version").fetchall())
     tables = []
-    for name in (name for name, _, is_table in definitions if is_table):
-        # Generated columns follow from the others.
-        columns = connection.execute("SELECT name FROM pragma_table_xinfo(?) WHERE NOT hidden", [name]).fetchall()
-        keys = connection.execute("SELECT name, coll, desc FROM pragma_index_xinfo(?) WHERE key", [name]).fetchall()
-        order = ", ".join(f"{quoted(key)} COLLATE {quoted(collation)}{' DESC' * desc}" for key, collation, desc in keys)
-        source = f"main.{quoted(name)} {f'ORDER BY {order}' if order else 'NOT INDEXED'}"
-        rows = _count(connection, name)
+    for each in definitions:
+        name = each.name
+        if each.is_stored:
+            rows, select = _count(connection, name), _select(connection, name, with_rowid=is_complete)
+        elif is_complete and each.uses(_RTREE):  # by rowid, since the order of a scan follows the tree's shape
+            rows = _count(connection, f"{name}_rowid")
+            ids = f"SELECT rowid AS id FROM main.{quoted(f'{name}_rowid')} NOT INDEXED LIMIT -1 OFFSET ?"  # noqa: S608
+            select = f"SELECT t.* FROM ({ids}) AS i CROSS JOIN main.{quoted(name)} AS t ON t._rowid_ = i.id"  # noqa: S608
+        else:
+            if is_complete and each.uses(_FTS5):
+                settings = f"SELECT k, hex(v) FROM main.{quoted(f'{name}_config')} WHERE k != 'version' ORDER BY k"  # noqa: S608
+                parts[f"the settings of table {name}"] = _checksum(connection.execute(settings).fetchall())
+            continue
         parts[f"the size of table {name}"] = _checksum([rows])
-        select = f"SELECT {', '.join(quoted(column) for (column,) in columns)} FROM {source} LIMIT -1 OFFSET ?"  # noqa: S608
         tables.append(_Table(name, select, -(-rows // BLOCK_ROWS)))
     return tables
+
+
+def _select(connection: sqlite3.Connection, table: str, *, with_rowid: bool) -> str:
+    """The rows in their stored order, from an offset. Generated columns follow from the others."""
+    names = connection.execute("SELECT name FROM pragma_table_xinfo(?) WHERE NOT hidden", [table]).fetchall()
+    columns = [quoted(name) for (name,) in names]
+    if with_rowid and (rowid := rowid_of(connection, table)):
+        columns.append(rowid)
+    keys = connection.execute("SELECT name, coll, desc FROM pragma_index_xinfo(?) WHERE key", [table]).fetchall()
+    order = ", ".join(f"{quoted(key)} COLLATE {quoted(collation)}{' DESC' * desc}" for key, collation, desc in keys)
+    source = f"main.{quoted(table)} {f'ORDER BY {order}' if order else 'NOT INDEXED'}"
+    return f"SELECT {', '.join(columns)} FROM {source} LIMIT -1 OFFSET ?"  # noqa: S608 - quoted
 
 
 @lru_cache(maxsize=1024)

@@ -217,9 +217,9 @@ class DatabaseFile:
         self._run(f"ROLLBACK TO {savepoint}")
         self._database._internally(self._database._settings.after_rollback)
 
-    def digest(self, sweep: int, clock: Callable[[], float]) -> Digest:
+    def digest(self, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:
         try:
-            return self.call("", lambda database: digest(database._connection, sweep, clock))
+            return self.call("", lambda database: digest(database._connection, sweep, clock, cluster_version))
         except sqlite3.Error as error:
             self._database._abort(error)
 

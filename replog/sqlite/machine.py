@@ -235,7 +235,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 self._file.interrupt()
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
-        work = partial(self._file.digest, sweep, self._step_clock)
+        work = partial(self._file.digest, sweep, self._step_clock, self._cluster_version)
         future = self._submit_at_applied(partial(self.__open_transaction.read, work))
         while self._may_use_threads and not wait([future], _WAIT_SECONDS).done:
             yield

@@ -29,7 +29,7 @@ def guard_rowids(connection: sqlite3.Connection, *, all_sequences: bool) -> None
     With `all_sequences`, a table with AUTOINCREMENT counts as ordinary whatever its name.
     """
     for (table,) in connection.execute(_UNGUARDED, [all_sequences]).fetchall():
-        rowid = _rowid_of(connection, table)
+        rowid = rowid_of(connection, table)
         if rowid is None:
             continue
         for event, is_changed in (("INSERT", "1"), ("UPDATE", f"new.{rowid} != old.{rowid}")):
@@ -45,7 +45,7 @@ def unguard_rowids(connection: sqlite3.Connection) -> None:
         connection.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
 
-def _rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
+def rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
     """A name for the table's rowid, or None if commands have none."""
     if connection.execute(f"PRAGMA index_info({quoted(table)})").fetchall():  # a view could hide `pragma_index_info`
         return None  # WITHOUT ROWID
