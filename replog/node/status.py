@@ -250,7 +250,7 @@ def describe(
         memory_used_bytes=replica.space.memory.used_bytes or None,
         memory_low=replica.space.memory.reason(),
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
-        repairs=(*repairs, *replica.repairs.recent),
+        repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.keeper.files) else ())),
         corruption=replica.corruption.problem,
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
         application_failures=tuple(

@@ -127,6 +127,11 @@ class SpaceGuard:
             f"{self.measured.free_bytes:,} that are free{kept}; add disk space, or delete data"
         )
 
+    def can_spare(self, size_bytes: int) -> bool:
+        """Whether a file of about this size would leave at least half of the surplus."""
+        own_bytes = self.measured.snapshot_bytes if self.measured is not None else 0
+        return 2 * max(size_bytes, own_bytes, self._files_bytes // 2) <= self._surplus_bytes
+
     # -- the leader -------------------------------------------------------------------------------
 
     def refusal(self, payloads: Sequence[bytes], size_bytes: int) -> ReplogError | None:

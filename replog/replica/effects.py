@@ -36,6 +36,16 @@ class RestoreState(Struct, frozen=True):
     meta: SnapshotMeta
 
 
+class KeepState(Struct, frozen=True):
+    """Once no snapshot is being written, call `freeze`, and its result in another thread.
+
+    Pass the error or None to `done` before resuming the turn.
+    """
+
+    freeze: Callable[[], Callable[[], None]]
+    done: Callable[[Exception | None], None]
+
+
 class TakeSnapshot(Struct, frozen=True):
     """Write a snapshot in another thread, and report the outcome in `Inputs.snapshots_done`."""
 
@@ -94,4 +104,6 @@ class Observe(Struct, frozen=True):
     applied_index: Index
 
 
-Effect = Send | Persist | RestoreState | TakeSnapshot | Flush | Reply | ReplyGroup | Answer | Fail | SetPeers | Observe
+SlowEffect = Persist | RestoreState | KeepState
+"""The turn waits for these."""
+Effect = SlowEffect | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Answer | Fail | SetPeers | Observe

@@ -13,6 +13,7 @@ from replog.replica.effects import Effect, Observe
 from replog.replica.events import MessageRejected
 from replog.replica.guards.quarantine import Quarantine
 from replog.replica.guards.state_repair import StateRepair
+from replog.replica.keeper import Keeper
 from replog.replica.messages import (
     AuditReport,
     LeadershipRequest,
@@ -41,6 +42,7 @@ class PeerMessages:
         preferred_leader: PreferredLeader,
         auditor: Auditor,
         corruption: CorruptionRepair,
+        keeper: Keeper,
     ) -> None:
         self._core = core
         self._snapshots = snapshots
@@ -51,6 +53,7 @@ class PeerMessages:
         self._space = space
         self._preferred_leader = preferred_leader
         self._auditor = auditor
+        self._keeper = keeper
         self.rejected = 0
         """The number of messages that violated the protocol."""
 
@@ -97,13 +100,21 @@ class PeerMessages:
             # index, the leader offers the same snapshot forever.
             yield from self.give(_install(message), applied_index)
         for last in arrived:
-            self._auditor.before_copy(last)
-            if not last.requested and last.meta.index > self._core.committed_index:
-                yield from self.give(_install(last), applied_index)
-            elif self._state_repair.wrong_since is not None:
-                yield from self._restorer.repair(last.meta)
-            else:
-                self._corruption.snapshot_arrived(last.meta)
+            yield from self._on_arrival(last, applied_index)
+
+    def _on_arrival(self, last: SnapshotChunk, applied_index: Index) -> Iterator[Effect]:
+        is_install = not last.requested and last.meta.index > self._core.committed_index
+        is_repair = not is_install and self._state_repair.wrong_since is not None
+        if is_repair and not self._restorer.can_repair(last.meta):
+            return
+        yield from self._keeper.before_copy(last)
+        self._auditor.before_copy(last)
+        if is_install:
+            yield from self.give(_install(last), applied_index)
+        elif is_repair:
+            yield from self._restorer.repair(last.meta)
+        else:
+            self._corruption.snapshot_arrived(last.meta)
 
 
 def _install(chunk: SnapshotChunk) -> InstallSnapshot:

@@ -51,6 +51,7 @@ from replog.replica.guards.read_floor import ReadFloor
 from replog.replica.guards.slow_disk import SlowDisk
 from replog.replica.guards.state_repair import StateRepair
 from replog.replica.inputs import Inputs
+from replog.replica.keeper import Keeper
 from replog.replica.log.entries import Entries
 from replog.replica.log.history import AppliedCommands
 from replog.replica.log.sampling import Sampler
@@ -238,6 +239,10 @@ class Replica:
             self.admission.readmission.problem,
         )
         self._preferred_leader = PreferredLeader(config.cluster, config.node, self.core, may_request=self._may_lead)
+        replaced = files._replog_replaced if files else None
+        self.keeper = Keeper(
+            config.node.node_id, replaced, self._applier, self.auditor, self.state_repair, self.snapshots, self.space
+        )
         self._peer_messages = PeerMessages(
             self.core,
             self.snapshots,
@@ -248,6 +253,7 @@ class Replica:
             self._preferred_leader,
             self.auditor,
             self.corruption,
+            self.keeper,
         )
 
     def _may_lead(self, leader: NodeId) -> bool:

@@ -15,6 +15,7 @@
     wal/salvage-*                           `replog.storage.corruption.salvage`; during a repair
     state_machine/                          `replog.storage.state_directory`
     corrupt/                                `replog.storage.corruption.evidence`
+    replaced/                               `replog.storage.replaced`
     snapshots/<20 digits>-<term>.snap       `replog.storage.snapshots`
 
 `persist` normally costs one write and one fdatasync. Only elections, conflicts, rollovers and
@@ -76,6 +77,7 @@ from replog.storage.opening import (
 )
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
+from replog.storage.replaced import ReplacedStates
 from replog.storage.snapshots.files import storage_error
 from replog.storage.space import DirectorySpace, fitted, make_room_to_start
 from replog.storage.state_directory import StateDirectory
@@ -170,6 +172,7 @@ class DiskStorage:
         self.space = DirectorySpace(fs, directory, node, self._snapshots, lambda: self._log)
         self.state_directory = StateDirectory(fs, directory)
         self._replog_outcomes = OutcomesFile(fs, directory)
+        self._replog_replaced = ReplacedStates(fs, directory)
         self.suspects = SuspectsFile(fs, directory)
         self.join_record = JoinRecordFile(fs, directory)
         self._restored = (

@@ -52,7 +52,7 @@ class Repair:
     """One repair, with advice for the operator in `text`."""
 
     kind: str
-    """A value of `RepairKind`."""
+    """A value of `RepairKind`, or `state_kept`."""
     text: str
 
 

@@ -33,6 +33,7 @@ from replog.replica.effects import (
     Effect,
     Fail,
     Flush,
+    KeepState,
     Observe,
     Persist,
     Reply,
@@ -40,6 +41,7 @@ from replog.replica.effects import (
     RestoreState,
     Send,
     SetPeers,
+    SlowEffect,
     TakeSnapshot,
     Waiter,
 )
@@ -122,7 +124,7 @@ class Owner:
         """The remaining effects of the current turn."""
         self._effect: Effect | None = None
         """The effect that is being carried out."""
-        self._slow: Persist | RestoreState | None = None
+        self._slow: SlowEffect | None = None
         """A slow effect of an inline turn, left for `run`."""
         self._is_idle = False
         """`run` is waiting for the inbox, and no turn is in progress."""
@@ -278,7 +280,7 @@ class Owner:
         else:
             self._is_idle = True
 
-    def _begin_turn(self) -> Persist | RestoreState | None:
+    def _begin_turn(self) -> SlowEffect | None:
         """Drain the inbox into a new turn, and proceed as in `_run_effects`."""
         inputs = self.inbox.drain()
         inputs.now_ticks, inputs.now_ms = self.ticker.now()
@@ -289,7 +291,7 @@ class Owner:
         self._effects = self.replica.turn(inputs)
         return self._run_effects()
 
-    def _run_effects(self) -> Persist | RestoreState | None:
+    def _run_effects(self) -> SlowEffect | None:
         """Carry out effects up to the next slow one, and return it; None at the end of the turn."""
         for effect in self._effects:
             self._effect = effect
@@ -310,6 +312,8 @@ class Owner:
             elif type(effect) is RestoreState:
                 self.restored.clear()
                 return effect
+            elif type(effect) is KeepState:
+                return effect
             else:
                 self._carry_out(effect)
         self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
@@ -317,11 +321,13 @@ class Owner:
             self.after_turn()
         return None
 
-    async def _carry_out_slowly(self, effect: Persist | RestoreState) -> None:
+    async def _carry_out_slowly(self, effect: SlowEffect) -> None:
         if isinstance(effect, Persist):
             await self.disk.persist(effect.write)
             if effect.write.frames:
                 self._measure(effect.write)
+        elif isinstance(effect, KeepState):
+            await self.snapshots.keep(effect)
         else:
             await self.snapshots.restore(effect.meta)
             self.restored.set()

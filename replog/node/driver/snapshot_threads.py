@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Executor
 
-from replog.errors import LocalFailure, ReplogError, SnapshotDamaged, StateMachineFailed
+from replog.errors import LocalFailure, ReplogError, SnapshotDamaged, StateCorrupt, StateMachineFailed
 from replog.node.driver.inbox import Inbox
-from replog.replica.effects import Flush, TakeSnapshot
+from replog.replica.effects import Flush, KeepState, TakeSnapshot
 from replog.replica.replica import Replica
 from replog.storage.corruption.scrub import CorruptSnapshot
 from replog.text.loggers import named_logger
@@ -17,7 +17,7 @@ logger = named_logger("replog")
 
 
 class SnapshotThreads:
-    """Carries out `TakeSnapshot` and `RestoreState` for the owner."""
+    """Carries out `TakeSnapshot`, `KeepState` and `RestoreState` for the owner."""
 
     def __init__(self, replica: Replica, inbox: Inbox, threads: Executor) -> None:
         self._replica = replica
@@ -34,6 +34,18 @@ class SnapshotThreads:
         task = asyncio.get_running_loop().create_task(work)
         self._snapshots.add(task)
         task.add_done_callback(self._snapshots.discard)
+
+    async def keep(self, effect: KeepState) -> None:
+        """Raises `LocalFailure`, except for corrupt files, which are about to be replaced."""
+        await self.settle()
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._threads, effect.freeze())
+        except (ReplogError, OSError) as error:
+            if isinstance(error, LocalFailure) and not isinstance(error, StateCorrupt):
+                raise
+            effect.done(error)
+        else:
+            effect.done(None)
 
     async def restore(self, meta: SnapshotMeta) -> None:
         """Restore the state from a durable snapshot. A failure is reported to the replica."""

@@ -36,6 +36,7 @@ from replog.replica.sessions.tally import Tally
 from replog.statemachine import Digest
 from replog.storage.interface import Recovered
 from replog.storage.outcomes import Mark, OutcomesFile
+from replog.storage.replaced import Reason
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, EntryId, Index, NodeId, Term, Time
 
@@ -237,11 +238,30 @@ class Auditor(Audit):
         is_undecided = self.is_replaying and bool(self._applier) and not self._applier.is_stalled
         return may_replace(chunk.late_from, self._replay.last_index if is_undecided else self.trust.refuted_index)
 
+    def reason_to_keep(self, chunk: SnapshotChunk) -> Reason | None:
+        """Why the state that this snapshot replaces may be the last right one, or None."""
+        trust = self.trust
+        if not self.is_enabled:
+            return None
+        if self._repair.wrong_since is not None:
+            # The others have only replayed the log on an empty disk, or their code cannot change.
+            is_first_hand = self._repair.outvoted_index or trust.refuted_index
+            return Reason.DIVERGED if is_first_hand and trust.may_change else None
+        if chunk.meta.index <= self._applier.applied_index:
+            return None  # it replaces only a corrupt file
+        if not may_replace(chunk.late_from, self._first_hand_upto):
+            return Reason.UNCOMPARED
+        return None if trust.has_other_majority else Reason.BEHIND
+
+    @property
+    def _first_hand_upto(self) -> Index:
+        known = max(self._applier.applied_index, self._replay.last_index)
+        return self.trust.late_from - 1 if self.trust.phase is Phase.HELD else known
+
     def before_copy(self, chunk: SnapshotChunk) -> None:
         """The snapshot that ends with `chunk` is about to be installed."""
         trust, late_from = self.trust, chunk.late_from if self.is_enabled else 0
-        known = max(self._applier.applied_index, self._replay.last_index)
-        upto = trust.late_from - 1 if trust.phase is Phase.HELD else known
+        upto = self._first_hand_upto
         if self._repair.wrong_since is None and not may_replace(late_from, upto):
             text = (
                 f"takes the snapshot of {chunk.source}, which has applied entries from {late_from} on after a restart."

@@ -84,6 +84,8 @@ class Trust:
         self.refuted_index: Index = 0
         """The end of the record that it cannot reproduce, or 0."""
         self.on_refuted: Callable[[ApplicationOutdated, Index], None] = lambda _error, _index: None
+        self.on_confirmed: Callable[[], None] = lambda: None
+        """A majority of voters that are neither late nor in doubt has agreed with this copy."""
         self.may_change = may_change
         self.takes_part: Callable[[NodeId], bool | None] = lambda _: None
         """Whether a peer sends reports; None if it is not connected."""
@@ -93,7 +95,7 @@ class Trust:
         self._core = core
         self._repair = repair
         self._file = file
-        self.late_from, self._is_copy = file.standing() if file is not None else (0, False)
+        self.late_from, self.is_copy = file.standing() if file is not None else (0, False)
         """The first late command. Invariant: it is 0 exactly in `Phase.TRUSTED`."""
         self.phase = Phase.RELEASED if self.late_from else Phase.TRUSTED
         self.is_held = False
@@ -116,12 +118,19 @@ class Trust:
 
     @property
     def doubt(self) -> Doubt:
-        return Doubt.OUTVOTED if self._repair.outvoted_index else Doubt.COPY if self._is_copy else Doubt.NONE
+        return Doubt.OUTVOTED if self._repair.outvoted_index else Doubt.COPY if self.is_copy else Doubt.NONE
 
     @property
     def reported_late_from(self) -> Index:
         """Where the cluster version fixes the code, a late state is as good as any other."""
         return self.late_from if self.may_change else 0
+
+    @property
+    def has_other_majority(self) -> bool:
+        """Whether a majority of the voters is connected besides this node, not counting copies."""
+        voters, reports = self._core.membership.all_voters, self.reports()
+        connected = [node for node in voters - {self._node_id} if self.takes_part(node) is not None]
+        return sum(not reports.get(node, Report()).doubt for node in connected) > len(voters) // 2
 
     def _enter(self, phase: Phase, late_from: Index) -> None:
         before = self.reported_late_from
@@ -134,7 +143,7 @@ class Trust:
 
     def _store(self, *, syncs: bool) -> None:
         if self._file is not None:
-            self._file.store_standing(self.reported_late_from, is_copy=self._is_copy, syncs=syncs)
+            self._file.store_standing(self.reported_late_from, is_copy=self.is_copy, syncs=syncs)
 
     def _wait(self) -> None:
         self._deadline = self.now_ticks + self._patience_ticks
@@ -179,7 +188,7 @@ class Trust:
 
         A crash may leave either state, so the stored standing is the worse of the two.
         """
-        self._snapshot_late_from, self._is_copy, self._doubt_sweep.pending = late_from, True, None
+        self._snapshot_late_from, self.is_copy, self._doubt_sweep.pending = late_from, True, None
         if late_from:
             self._enter(
                 Phase.HELD_AGAIN if self.is_held else Phase.RELEASED, min(late_from, self.late_from or late_from)
@@ -239,11 +248,14 @@ class Trust:
         wrong, voters = {node for each in verdicts for node in each.wrong}, self._core.membership.all_voters
         agreeing = {node for node, each in points.items() if each.is_digest} - wrong
         originals = [node for node in voters & agreeing if not (points[node].doubt or points[node].late_from)]
-        is_enough = self._node_id in agreeing and (voters <= agreeing or len(originals) > len(voters) // 2)
+        has_majority = len(originals) > len(voters) // 2
+        is_enough = self._node_id in agreeing and (voters <= agreeing or has_majority)
         if self._doubt_sweep.covers(self.all_parts, points, voters & agreeing if is_enough else None, verdicts):
-            self._is_copy = False
+            self.is_copy = False
             self._store(syncs=False)
             self._repair.acquit()
+            if has_majority:
+                self.on_confirmed()
 
     def _weigh(self, points: Mapping[NodeId, Point], verdicts: Sequence[Verdict]) -> dict[Fact, bool]:
         own, reports = points[self._node_id], self.reports()

@@ -271,6 +271,7 @@ class Snapshots:
         except StateMachineFailed as error:
             yield from self.on_done(meta, error)
         else:
+            self._writing = writer if is_full and isinstance(writer, _AfterFlush) else None
             yield TakeSnapshot(meta, writer)
 
     def describe(self, index: Index) -> SnapshotMeta:
@@ -279,6 +280,16 @@ class Snapshots:
         timeline = self._timeline.upto(index) if version >= VERSION_5 else None
         membership = self._applier.membership
         return SnapshotMeta(index=index, term=term, membership=membership, cluster_version=version, timeline=timeline)
+
+    @property
+    def can_freeze(self) -> bool:
+        is_in_log = bool(self._core.term_at(self._applier.applied_index)) and not self._quarantine.state_ahead
+        return self.has_state and is_in_log and bool(self._applier.membership.voters)
+
+    def freeze(self) -> tuple[SnapshotMeta, SnapshotWriter]:
+        """A full snapshot that does not become the node's own. No other may be in flight."""
+        meta = self.describe(self._applier.applied_index)
+        return meta, self._writer(meta, is_full=True)
 
     def final(self) -> Callable[[], object] | None:
         """The write that saves the next start its replay, which may run with other code.
@@ -315,9 +326,7 @@ class Snapshots:
         if application.disk_machine is None:
             return application.snapshot(meta.index)
         flush = application.checkpoint(meta.index, meta.term)
-        writer = _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
-        self._writing = writer if is_full else None
-        return writer
+        return _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
 
     def on_done(self, meta: SnapshotMeta, error: Exception | None) -> Iterator[Effect]:
         """Handle a finished or failed snapshot. On success, compact the log."""

@@ -69,19 +69,19 @@ class Restorer:
             yield from self.restore(meta)
             self._core.applied(max(meta.index, self._core.applied_index))
 
-    def repair(self, meta: SnapshotMeta) -> Iterator[Effect]:
-        """Replace a diverged state, and reapply the log after the snapshot.
-
-        A snapshot that cannot be used now is ignored, and another is requested.
-        """
+    def can_repair(self, meta: SnapshotMeta) -> bool:
+        """A snapshot that cannot be used now is ignored, and another is requested."""
         if self._snapshots.is_writing:
-            return  # that snapshot holds the diverged state, and could overwrite this one
+            return False  # that snapshot holds the diverged state, and could overwrite this one
         if meta.index + 1 < self._core.first_index or meta.index <= self._snapshots.index:
-            return
+            return False
         if meta.index < (self._state_repair.wrong_since or 0):
-            return  # the node would apply the same entry again, with the same code
-        if meta.index > min(self._applier.applied_index + self._applier.unapplied_entries, self._core.persisted_index):
-            return  # its last entry may not be written here yet
+            return False  # the node would apply the same entry again, with the same code
+        committed_index = self._applier.applied_index + self._applier.unapplied_entries
+        return meta.index <= min(committed_index, self._core.persisted_index)  # its last entry is written here
+
+    def repair(self, meta: SnapshotMeta) -> Iterator[Effect]:
+        """Replace a diverged state, and reapply the log after the snapshot, which `can_repair`."""
         yield Persist(Write(install=meta))
         self._snapshots.meta = meta
         self._core.applied(meta.index)

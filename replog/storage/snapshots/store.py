@@ -191,21 +191,9 @@ class SnapshotStore:
 
         An exception from `writer` propagates, and leaves no file.
         """
-        key = (meta.index, meta.term)
-        path = self._path(key)
-        temporary = path + ".tmp"
+        path = self._path((meta.index, meta.term))
         try:
-            if self._fs.exists(temporary):
-                self._fs.remove(temporary)
-            file = self._fs.create(temporary)
-            try:
-                header = self._fill(file, meta, writer)
-            except BaseException:
-                file.close()
-                with suppress(OSError):  # removed at the next open too
-                    self._fs.remove(temporary)
-                raise
-            file.close()
+            temporary, header = write_file(self._fs, path, meta, writer, self._new_sink)
             self._publish(temporary, header)
         except OSError as error:
             raise storage_error(error, f"{path}: writing the snapshot") from error
@@ -213,19 +201,9 @@ class SnapshotStore:
             self._sink = None
         return header.meta
 
-    def _fill(self, file: File, meta: SnapshotMeta, writer: SnapshotWriter) -> SnapshotHeader:
-        """Write the body, then the header before it, then sync."""
-        offset = header_bytes(meta)
-        write_all(file, bytes(offset), 0)
+    def _new_sink(self, file: File, offset: int) -> BodySink:
         sink = self._sink = BodySink(file, offset)
-        with io.BufferedWriter(sink, BUFFER_BYTES) as buffered:
-            writer.write(cast("BinaryIO", buffered))
-        written = replace(meta, size_bytes=sink.size_bytes)
-        head = encode_header(written, sink.checksum)
-        assert len(head) == offset
-        write_all(file, head, 0)
-        file.sync()
-        return SnapshotHeader(written, sink.checksum, offset)
+        return sink
 
     def _publish(self, path: str, header: SnapshotHeader) -> None:
         """Rename a complete, synced file into place, and prune old snapshots."""
@@ -344,6 +322,33 @@ class SnapshotStore:
     def close(self) -> None:
         """Close the files. An incoming transfer resumes after a restart."""
         self._arrivals.close()
+
+
+def write_file(
+    fs: FileSystem, path: str, meta: SnapshotMeta, writer: SnapshotWriter, new_sink: Callable[[File, int], BodySink]
+) -> tuple[str, SnapshotHeader]:
+    """Write and sync a temporary file, to be renamed to `path`. A failure leaves none."""
+    temporary, offset = path + ".tmp", header_bytes(meta)
+    if fs.exists(temporary):
+        fs.remove(temporary)
+    file = fs.create(temporary)
+    try:
+        write_all(file, bytes(offset), 0)
+        sink = new_sink(file, offset)
+        with io.BufferedWriter(sink, BUFFER_BYTES) as buffered:
+            writer.write(cast("BinaryIO", buffered))
+        written = replace(meta, size_bytes=sink.size_bytes)
+        head = encode_header(written, sink.checksum)
+        assert len(head) == offset
+        write_all(file, head, 0)
+        file.sync()
+    except BaseException:
+        file.close()
+        with suppress(OSError):  # removed at the next open too
+            fs.remove(temporary)
+        raise
+    file.close()
+    return temporary, SnapshotHeader(written, sink.checksum, offset)
 
 
 def _check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:

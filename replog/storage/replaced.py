@@ -1,0 +1,70 @@
+"""The directory `replaced`: states that a peer's snapshot has replaced, which may be last copies.
+
+Each is an ordinary snapshot file, which a restore accepts. There is one for each `Reason`, and the
+next one replaces it atomically. The node never reads them, and earlier releases ignore them.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from enum import Enum
+from typing import Final
+
+from replog.filesystem import FileSystem, join
+from replog.storage.repairs import Repair
+from replog.storage.snapshots.files import BodySink
+from replog.storage.snapshots.store import write_file
+from replog.types import SnapshotMeta, SnapshotWriter
+
+DIRECTORY: Final = "replaced"
+KIND: Final = "state_kept"
+"""Not a `RepairKind`, because those are counted and raise an alert."""
+
+
+class Reason(Enum):
+    """The name is that of the file, and the value says why the state was replaced."""
+
+    DIVERGED = "it differed from the other nodes' or from this node's record"
+    UNCOMPARED = "that peer may have applied the same commands with other code"
+    BEHIND = "it was behind, and no majority was there to confirm the snapshot"
+
+
+class ReplacedStates:
+    def __init__(self, fs: FileSystem, data_directory: str) -> None:
+        self._fs = fs
+        self._directory = join(data_directory, DIRECTORY)
+        for reason in Reason:
+            self._remove(f"{self.path(reason)}.tmp")
+        self._known = [reason for reason in Reason if self.has(reason)]
+        """Spares `notes` the disk if nothing was kept."""
+
+    def path(self, reason: Reason) -> str:
+        return join(self._directory, f"{reason.name.lower()}.snap")
+
+    def has(self, reason: Reason) -> bool:
+        with suppress(OSError):
+            return self._fs.exists(self.path(reason))
+        return False
+
+    def write(self, reason: Reason, meta: SnapshotMeta, writer: SnapshotWriter) -> None:
+        """Durable on return. Raises `OSError`, or what `writer` raises."""
+        self._fs.make_dirs(self._directory)
+        temporary, _ = write_file(self._fs, self.path(reason), meta, writer, BodySink)
+        self._fs.rename(temporary, self.path(reason))
+        self._known = [each for each in Reason if each is reason or each in self._known]
+        self._fs.sync_dir(self._directory)
+
+    def remove(self, reason: Reason) -> None:
+        self._remove(self.path(reason))
+
+    def _remove(self, path: str) -> None:
+        with suppress(OSError):
+            if self._fs.exists(path):
+                self._fs.remove(path)
+
+    def describe(self, reason: Reason) -> str:
+        return f"{self.path(reason)} holds the state that a peer's snapshot has replaced: {reason.value}."
+
+    def notes(self) -> tuple[Repair, ...]:
+        """For the status, until the operator deletes the files."""
+        return tuple(Repair(KIND, self.describe(reason)) for reason in self._known if self.has(reason))
