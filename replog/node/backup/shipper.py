@@ -454,7 +454,7 @@ class _Tenure:
 
     async def _renew_snapshot(self) -> None:
         """Upload a snapshot on request, for retention, or if the log after the last one is long."""
-        folder, index = self._folder, self.index
+        folder, index, newest = self._folder, self.index, self._snapshot
         parts = await self._worker.run(self._newest_chain, folder)
         if not parts or parts[-1].last_index < index:
             self._snapshot = ""  # a file was deleted; upload its entries again
@@ -474,6 +474,8 @@ class _Tenure:
                 if "upload" in self.errors:
                     return
                 await asyncio.sleep(_POLL_SECONDS)
+            if self._snapshot != newest:  # after a gap, the log does not lead to this one
+                return
             # At the same index it must sort after the last one, and not overwrite it: the fault may
             # be in the link to the store, and that file intact.
             is_repeat = export.manifest.last_index == snapshot.last_index

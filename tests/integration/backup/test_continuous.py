@@ -375,6 +375,24 @@ async def test_a_gap_from_an_outage_hides_no_other_loss(loss, tmp_path, outage):
         assert "restore points were lost" in node.status().backup.gap
 
 
+async def test_a_snapshot_that_was_waiting_for_the_log_does_not_turn_a_gap_into_a_defect(tmp_path):
+    async with nodes(1, backup_to=tmp_path, **NEVER, **COMPACTING) as cluster:
+        await shipped(node := await cluster.leader())
+        tenure, writer = node._shipper._tenure, Writer()
+        await until(lambda: not tenure._is_due.is_set())
+        for _ in range(4):
+            await writer.write(node, 50, b"x" * 100)
+        tenure._needs_snapshot = True
+        renewal = asyncio.create_task(tenure._renew_snapshot())
+        await until(lambda: node.status().first_index > tenure.index + 1)
+        await shipped(node)
+        await renewal
+        await tenure._check_history()
+
+        assert Catalog(tmp_path).verify().defects == ()
+        assert node.status().backup.gaps == 1
+
+
 async def test_a_backup_that_vanishes_with_its_leader_is_reported_by_the_others(tmp_path):
     store = tmp_path / "store"
     async with nodes(3, backup_to=store, **OFTEN) as cluster:
