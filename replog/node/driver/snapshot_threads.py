@@ -72,7 +72,10 @@ class SnapshotThreads:
             )
         except Exception as error:  # noqa: BLE001 - not fatal: the snapshot is retried later
             failure = error
-            self.has_failed_locally |= isinstance(error, LocalFailure)
+            if isinstance(error, LocalFailure):
+                self.has_failed_locally = True
+            else:
+                _drop_tracebacks(error)
             is_logged = isinstance(error, StateMachineFailed | LocalFailure)
             if self._replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures
                 logger.warning(
@@ -104,3 +107,11 @@ class SnapshotThreads:
         with self._replica.storage.open_snapshot(meta) as body:
             self._replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)
         self._replica.application.checkpoint_now(meta.index, meta.term)
+
+
+def _drop_tracebacks(error: BaseException | None) -> None:
+    """They would keep a failed snapshot's view of the state, and so its memory or files."""
+    while error is not None and error.__traceback__ is not None:
+        error.__traceback__ = None
+        _drop_tracebacks(error.__cause__)
+        error = error.__context__

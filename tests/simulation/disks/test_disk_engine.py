@@ -89,6 +89,24 @@ async def test_a_corrupt_file_is_repaired_from_a_peer(pattern):
         assert repairs(cluster.nodes[victim])["state_rebuilt"] == 1
 
 
+@pytest.mark.parametrize("step", ["checkpoint", "file"])
+@virtual
+async def test_a_snapshot_without_space_keeps_no_files_from_being_deleted(step, caplog):
+    caplog.set_level("CRITICAL", "replog")  # a captured record would keep the traceback
+    async with cluster_of(DiskKeyValueStore, count=1) as cluster:
+        await whole(cluster)
+        node = cluster.nodes["n1"]
+        await node.propose(encode_put(b"k", bytes(500_000)))
+        cluster.disks["n1"].space = lambda _: None
+        cluster.disks["n1"].room_bytes = 100_000
+        with patch.object(Database, "free_bytes", return_value=0 if step == "checkpoint" else 2**30):
+            with pytest.raises(ReplogError, match="no space"):
+                await node.take_snapshot()
+            await asyncio.sleep(0.1)
+
+        assert not node.state_machine.versions.database._views
+
+
 @virtual
 async def test_a_checkpoint_without_space_is_repeated():
     async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
