@@ -404,9 +404,11 @@ class Auditor(Audit):
         if majority is None:
             held = {node for node, each in trust.reports().items() if not each.verified_index}
             held |= {self._node_id} if trust.is_held else set()
+            # A voter that has skipped this digest may complete the majority with its next one.
+            incomplete = [each for each in verdicts if not voters <= {*each.right, *each.wrong}]
             for each in verdicts:
                 if each.has_majority or not each.right or not held.issuperset(each.wrong):  # otherwise they stop
-                    is_complete = voters <= {*each.right, *each.wrong}
+                    is_complete = not incomplete if each.has_majority else each not in incomplete
                     self.disputes.note(replace(each, has_majority=False), trust.now_ticks, is_complete=is_complete)
             return [replace(each, right=()) if each.has_majority else each for each in verdicts]
         for each in verdicts:

@@ -9,11 +9,21 @@ import pytest
 import replog
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
+from replog.replica.audit.digester import Digester
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
-from tests.simulation.audit.support import KINDS, Counters, as_custom, as_object, as_sqlite, doubles_seven, same
+from tests.simulation.audit.support import (
+    KINDS,
+    Counters,
+    as_custom,
+    as_object,
+    as_sqlite,
+    doubles_seven,
+    refuses_seven,
+    same,
+)
 from tests.simulation.disks.support import FAST, until, virtual, whole
 
 with_digest = pytest.mark.parametrize("kind", [as_object, as_sqlite])
@@ -47,6 +57,21 @@ async def test_a_difference_that_a_clean_stop_has_stored_is_repaired_after_the_r
         await cluster.stop()
         assert not await cluster.deploy(same)
         assert await cluster.totals() == {7}
+
+
+@virtual
+async def test_a_voter_that_has_skipped_a_digest_causes_no_dispute(monkeypatch, caplog):
+    cluster = Counters(as_object, cluster_options={**FAST, "state_digest_entries": 1})
+    cluster.rules["n3"] = refuses_seven
+    monkeypatch.setattr(Digester, "is_spare", lambda self: HOST.get().name != "n2" and not self.is_busy)
+    async with cluster:
+        if (leader := (await whole(cluster))[0]) != "n1":
+            await cluster.nodes[leader].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        await cluster.add(7)
+        await asyncio.sleep(5)
+        assert await cluster.totals() == {7}
+    assert "none has a majority" not in caplog.text
 
 
 @virtual
