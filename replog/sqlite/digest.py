@@ -181,6 +181,6 @@ def _digest_rows(
 
 def _checksum(values: Iterable[Any]) -> int:
     checksum = 0
-    for value in values:
-        checksum = crc32(_encode(value), checksum)
+    for encoded in map(_encode, values):
+        checksum = crc32(encoded, checksum)
     return checksum

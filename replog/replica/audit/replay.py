@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import islice
 from typing import Final
 from zlib import crc32
@@ -27,9 +28,10 @@ _LOCATING_SECONDS: Final = 0.2
 
 def recorded(parts: Parts) -> dict[int, int]:
     """`parts` in the form of `Mark.parts`."""
-    return {_key(name): value for name, value in islice(parts.items(), PARTS_MAX)}
+    return dict(zip(map(_key, islice(parts, PARTS_MAX)), parts.values(), strict=False))
 
 
+@lru_cache(maxsize=4 * PARTS_MAX)
 def _key(name: str) -> int:
     return crc32(name.encode(errors="replace"))
 
