@@ -72,8 +72,8 @@ if TYPE_CHECKING:
     from replog.objects.binding import named
     from replog.objects.changes import Change
     from replog.objects.declarations import migration, removed, renamed_from
+    from replog.objects.encoding.scalars import register_type
     from replog.objects.replicated import Replicated, command, query
-    from replog.objects.scalars import register_type
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
     from replog.statemachine import (
         BytesSnapshot,

@@ -504,12 +504,12 @@ def internal_hooks(machine: object) -> BuiltInStateMachine:
 
 
 class VersionedStateMachine(BuiltInStateMachine):
-    """A state machine that supports rolling application upgrades (`replog.objects.versions`)."""
+    """A state machine that supports rolling application upgrades (`evolution.versions`)."""
 
     @property
     @abstractmethod
     def description(self) -> str:
-        """A description of its schema, for display and for `replog.objects.versions.are_alike`."""
+        """A description of its schema, for display and for `evolution.versions.are_alike`."""
 
     @abstractmethod
     def known_commands(self) -> bytes:

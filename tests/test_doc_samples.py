@@ -19,7 +19,7 @@ from types import SimpleNamespace
 import pytest
 
 import replog
-from replog.objects.annotations import parse_source
+from replog.objects.encoding.annotations import parse_source
 from replog.server import config_file
 from replog.server.local import LocalCluster
 from replog.testing.shell import VirtualCluster, run

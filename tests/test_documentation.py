@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.objects.annotations import parse_source
+from replog.objects.encoding.annotations import parse_source
 from tests import ROOT
 
 PAGES = (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md")))

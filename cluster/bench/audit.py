@@ -21,8 +21,8 @@ from replog.cluster_version import NEWEST_VERSION
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.objects.calls import encode
+from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
-from replog.objects.versions import Announcement
 from replog.replica.audit.digester import interval_between
 from replog.server.local_files import free_ports
 from replog.sqlite import Database, SQLiteStateMachine

@@ -47,7 +47,7 @@ def check(
     memory. Against a cluster, it compares schemas. Exits with 1 if a change can stop a node or
     change stored data.
     """
-    from replog.objects.compatibility import Finding
+    from replog.objects.evolution.compatibility import Finding
     from replog.server.upgrade_check import check_cluster, check_directory, trial_machine
 
     try:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from replog.client.old_status import completed
 from replog.config import MIB
 from replog.deprecated import attributes
-from replog.objects.versions import are_alike
+from replog.objects.evolution.versions import are_alike
 from replog.security.description import WARNING_DAYS, remaining
 
 _BACKUP_DELAY_SECONDS: Final = 7.0

@@ -1,7 +1,7 @@
 """Wakes callers that wait for a query of a replicated object to become true.
 
-It also tracks whether this node's commands are announced (`replog.objects.versions`), which calls
-must wait for.
+It also tracks whether this node's commands are announced (`replog.objects.evolution.versions`),
+which calls must wait for.
 """
 
 from __future__ import annotations

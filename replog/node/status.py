@@ -178,7 +178,7 @@ class NodeStatus:
 
 
 def machine_name(state_machine: StateMachine) -> str:
-    """A readable name, also used to compare nodes (`replog.objects.versions.are_alike`)."""
+    """A readable name, also used to compare nodes (`evolution.versions.are_alike`)."""
     if isinstance(state_machine, VersionedStateMachine):
         return state_machine.description
     kind = type(state_machine)

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 from replog._exports import lazy
 from replog.objects.binding import named
 from replog.objects.declarations import migration, removed, renamed_from
+from replog.objects.encoding.scalars import register_type
 from replog.objects.recipes import Counter, Dict, Job, Queue, Set
 from replog.objects.replicated import Replicated, command, query
-from replog.objects.scalars import register_type
 
 if TYPE_CHECKING:
     from replog.objects.changes import Change, Changes

@@ -6,11 +6,11 @@
 
 A command's tag is its name and a fingerprint of its parameter types. Changing the parameters
 therefore creates a different command, which old and new nodes cannot confuse
-(`replog.objects.versions`).
+(`replog.objects.evolution.versions`).
 
 From cluster version 4 on, callers make *exact* calls, whose tag ends with `!`. Their arguments,
-result and exception arrive unchanged (`replog.objects.values`). *Plain* calls are those of earlier
-releases, and keep their rules: msgspec converts each value to its declared type.
+result and exception arrive unchanged (`replog.objects.encoding.values`). *Plain* calls are those of
+earlier releases, and keep their rules: msgspec converts each value to its declared type.
 
 Programs of those releases rely on that conversion. So a value that does not have its declared type
 is converted for an exact call too, with a `DeprecationWarning`: an argument by the caller, and a
@@ -33,8 +33,8 @@ import msgspec
 from replog.cluster_version import VERSION_5
 from replog.deprecated.aliases import warn, warn_about
 from replog.errors import WrongClass
-from replog.objects import records, scalars, tags
-from replog.objects.annotations import (
+from replog.objects.encoding import records, scalars, tags
+from replog.objects.encoding.annotations import (
     Variables,
     check_keys,
     has_floats,
@@ -42,12 +42,12 @@ from replog.objects.annotations import (
     method_types,
     type_variables,
 )
-from replog.objects.conversion import result_upgrader
-from replog.objects.converters import MAPPINGS, ORDERED, UNORDERED, Mismatch
+from replog.objects.encoding.conversion import result_upgrader
+from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Mismatch
+from replog.objects.encoding.shapes import Command, shape_of
+from replog.objects.encoding.survey import PLAIN, field_names
+from replog.objects.encoding.values import Codec, decode_extension, describe
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
-from replog.objects.shapes import Command, shape_of
-from replog.objects.survey import PLAIN, field_names
-from replog.objects.values import Codec, decode_extension, describe
 from replog.validation.arguments import WrongArgument
 
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -12,15 +12,15 @@ from typing import Any, Final, Self
 import msgspec
 
 from replog.errors import IndexUnknown, QueryFailed
-from replog.objects import tags
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import CallDecoder, Method, methods_of
-from replog.objects.compatibility import decode_call
-from replog.objects.lineage import CallReader, former_names
+from replog.objects.encoding import tags
+from replog.objects.encoding.schema import names_in, split
+from replog.objects.encoding.values import Codec
+from replog.objects.evolution.compatibility import decode_call
+from replog.objects.evolution.lineage import CallReader, former_names
+from replog.objects.evolution.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.objects.replicated import Replicated
-from replog.objects.schema import names_in, split
-from replog.objects.values import Codec
-from replog.objects.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
 from replog.validation.arguments import WrongArgument, check_number
 

@@ -23,15 +23,15 @@ from zlib import crc32
 import msgspec
 
 from replog.cluster_version import VERSION_7
-from replog.objects import tags
-from replog.objects.compatibility import Code
-from replog.objects.lineage import Generation, Lineage
-from replog.objects.records import UNSET_KEY
-from replog.objects.schema import current_name, differences, members
-from replog.objects.shapes import Shape
+from replog.objects.encoding import tags
+from replog.objects.encoding.records import UNSET_KEY
+from replog.objects.encoding.schema import current_name, differences, members
+from replog.objects.encoding.shapes import Shape
+from replog.objects.encoding.values import Codec, parts
+from replog.objects.evolution.compatibility import Code
+from replog.objects.evolution.lineage import Generation, Lineage
+from replog.objects.evolution.versions import Record, Versions
 from replog.objects.state import Attributes
-from replog.objects.values import Codec, parts
-from replog.objects.versions import Record, Versions
 from replog.statemachine import Digest, Parts
 
 _PLAIN: Final = frozenset({str, int, bytes, bool, type(None)})

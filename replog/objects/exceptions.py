@@ -23,8 +23,8 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import CommandFailed, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
-from replog.objects.records import cached_per_class, field_names
-from replog.objects.values import Codec
+from replog.objects.encoding.records import cached_per_class, field_names
+from replog.objects.encoding.values import Codec
 from replog.text.escaping import readable
 
 Scope = Mapping[str, Any]

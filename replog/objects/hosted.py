@@ -11,16 +11,16 @@ import msgspec
 
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import SnapshotDamaged, WrongClass
-from replog.objects import tags
-from replog.objects.annotations import has_floats
 from replog.objects.binding import Applying, Binding
 from replog.objects.calls import CallDecoder, Method, methods_of
-from replog.objects.copying import Copier
-from replog.objects.imprint import Imprint
+from replog.objects.encoding import tags
+from replog.objects.encoding.annotations import has_floats
+from replog.objects.encoding.survey import has_more_values
 from replog.objects.replicated import Replicated, set_state
+from replog.objects.rollback.copying import Copier
+from replog.objects.rollback.imprint import Imprint
+from replog.objects.rollback.undo import ShadowCopy
 from replog.objects.state import SMALL, Attributes, StateCodec
-from replog.objects.survey import has_more_values
-from replog.objects.undo import ShadowCopy
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.loggers import named_logger
 

@@ -1,8 +1,8 @@
 """The state machine that hosts replicated objects.
 
-Its state consists of all objects and the admitted commands (`replog.objects.versions`). A snapshot
-encodes it synchronously, which takes about 50 ms for a million small items. For larger states,
-write a `StateMachine`.
+Its state consists of all objects and the admitted commands (`replog.objects.evolution.versions`). A
+snapshot encodes it synchronously, which takes about 50 ms for a million small items. For larger
+states, write a `StateMachine`.
 """
 
 from __future__ import annotations
@@ -25,22 +25,15 @@ from replog.errors import (
     UpgradePending,
     WrongClass,
 )
-from replog.objects.announcements import Announcements, advertisement
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import EXACT, CallDecoder, Method, encode, is_exact, is_of_result, tag_of
-from replog.objects.compatibility import Code, decode_call
 from replog.objects.declarations import Declaration
 from replog.objects.digest import Digests
-from replog.objects.exceptions import with_details, without_details
-from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
-from replog.objects.lineage import Lineage
-from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
-from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.objects.recipes.queue import Queue
-from replog.objects.replicated import Replicated
-from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
-from replog.objects.values import describe
-from replog.objects.versions import (
+from replog.objects.encoding.values import describe
+from replog.objects.evolution.announcements import Announcements, advertisement
+from replog.objects.evolution.compatibility import Code, decode_call
+from replog.objects.evolution.lineage import Lineage
+from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
     Announcement,
     Versions,
@@ -49,6 +42,13 @@ from replog.objects.versions import (
     object_of,
     targets_of,
 )
+from replog.objects.exceptions import with_details, without_details
+from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
+from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
+from replog.objects.recipes.locks import LOCKS_NAME, Locks
+from replog.objects.recipes.queue import Queue
+from replog.objects.replicated import Replicated
+from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
 from replog.statemachine import CommandError, Digest, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable

@@ -1,7 +1,8 @@
 """The snapshot of a node's objects.
 
 Format 3 holds a recorded schema, and is written once cluster version 4 has recorded one. The state
-is stored in that schema, whichever version of the application wrote it (`replog.objects.lineage`).
+is stored in that schema, whichever version of the application wrote it
+(`replog.objects.evolution.lineage`).
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotDamaged
-from replog.objects import remedies
 from replog.objects.calls import encode
-from replog.objects.compatibility import Code
-from replog.objects.conversion import always, never
-from replog.objects.schema import differences
+from replog.objects.encoding.conversion import always, never
+from replog.objects.encoding.schema import differences
+from replog.objects.evolution import remedies
+from replog.objects.evolution.compatibility import Code
+from replog.objects.evolution.versions import Versions
 from replog.objects.state import Attributes
-from replog.objects.versions import Versions
 
 FORMAT: Final = 3
 _WITHOUT_SCHEMA: Final = 2

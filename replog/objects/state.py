@@ -1,11 +1,11 @@
 """Serialization of an object's state.
 
 The state is every attribute that `__init__` sets. Attributes are decoded by their type
-(`replog.objects.annotations`) and restored unchanged (`replog.objects.values`). Before cluster
-version 4, snapshots have no type tags, so a state that needs them is refused.
+(`replog.objects.encoding.annotations`) and restored unchanged (`replog.objects.encoding.values`).
+Before cluster version 4, snapshots have no type tags, so a state that needs them is refused.
 
-An attribute that is missing from a snapshot gets its initial value. `replog.objects.lineage`
-handles the other differences between application versions.
+An attribute that is missing from a snapshot gets its initial value.
+`replog.objects.evolution.lineage` handles the other differences between application versions.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from typing import Any, Final
 import msgspec
 
 from replog.errors import SnapshotDamaged, WrongClass
-from replog.objects.annotations import attribute_types, check_constants, check_no_cache, type_variables
 from replog.objects.calls import brings_back, brings_back_tagged, comparable, encode
-from replog.objects.converters import Mismatch
+from replog.objects.encoding.annotations import attribute_types, check_constants, check_no_cache, type_variables
+from replog.objects.encoding.converters import Mismatch
+from replog.objects.encoding.survey import Survey, difference, survey
+from replog.objects.encoding.tags import is_extension
+from replog.objects.encoding.values import Codec, describe
 from replog.objects.replicated import Replicated
-from replog.objects.survey import Survey, difference, survey
-from replog.objects.tags import is_extension
-from replog.objects.values import Codec, describe
 
 Attributes = Mapping[str, msgspec.Raw]
 SMALL: Final = 10_000

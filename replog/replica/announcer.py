@@ -1,7 +1,8 @@
 """The leader logs what all members support, so that every node acts on it at the same index.
 
 In its handshake, each node advertises its cluster version (`replog.cluster_version`) and its
-application's commands (`replog.objects.versions`). The leader records the result in SYSTEM entries.
+application's commands (`replog.objects.evolution.versions`). The leader records the result in
+SYSTEM entries.
 
 The cluster version rises when every member, including learners, is connected and supports a higher
 one. A disconnected member does not count, because it may return with an older release. A node that

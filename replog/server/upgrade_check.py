@@ -25,16 +25,16 @@ from replog.errors import (
     UnknownCall,
 )
 from replog.filesystem import OS_FILE_SYSTEM, join
-from replog.objects import remedies
 from replog.objects.binding import name_in_cluster, named
 from replog.objects.calls import EXACT, encode, tag_of
-from replog.objects.compatibility import Finding, Trial
-from replog.objects.conversion import Keeps, if_rounded, never
+from replog.objects.encoding.conversion import Keeps, if_rounded, never
+from replog.objects.encoding.schema import widens
+from replog.objects.evolution import remedies
+from replog.objects.evolution.compatibility import Finding, Trial
+from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
-from replog.objects.schema import widens
 from replog.objects.snapshot import Snapshot, decode_snapshot
-from replog.objects.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.replay import Replay

@@ -30,8 +30,8 @@ from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
 from replog.client import ReplogClient
 from replog.node.node import Node
-from replog.objects import tags
 from replog.objects.binding import method_of
+from replog.objects.encoding import tags
 from replog.objects.machine import Objects
 from replog.statemachine import StateMachine
 from replog.testing.machines.agreement import check_agreement

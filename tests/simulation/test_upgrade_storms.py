@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 
-from replog.objects.versions import Versions
+from replog.objects.evolution.versions import Versions
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.upgrade_storm import upgrade_storm
 from tests.sweeps import fresh_seeds

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 import replog
-from replog.objects.annotations import parse_source
+from replog.objects.encoding.annotations import parse_source
 
 PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.ismodule(getattr(replog, name)))]
 

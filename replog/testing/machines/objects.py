@@ -7,11 +7,11 @@ from hashlib import blake2b
 from typing import Final
 
 from replog.cluster_version import NEWEST_VERSION
-from replog.objects import tags
 from replog.objects.calls import comparable
-from replog.objects.compatibility import decode_call
+from replog.objects.encoding import tags
+from replog.objects.evolution.compatibility import decode_call
+from replog.objects.evolution.versions import name_of
 from replog.objects.machine import ObjectMachine, Objects
-from replog.objects.versions import name_of
 
 _TAG: Final = re.compile(r"\w+\.\w+(:[0-9a-f]{6})?")
 

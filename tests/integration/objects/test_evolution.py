@@ -283,7 +283,9 @@ class ReorderedJobs(Jobs):
 
 @virtual
 async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names_were_recorded(monkeypatch):
-    monkeypatch.setattr("replog.objects.announcements.agreed_parameters", lambda _: {})  # as in earlier releases
+    monkeypatch.setattr(
+        "replog.objects.evolution.announcements.agreed_parameters", lambda _: {}
+    )  # as in earlier releases
     async with Fleet(named_as("Jobs", Jobs), count=1, cluster_version_max=3) as fleet:
         await fleet.nodes["n1"].call(Jobs().add, "backup", "ann")
         with pytest.raises(IncompatibleSchema, match=r"could be misassigned.*keyword-only"):

@@ -15,8 +15,8 @@ import pytest
 
 import replog
 from replog.errors import IncompatibleSchema, UpgradePending
+from replog.objects.encoding.shapes import default_limits
 from replog.objects.machine import ObjectMachine
-from replog.objects.shapes import default_limits
 from tests.integration.objects.test_evolution import virtual
 from tests.unit.objects.releases import Fleet
 
@@ -228,7 +228,7 @@ def as_in_earlier_releases():
     def single_values(defaults):
         return default_limits({name: each for name, each in defaults.items() if each is None})
 
-    return patch("replog.objects.shapes.default_limits", single_values)
+    return patch("replog.objects.encoding.shapes.default_limits", single_values)
 
 
 @virtual

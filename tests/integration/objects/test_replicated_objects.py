@@ -15,7 +15,7 @@ import replog
 from replog.errors import ApplicationOutdated, CommandFailed, QueryFailed, UpgradePending
 from replog.objects import Counter
 from replog.objects.calls import encode
-from replog.objects.versions import Announcement
+from replog.objects.evolution.versions import Announcement
 from replog.replica.sessions.format import VERSIONS
 from replog.testing.shell import VirtualCluster, run
 from tests import ROOT

@@ -14,7 +14,7 @@ import pytest
 
 import replog
 from replog.errors import WrongClass
-from replog.objects.annotations import attribute_types
+from replog.objects.encoding.annotations import attribute_types
 from replog.objects.machine import ObjectMachine
 from tests.unit.objects.samples import Accounts, Flags, alone, apply, snapshot
 

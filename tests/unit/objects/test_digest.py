@@ -11,8 +11,8 @@ import pytest
 import replog
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects.calls import encode
+from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
-from replog.objects.versions import Announcement
 from replog.statemachine import finish
 
 

@@ -15,7 +15,7 @@ from replog.cluster_version import VERSION_5
 from replog.errors import WrongClass
 from replog.objects.binding import method_of
 from replog.objects.hosted import CHECKED_CALLS
-from replog.objects.imprint import Imprint
+from replog.objects.rollback.imprint import Imprint
 from tests.unit.objects.samples import alone, apply, snapshot
 from tests.unit.objects.test_rollback import CHANGES, Store
 from tests.unit.objects.value_samples import exact

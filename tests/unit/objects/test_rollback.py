@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import replog
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_4, VERSION_5
-from replog.objects.survey import survey
+from replog.objects.encoding.survey import survey
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import alone, apply
 from tests.unit.objects.value_samples import exact

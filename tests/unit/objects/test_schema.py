@@ -19,11 +19,11 @@ from msgspec.msgpack import decode, encode
 import replog
 from replog.errors import WrongClass
 from replog.objects import Counter
-from replog.objects.conversion import UnknownField, downgrader, upgrade_large
+from replog.objects.encoding.conversion import UnknownField, downgrader, upgrade_large
+from replog.objects.encoding.schema import bare, differences
+from replog.objects.encoding.shapes import shape_of
+from replog.objects.encoding.values import Codec
 from replog.objects.machine import ObjectMachine
-from replog.objects.schema import bare, differences
-from replog.objects.shapes import shape_of
-from replog.objects.values import Codec
 
 
 def shape(hint):

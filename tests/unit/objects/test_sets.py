@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 import replog
-from replog.objects.copying import Copier
+from replog.objects.rollback.copying import Copier
 from replog.statemachine import CommandError
 from replog.testing import check_state_machine, encode_call
 from tests.unit.objects.samples import alone, apply, encoded, snapshot

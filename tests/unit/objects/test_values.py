@@ -20,10 +20,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.errors import WrongClass
-from replog.objects import tags
-from replog.objects.scalars import register_type
-from replog.objects.shapes import shape_of, type_of
-from replog.objects.values import Codec, describe
+from replog.objects.encoding import tags
+from replog.objects.encoding.scalars import register_type
+from replog.objects.encoding.shapes import shape_of, type_of
+from replog.objects.encoding.values import Codec, describe
 from tests.unit.objects.value_samples import (
     LEAVES,
     Access,

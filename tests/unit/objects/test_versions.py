@@ -15,8 +15,8 @@ import replog
 from replog.errors import ApplicationOutdated
 from replog.objects.binding import method_of
 from replog.objects.calls import encode
+from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
-from replog.objects.versions import Announcement
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import snapshot
 

@@ -21,8 +21,8 @@ import pydantic
 from hypothesis import strategies as st
 
 import replog
-from replog.objects.records import field_names
-from replog.objects.scalars import register_type
+from replog.objects.encoding.records import field_names
+from replog.objects.encoding.scalars import register_type
 
 T = TypeVar("T")
 register_type(Fraction, str, encode=str, decode=Fraction)

@@ -16,12 +16,11 @@ from msgspec import Raw
 
 from replog.cluster_version import VERSION_5
 from replog.errors import IncompatibleSchema
-from replog.objects import remedies, tags
 from replog.objects.calls import EXACT, Method, is_exact
-from replog.objects.conversion import Convert, always, downgrader, int_keeper
-from replog.objects.defaults import is_compound
-from replog.objects.lineage import CallReader, Generation, Lineage, check_names
-from replog.objects.schema import (
+from replog.objects.encoding import tags
+from replog.objects.encoding.conversion import Convert, always, downgrader, int_keeper
+from replog.objects.encoding.defaults import is_compound
+from replog.objects.encoding.schema import (
     Schema,
     accepts,
     added_defaults,
@@ -33,8 +32,10 @@ from replog.objects.schema import (
     split,
     widens,
 )
-from replog.objects.shapes import Command, Shape, extends
-from replog.objects.versions import Announcement, Tag, Versions, name_of, object_of
+from replog.objects.encoding.shapes import Command, Shape, extends
+from replog.objects.evolution import remedies
+from replog.objects.evolution.lineage import CallReader, Generation, Lineage, check_names
+from replog.objects.evolution.versions import Announcement, Tag, Versions, name_of, object_of
 from replog.types import Index
 
 

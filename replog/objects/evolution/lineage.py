@@ -1,7 +1,7 @@
 """The versions of one object that an application contains, and the conversions between them.
 
 Every node must run the same commands on the same state at each log index, whichever version of the
-application it has. So a version takes effect at one index (`replog.objects.versions`):
+application it has. So a version takes effect at one index (`replog.objects.evolution.versions`):
 
 - Before it, the recorded schema is authoritative. New code may hold the state under new names, but
   attributes and fields that it added are *provisional*: their values depend on where this node
@@ -25,10 +25,11 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, WrongClass
-from replog.objects import remedies, tags
 from replog.objects.binding import Applying, check_object
 from replog.objects.calls import Method, encode
-from replog.objects.conversion import (
+from replog.objects.declarations import declared, migrations_of
+from replog.objects.encoding import tags
+from replog.objects.encoding.conversion import (
     Convert,
     Keeps,
     UnknownField,
@@ -40,14 +41,14 @@ from replog.objects.conversion import (
     upgrade_large,
     upgrader,
 )
-from replog.objects.declarations import declared, migrations_of
+from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
+from replog.objects.encoding.shapes import Shape, default_limits, shape_of
+from replog.objects.evolution import remedies
+from replog.objects.evolution.initial_values import InitialValue
+from replog.objects.evolution.versions import Stored
 from replog.objects.hosted import Hosted
-from replog.objects.initial_values import InitialValue
 from replog.objects.replicated import Replicated, set_state
-from replog.objects.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
-from replog.objects.shapes import Shape, default_limits, shape_of
 from replog.objects.state import Attributes
-from replog.objects.versions import Stored
 from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 
@@ -198,7 +199,7 @@ class Lineage:
         return next((each for each in self.generations if each.base <= version <= each.schema.version), None)
 
     def holding(self, stored: Stored | None) -> Generation:
-        """The class for a state that has passed `replog.objects.compatibility.refusals`."""
+        """The class for a state that has passed `evolution.compatibility.refusals`."""
         found = self.at(stored.version) if stored is not None else self.newest
         assert found is not None
         return found

@@ -13,13 +13,13 @@ from typing import Any, Final
 
 from msgspec import Raw
 
-from replog.objects import tags
-from replog.objects.annotations import has_sets
 from replog.objects.calls import comparable
-from replog.objects.conversion import downgrader, upgrader
-from replog.objects.schema import bare
-from replog.objects.shapes import Shape
-from replog.objects.values import Codec
+from replog.objects.encoding import tags
+from replog.objects.encoding.annotations import has_sets
+from replog.objects.encoding.conversion import downgrader, upgrader
+from replog.objects.encoding.schema import bare
+from replog.objects.encoding.shapes import Shape
+from replog.objects.encoding.values import Codec
 
 _DIGEST_BYTES: Final = 8
 _VALUE_BYTES_MAX: Final = 1_000

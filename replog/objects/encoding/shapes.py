@@ -1,8 +1,8 @@
 """Shapes: portable schemas of types, which describe their valid encodings.
 
-Nodes exchange the shapes of their commands' parameters (`replog.objects.versions`). A node can then
-validate a call of another application version exactly as that version would, without having its
-classes.
+Nodes exchange the shapes of their commands' parameters (`replog.objects.evolution.versions`). A
+node can then validate a call of another application version exactly as that version would, without
+having its classes.
 
 A shape is a list of a type name, its constraints and the nested shapes::
 
@@ -21,9 +21,9 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect as types
 
-from replog.objects import tags
 from replog.objects.declarations import declared
-from replog.objects.defaults import default_text, field_defaults
+from replog.objects.encoding import tags
+from replog.objects.encoding.defaults import default_text, field_defaults
 
 Shape = list[Any]
 RECORDS: Final = ("Map", "Fields")

@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, ge
 
 import msgspec
 
-from replog.objects.generics import class_variables, substitute
+from replog.objects.encoding.generics import class_variables, substitute
 
 _R = TypeVar("_R")
 UNSET_KEY: Final = "__unset__"

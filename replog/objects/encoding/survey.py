@@ -19,10 +19,10 @@ from operator import attrgetter
 from sys import getrefcount
 from typing import Any, Final
 
-from replog.objects.converters import PLAIN as PLAIN
-from replog.objects.records import field_names as field_names
-from replog.objects.records import is_frozen, is_record
-from replog.objects.scalars import REGISTERED
+from replog.objects.encoding.converters import PLAIN as PLAIN
+from replog.objects.encoding.records import field_names as field_names
+from replog.objects.encoding.records import is_frozen, is_record
+from replog.objects.encoding.scalars import REGISTERED
 
 Survey = dict[str, set[object]]
 """For each path, the types of its values and the time zones of its times."""

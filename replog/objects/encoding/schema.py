@@ -1,7 +1,8 @@
 """The schema of an application, and the differences between two versions of a shape.
 
 The attributes of an object and the parameters of a method are each described as a record
-(`replog.objects.shapes`), so one comparison and one conversion serve them and their nested fields.
+(`replog.objects.encoding.shapes`), so one comparison and one conversion serve them and their nested
+fields.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
-from replog.objects.shapes import RECORDS, Shape
+from replog.objects.encoding.shapes import RECORDS, Shape
 
 _ALIASES: Final = {"VarTuple": "List", "FrozenSet": "Set", "ByteArray": "Bytes", "MemoryView": "Bytes"}
 _LEAVES: Final = ("Literal", "Same")
@@ -43,7 +44,7 @@ class ObjectSchema(msgspec.Struct, omit_defaults=True):
     """The version of the state after all migrations."""
     state: Shape
     initial: dict[str, bytes]
-    """Each attribute's initial value; see `replog.objects.initial_values`."""
+    """Each attribute's initial value; see `replog.objects.evolution.initial_values`."""
     methods: dict[str, MethodSchema]
     former: list[str] = []
     removed: list[str] = []

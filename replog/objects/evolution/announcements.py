@@ -11,10 +11,18 @@ import msgspec
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import encode
-from replog.objects.compatibility import Code
-from replog.objects.schema import Schema, names_in
-from replog.objects.shapes import Command
-from replog.objects.versions import Announcement, Commands, Tag, Versions, agreed_objects, agreed_parameters, targets_of
+from replog.objects.encoding.schema import Schema, names_in
+from replog.objects.encoding.shapes import Command
+from replog.objects.evolution.compatibility import Code
+from replog.objects.evolution.versions import (
+    Announcement,
+    Commands,
+    Tag,
+    Versions,
+    agreed_objects,
+    agreed_parameters,
+    targets_of,
+)
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 

@@ -2,7 +2,7 @@
 
 The shadow copy lags behind the object and replays its successful commands in batches. A command
 that raises is never replayed, so the copy holds the previous state. Each attribute is copied back,
-unless a comparison shows that it is unchanged (`replog.objects.comparison`).
+unless a comparison shows that it is unchanged (`replog.objects.rollback.comparison`).
 
 The cost is a second run of each command, memory for a second state, and a pass over the state for
 each failure. `@command(undo=False)` opts out for commands that raise before they change anything.
@@ -15,9 +15,9 @@ from collections.abc import Callable
 from typing import Any
 
 from replog.objects.calls import encode
-from replog.objects.comparison import unchanged_attributes
-from replog.objects.copying import Copier, DeepCopier
 from replog.objects.replicated import Replicated, set_state
+from replog.objects.rollback.comparison import unchanged_attributes
+from replog.objects.rollback.copying import Copier, DeepCopier
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")

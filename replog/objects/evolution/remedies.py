@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replog.objects.schema import Difference
+from replog.objects.encoding.schema import Difference
 
 _ROLLED_BACK: Final = "If this is an older version of the application, start the newer one"
 

@@ -17,7 +17,7 @@ from typing import Any, Final, get_origin
 
 import msgspec
 
-from replog.objects import records, scalars
+from replog.objects.encoding import records, scalars
 
 _SINGLE: Final = {type(None), bool, float, str, *(cls for cls, each in scalars.BY_CLASS.items() if not each.is_text)}
 _CHARACTERS_MAX: Final = 200

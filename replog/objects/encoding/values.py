@@ -1,8 +1,9 @@
 """`Codec`: encodes a value so that it arrives equal and of the same type, or refuses it.
 
 msgspec does the work for values that it encodes without loss, which is the common case. Other
-values are converted in Python (`replog.objects.converters`) and tagged (`replog.objects.tags`).
-Decoding creates only standard types and the classes that the annotation names, and imports nothing.
+values are converted in Python (`replog.objects.encoding.converters`) and tagged
+(`replog.objects.encoding.tags`). Decoding creates only standard types and the classes that the
+annotation names, and imports nothing.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ import msgspec
 from msgspec import inspect as types
 
 from replog.errors import WrongClass
-from replog.objects import records, scalars, tags
-from replog.objects.converters import (
+from replog.objects.encoding import records, scalars, tags
+from replog.objects.encoding.converters import (
     MAPPINGS,
     ORDERED,
     PLAIN,

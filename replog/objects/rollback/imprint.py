@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.objects import records
-from replog.objects.copying import IMMUTABLE
+from replog.objects.encoding import records
+from replog.objects.rollback.copying import IMMUTABLE
 
 _CONTAINER_COST: Final = 10
 """Recording a container or a record takes about as long as recording this many items."""

@@ -13,10 +13,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
-from replog.objects.records import UNSET_KEY
-from replog.objects.schema import counterpart, current_name, is_widened, members, names_in, widens
-from replog.objects.shapes import RECORDS, Shape, type_of
-from replog.objects.tags import Tagged, convert_content, number_in, write
+from replog.objects.encoding.records import UNSET_KEY
+from replog.objects.encoding.schema import counterpart, current_name, is_widened, members, names_in, widens
+from replog.objects.encoding.shapes import RECORDS, Shape, type_of
+from replog.objects.encoding.tags import Tagged, convert_content, number_in, write
 
 Convert = Callable[[Raw], Raw]
 Keeps = Callable[[int], bool] | None

@@ -16,9 +16,9 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.objects import records
-from replog.objects.converters import MAPPINGS, PLAIN
-from replog.objects.scalars import BY_CLASS
+from replog.objects.encoding import records
+from replog.objects.encoding.converters import MAPPINGS, PLAIN
+from replog.objects.encoding.scalars import BY_CLASS
 
 IMMUTABLE: Final = PLAIN | {*BY_CLASS} - {bytearray}
 

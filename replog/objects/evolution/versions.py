@@ -26,8 +26,8 @@ From cluster version 4 on, announcements also contain each member's schema:
   withdrawn as soon as one member declares it as removed, or two members would complete its calls
   with different defaults.
 - An object's state schema and version are recorded when all members agree on them. That is the
-  index at which migrations run (`replog.objects.lineage`). Until then the object gets no new
-  commands.
+  index at which migrations run (`replog.objects.evolution.lineage`). Until then the object gets no
+  new commands.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replog.cluster_version import VERSION_7
-from replog.objects.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
-from replog.objects.shapes import Command, Shape
+from replog.objects.encoding.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
+from replog.objects.encoding.shapes import Command, Shape
 
 Tag = str
 Commands = dict[Tag, Command]

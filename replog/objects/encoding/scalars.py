@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import msgspec
 
-from replog.objects.tags import Tagged, write
+from replog.objects.encoding.tags import Tagged, write
 from replog.text.loggers import named_logger
 from replog.validation.arguments import WrongArgument
 

@@ -1,6 +1,6 @@
-"""Converters between the values of one declared type and their encoding (`replog.objects.tags`).
+"""Converters between the values of one declared type and their encoding (`encoding.tags`).
 
-`replog.objects.values` builds a tree of these from an annotation.
+`replog.objects.encoding.values` builds a tree of these from an annotation.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import Any, Final, Literal, get_origin
 import msgspec
 from msgspec import inspect as types
 
-from replog.objects import records, scalars
-from replog.objects.tags import CODE, Misfit, Pairs, Tagged, write
+from replog.objects.encoding import records, scalars
+from replog.objects.encoding.tags import CODE, Misfit, Pairs, Tagged, write
 
 PLAIN: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 ORDERED: Final = (list, tuple, deque)
@@ -411,7 +411,7 @@ class Map(Converter):
 
 
 class Record(Converter):
-    """A class with fields (`replog.objects.records`), a `NamedTuple` or a `TypedDict`."""
+    """A class with fields (`replog.objects.encoding.records`), a `NamedTuple` or a `TypedDict`."""
 
     def __init__(self, hint: Any, options: Options) -> None:
         """`set_fields` completes it, because a field may refer to the class itself."""

@@ -12,10 +12,10 @@ from itertools import chain, compress, islice
 from operator import attrgetter, is_
 from typing import Any, Final
 
-from replog.objects import records
-from replog.objects.converters import MAPPINGS
-from replog.objects.copying import IMMUTABLE
-from replog.objects.survey import UNSHARED, reference_counts
+from replog.objects.encoding import records
+from replog.objects.encoding.converters import MAPPINGS
+from replog.objects.encoding.survey import UNSHARED, reference_counts
+from replog.objects.rollback.copying import IMMUTABLE
 
 _EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None)})
 """Unlike 0.0 and -0.0, or one instant in two time zones, equal values of these are the same."""

@@ -1,0 +1,1 @@
+"""How values are encoded, and the portable description of their types."""

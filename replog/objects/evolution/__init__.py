@@ -1,0 +1,1 @@
+"""Runs different versions of an application in one cluster, and migrates its state."""

@@ -1,0 +1,1 @@
+"""Undoes what a failed command, or a query, has changed."""
