@@ -19,6 +19,7 @@ from tests.containers.images import run
 from tests.deployment.local_kubernetes import LocalKubernetes, get, kubectl, until
 
 IMAGE = "localhost/replog"
+BACKUP = "/var/lib/replog/backup.rbk"
 GUIDE = (ROOT / "docs/kubernetes.md").read_text()
 BEGAN = time.monotonic()
 
@@ -27,8 +28,9 @@ def follow(heading):
     """Run the first shell block under `heading`."""
     print(f"{time.monotonic() - BEGAN:4.0f} s: {heading}", flush=True)
     block = re.search(rf"^## {heading}\n.*?```sh\n(.*?)```", GUIDE, re.MULTILINE | re.DOTALL)[1]
-    commands = [line for line in block.splitlines() if not line.startswith("docker ")]
-    run("sh", "-euc", "\n".join(commands).replace("registry.example.com/replog", IMAGE), seconds=900, directory=ROOT)
+    commands = [line for line in block.splitlines() if not re.match("docker |.*kubectl patch pvc", line)]
+    script = "\n".join(commands).replace("registry.example.com/replog", IMAGE).replace("s3://bucket/replog", BACKUP)
+    run("sh", "-euc", script, seconds=900, directory=ROOT)
 
 
 def upgrade(*values):
@@ -65,7 +67,10 @@ def operate():
     wait_for_voters(5)
     follow("Scaling down")
     wait_for_voters(3)
-    assert pods() == first, "neither a wrong setting nor scaling restarts a pod"
+    certificate = get("secret", "replog-tls-0")["data"]["tls.crt"]
+    follow("Renewing a certificate")
+    assert get("secret", "replog-tls-0")["data"]["tls.crt"] != certificate
+    assert pods() == first, "neither a wrong setting, nor scaling, nor a renewal restarts a pod"
 
     follow("Rolling restart")
     before = wait_for_voters(3)
@@ -79,6 +84,20 @@ def operate():
     run("helm", "rollback", "replog", "--wait", seconds=600)
     wait_for_voters(3)
 
+    follow("Stopping all nodes")
+    wait_for_voters(3)
+
+
+def history():
+    """The id that all nodes have."""
+    wait_for_voters(3)
+    (found,) = {
+        node["history_id"]
+        for node in json.loads(kubectl("exec", "replog-0", "--", "replog", "status", "--json"))["nodes"]
+    }
+    assert found
+    return found
+
 
 def address(ordinal):
     return f"replog-{ordinal}.replog-headless.default.svc.cluster.local:7000"
@@ -88,7 +107,7 @@ async def main(directory, images):
     LocalKubernetes(directory, images).add_volumes(6)
     kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
     follow("Installation")
-    wait_for_voters(3)
+    founded = until("one history", history)
     (certificates := directory / "app").mkdir(mode=0o700)
     for name, content in get("secret", "replog-client-app")["data"].items():
         (certificates / name).write_bytes(base64.b64decode(content))
@@ -103,10 +122,26 @@ async def main(directory, images):
     async with Writers(client, clients=1, in_flight=1) as writers:
         await asyncio.to_thread(operate)
         await writers.wait_acknowledged(100, seconds=120)
-    for ordinal in range(3):
-        await asyncio.to_thread(
-            until, f"replog-{ordinal}", lambda ordinal=ordinal: holds(writers.record, client([ordinal]))
-        )
+
+    def check_writes():
+        for ordinal in range(3):
+            until(f"replog-{ordinal}", lambda ordinal=ordinal: holds(writers.record, client([ordinal])))
+        return until("one history", history)
+
+    def survive_disasters():
+        assert check_writes() == founded
+        kubectl("exec", "replog-0", "--", "replog", "backup", "create", BACKUP)
+        follow("Recovering from quorum loss")
+        recovered = check_writes()
+        follow("Restoring a backup")
+        assert len({founded, recovered, check_writes()}) == 3
+        follow("Growing the volumes")
+        wait_for_voters(3)
+        run("helm", "uninstall", "replog", "--wait", seconds=600)
+        follow("Installation")
+        check_writes()  # with the client's certificate from before
+
+    await asyncio.to_thread(survive_disasters)
     print(f"{time.monotonic() - BEGAN:4.0f} s: every node has all acknowledged writes")
 
 

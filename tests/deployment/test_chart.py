@@ -1,6 +1,7 @@
 """The manifests that the real Helm renders. `test_kubernetes.py` runs them."""
 
 import base64
+import shutil
 import subprocess
 
 import pytest
@@ -15,15 +16,16 @@ from tests import ROOT
 pytestmark = pytest.mark.long
 
 CHART = ROOT / "cluster/helm/replog"
+KINDS_WITH_PODS = ("StatefulSet", "Job", "Pod")
 
 
-def helm(*values):
-    command = ["helm", "template", "db", CHART, "--namespace=shop", "--set=image.repository=localhost/replog"]
+def helm(*values, chart=CHART):
+    command = ["helm", "template", "db", chart, "--namespace=shop", "--set=image.repository=localhost/replog"]
     return subprocess.run([*command, *values], capture_output=True, text=True, timeout=120)
 
 
-def render(*values):
-    done = helm(*values)
+def render(*values, chart=CHART):
+    done = helm(*values, chart=chart)
     assert done.returncode == 0, done.stderr
     return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(done.stdout) if each}
 
@@ -35,7 +37,7 @@ def configuration(manifests, pod, tmp_path):
     return load(str(path), {"REPLOG_DATA_DIR": "data"})
 
 
-def test_settings_reach_every_node_and_only_the_first_nodes_bootstrap(tmp_path):
+def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
     manifests = render(
         "--set=replicas=5,initialReplicas=3,tls.existingSecretPrefix=nodes,backup.to=s3://bucket/a?region=x",
         '--set-json=config={"node": {"snapshot_entries": 2000000, "preallocate": false}, "etcd": {"quota_bytes": "4GiB"}}',
@@ -44,10 +46,11 @@ def test_settings_reach_every_node_and_only_the_first_nodes_bootstrap(tmp_path):
 
     first, last = (configuration(manifests, pod, tmp_path) for pod in ("db-replog-2", "db-replog-4"))
 
-    assert list(first.cluster.initial_members) == ["db-replog-0", "db-replog-1", "db-replog-2"]
-    assert first.node.advertise_address == first.cluster.initial_members["db-replog-2"]
     assert last.node.advertise_address == "db-replog-4.db-replog-headless.shop.svc.cluster.local:7000"
-    assert not last.cluster.initial_members
+    for each in (first, last):
+        assert (each.node.expected_size, len(each.node.join), dict(each.cluster.initial_members)) == (5, 5, {})
+        assert each.node.advertise_address in each.node.join
+    assert not configuration(manifests, "db-replog-5", tmp_path).node.join
     assert (last.node.snapshot_entries, last.node.preallocate, last.etcd.quota_bytes) == (2_000_000, False, 4 << 30)
     assert (last.node.backup_to, last.process.app) == ("s3://bucket/a?region=x", "jobs=replog.objects:Queue[str]")
     assert not [name for kind, name in manifests if kind == "Secret"]
@@ -63,6 +66,71 @@ def test_settings_restart_the_pods_and_scaling_does_not():
     assert chosen["containers"][0]["envFrom"] == [{"secretRef": {"name": "s3"}}]
     assert chosen["containers"][0]["image"] == "localhost/replog:20261224"
     assert chosen["volumes"][-1]["projected"]["sources"][2]["secret"]["name"] == "nodes-2"
+
+
+def test_the_optional_values_reach_the_manifests():
+    digest = "sha256:" + "ab" * 32
+    manifests = render(
+        f"--set=image.digest={digest},ipFamily=IPv6,maintenance=true,tls.existingSecretPrefix=nodes",
+        "--set=service.type=LoadBalancer,service.port=2379,service.annotations.lb=internal,service.labels.team=a",
+        '--set-json=extraVolumes=[{"name": "app", "emptyDir": {}}]',
+        '--set-json=extraVolumeMounts=[{"name": "app", "mountPath": "/opt/app"}]',
+        '--set-json=topologySpreadConstraints=[{"maxSkew": 1, "topologyKey": "zone"}]',
+    )
+
+    nodes, service = manifests["StatefulSet", "db-replog"]["spec"], manifests["Service", "db-replog"]
+    assert nodes["replicas"] == 0
+    for pod in (nodes["template"]["spec"], manifests["Pod", "db-replog-tools-2"]["spec"]):
+        assert pod["containers"][0]["image"] == f"localhost/replog:0.1.0@{digest}"
+        assert {"name": "app", "emptyDir": {}} in pod["volumes"]
+        assert {"name": "app", "mountPath": "/opt/app"} in pod["containers"][0]["volumeMounts"]
+    pod = nodes["template"]["spec"]
+    assert pod["topologySpreadConstraints"][0]["labelSelector"] == nodes["selector"]
+    assert {"name": "REPLOG_BIND_ADDRESS", "value": "[::]:7000"} in pod["containers"][0]["env"]
+    assert service["spec"]["ipFamilies"] == manifests["Service", "db-replog-headless"]["spec"]["ipFamilies"] == ["IPv6"]
+    assert (service["spec"]["type"], service["spec"]["ports"][0]["port"]) == ("LoadBalancer", 2379)
+    assert (service["metadata"]["annotations"], service["metadata"]["labels"]["team"]) == ({"lb": "internal"}, "a")
+
+
+@pytest.mark.parametrize("maintenance", ["false", "true"])
+def test_every_pod_has_the_labels_and_only_nodes_are_selected(maintenance):
+    manifests = render(
+        f"--set=maintenance={maintenance},tls.existingSecretPrefix=nodes,podLabels.mesh=no,podAnnotations.inject=no"
+    )
+
+    selector = manifests["Service", "db-replog"]["spec"]["selector"]
+    pods = {key: each["spec"].get("template", each) for key, each in manifests.items() if key[0] in KINDS_WITH_PODS}
+    assert len(pods) >= 3
+    for (kind, _), pod in pods.items():
+        labels = pod["metadata"]["labels"]
+        assert (labels["mesh"], pod["metadata"]["annotations"]["inject"]) == ("no", "no")
+        assert (selector.items() <= labels.items()) == (kind == "StatefulSet")
+
+
+def test_two_subcharts_of_one_release_share_nothing(tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/replog")
+    copies = [{"name": "replog", "version": "*", "alias": name, "condition": f"{name}.enabled"} for name in "ab"]
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": copies}
+    values = {name: {"enabled": True, "nameOverride": name, "image": {"repository": "r"}} for name in "ab"}
+    (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(chart))
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
+
+    manifests = render(chart=tmp_path)
+
+    first, second = (each["spec"]["selector"] for (kind, _), each in manifests.items() if kind == "StatefulSet")
+    assert first != second
+
+
+def test_the_values_of_an_earlier_release_give_the_same_pods(tmp_path):
+    """`helm upgrade --reuse-values` renders the new templates with the old defaults."""
+    archive = subprocess.run(["git", "archive", "ef75da4a:cluster/helm"], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
+    shutil.copytree(CHART, tmp_path / "new")
+    shutil.copy(tmp_path / "replog/values.yaml", tmp_path / "new")
+
+    old, new = (render(chart=tmp_path / name)["StatefulSet", "db-replog"]["spec"] for name in ("replog", "new"))
+
+    assert new == old
 
 
 def test_each_generated_certificate_has_one_identity(tmp_path):
@@ -96,7 +164,9 @@ def test_the_pod_monitor_selects_the_nodes_and_has_the_certificate_and_job_that_
     ("value", "cause"),
     [
         ("replica=5", "replica"),
-        ("replicas=0", "/replicas"),
+        ("replicas=-1", "/replicas"),
+        ("image.digest=abc", "/image/digest"),
+        ("config.node.expected_size=1", "is set by the chart"),
         ("replicas=8", "/replicas"),
         ("image.repository=", "image.repository is required"),
         ("persistence.size=8GB", "/persistence/size"),

@@ -5,6 +5,8 @@ image:
   repository: ""
   # Default: the chart's appVersion.
   tag: ""
+  # sha256:... pins the image, whatever the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -12,9 +14,10 @@ imagePullSecrets: []
 app: kv
 
 # The number of voters, 1 to 7. Change it with `helm upgrade`, never with `kubectl scale`.
+# 0 stops all nodes, and keeps the membership.
 replicas: 3
-# The size with which the cluster was created. Helm remembers it; set it if you use `helm template`.
-initialReplicas: null
+# Stop all nodes, and give each volume to a pod <name>-tools-<ordinal>, for a recovery or a restore.
+maintenance: false
 
 # The configuration file, by section. For example:
 #   node: {snapshot_entries: 100000}
@@ -29,6 +32,19 @@ tls:
   # Additional DNS names for generated node certificates.
   extraHosts: []
   days: 825
+
+# The Service for clients. Add its external names to tls.extraHosts.
+service:
+  type: ClusterIP
+  port: 7000
+  nodePort: null
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  labels: {}
+  annotations: {}
+# IPv6 for nodes and Services that use it instead of IPv4. It cannot change after the installation.
+ipFamily: ""
 
 persistence:
   size: 8Gi
@@ -58,16 +74,22 @@ podMonitor:
 # hard: at most one pod per topology domain. soft: preferably. Ignored if `affinity` is set.
 antiAffinity: soft
 topologyKey: kubernetes.io/hostname
+# The labelSelector of each defaults to the nodes of this release.
+topologySpreadConstraints: []
 
+# A node refuses writes before it reaches limits.memory.
 resources:
   requests: {cpu: 250m, memory: 256Mi}
 
 # How long a node may take to open its data.
 startupSeconds: 900
 clusterDomain: cluster.local
+# Replaces "replog" in names and selectors. Each cluster of one release needs its own.
+nameOverride: ""
 fullnameOverride: ""
 serviceAccountName: ""
 priorityClassName: ""
+# For every pod, including those of Jobs.
 podAnnotations: {}
 podLabels: {}
 podSecurityContext:
@@ -81,3 +103,6 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 extraEnv: []
+# For the nodes and the maintenance pods.
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,6 +1,13 @@
+{{/* `helm upgrade --reuse-values` omits values that are newer than the release, so each may be missing. */}}
+
+{{- define "replog.app" -}}
+{{ .Values.nameOverride | default "replog" }}
+{{- end -}}
+
 {{/* A pod's name is its node ID, and Kubernetes adds 11 characters to the name for a 63-character label. */}}
 {{- define "replog.name" -}}
-{{- $name := .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-replog" .Release.Name) (contains "replog" .Release.Name)) -}}
+{{- $app := include "replog.app" . -}}
+{{- $name := .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $app) (contains $app .Release.Name)) -}}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) -}}
 {{- fail (printf "the name %q must be a DNS label of at most 52 characters that begins with a letter: set fullnameOverride" $name) -}}
 {{- end -}}
@@ -8,13 +15,13 @@
 {{- end -}}
 
 {{- define "replog.selector" -}}
-app.kubernetes.io/name: replog
+app.kubernetes.io/name: {{ include "replog.app" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: node
 {{- end -}}
 
 {{- define "replog.labels" -}}
-app.kubernetes.io/name: replog
+app.kubernetes.io/name: {{ include "replog.app" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
@@ -25,12 +32,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{ include "replog.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
-{{/* NODE=ADDRESS,... of the first pods. Takes (list ROOT COUNT). */}}
+{{/* NODE=ADDRESS,... of all voters. */}}
 {{- define "replog.members" -}}
-{{- $root := first . -}}
-{{- range $ordinal := until (int (last .)) -}}
-{{- $pod := printf "%s-%d" (include "replog.name" $root) $ordinal -}}
-{{ if $ordinal }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "replog.domain" $root }}:7000
+{{- range $ordinal := until (int .Values.replicas) -}}
+{{- $pod := printf "%s-%d" (include "replog.name" $) $ordinal -}}
+{{ if $ordinal }},{{ end }}{{ $pod }}={{ $pod }}.{{ include "replog.domain" $ }}:7000
 {{- end -}}
 {{- end -}}
 
@@ -40,7 +46,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 
 {{/* The settings that all nodes share, as TOML. */}}
 {{- define "replog.settings" -}}
-{{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "certificates" "tls_certificate" "tls_key" "tls_authority" "app" "backup_to" -}}
+{{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "join" "expected_size" "certificates" "tls_certificate" "tls_key" "tls_authority" "app" "backup_to" -}}
 {{- range $section, $settings := .Values.config -}}
 {{- range $name, $_ := $settings -}}
 {{- if has ($name | lower | replace "-" "_") $managed -}}
@@ -57,7 +63,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end -}}
 
-{{/* What the nodes and the jobs have in common. */}}
+{{/* The labels and annotations of a pod. Takes (list ROOT COMPONENT ANNOTATIONS). */}}
+{{- define "replog.podMetadata" -}}
+{{- $root := first . -}}
+labels: {{ merge (dict "app.kubernetes.io/component" (index . 1)) (include "replog.selector" $root | fromYaml) $root.Values.podLabels | toJson }}
+annotations: {{ merge (last .) $root.Values.podAnnotations | toJson }}
+{{- end -}}
+
+{{/* What all pods have in common. */}}
 {{- define "replog.pod" -}}
 enableServiceLinks: false
 automountServiceAccountToken: false
@@ -75,13 +88,20 @@ priorityClassName: {{ quote . }}
 
 {{- define "replog.container" -}}
 {{- $repository := required "image.repository is required: build cluster/Dockerfile and push it to your registry" .Values.image.repository -}}
-image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"") | quote }}
+{{- $tagged := printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"") -}}
+image: {{ list $tagged .Values.image.digest | compact | join "@" | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-command: [replog]
 resources: {{ toJson .Values.resources }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end -}}
+
+{{/* The user's variables, volumes or mounts, as further items of a list. */}}
+{{- define "replog.items" -}}
+{{- range . }}
+- {{ toJson . }}
+{{- end }}
 {{- end -}}

@@ -19,6 +19,8 @@ metadata:
   name: {{ $name }}-ca
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "replog.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep # as the volumes are, so that a reinstallation keeps its clients
 data:
   tls.crt: {{ b64enc $ca.Cert }}
   tls.key: {{ b64enc $ca.Key }}

@@ -1,4 +1,6 @@
-# Validates the settings with the image that will run them, before anything else changes.
+{{- $settings := printf "%snode.join = [\"%s:7000\"]\n" (include "replog.settings" .) (include "replog.domain" .) }}
+# Validates the settings with the image that will run them, before anything else changes. They
+# include `join`, so that an image that is too old for the chart fails here.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -13,22 +15,20 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      annotations:
-        settings: {{ include "replog.settings" . | toJson }}
+      {{- include "replog.podMetadata" (list . "check" (dict "settings" $settings)) | nindent 6 }}
     spec:
       {{- include "replog.pod" . | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: check
           {{- include "replog.container" . | nindent 10 }}
+          command: [replog]
           args: [config, check, /config/settings.toml, --skip-certificates]
           env:
             - {name: REPLOG_NODE_ID, value: {{ include "replog.name" . }}-0}
             - {name: REPLOG_DATA_DIR, value: /var/lib/replog/data}
             - {name: REPLOG_CERTIFICATES, value: /certificates}
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
-            {{- end }}
+            {{- include "replog.items" .Values.extraEnv | indent 12 }}
           volumeMounts:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: tmp, mountPath: /tmp}

@@ -1,38 +1,51 @@
 {{- $name := include "replog.name" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $resized := ne (int .Values.replicas) (dig "spec" "replicas" .Values.replicas $live | int) }}
-# Changes the membership before the StatefulSet is resized: members leave while they still run, and
-# new ones are learners until they have caught up. A cluster that is down can still be upgraded at its
-# present size, because the upgrade may be the repair.
+{{- $shrinks := lt (int .Values.replicas) (dig "spec" "replicas" 0 $live | int) }}
+{{- $hooks := dict "rollback" "pre-rollback" }}
+{{- if or $shrinks (dig "status" "readyReplicas" 0 $live) }}
+{{- $_ := set $hooks "members" "pre-upgrade" }}
+{{- end }}
+{{- if and .Values.replicas (not .Values.maintenance) }}
+{{- range $job, $hook := $hooks }}
+---
+# Sets the membership before the StatefulSet is resized, so that members leave while they still run.
+# Only scaling down needs a leader. Any other upgrade, or a rollback, may be what repairs the cluster.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-members
-  namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "replog.labels" . | nindent 4 }}
+  name: {{ $name }}-{{ $job }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "replog.labels" $ | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-rollback{{ if or $resized (dig "status" "readyReplicas" 0 $live) }},pre-upgrade{{ end }}
+    helm.sh/hook: {{ $hook }}
     helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 1
   template:
+    metadata:
+      {{- include "replog.podMetadata" (list $ "members" dict) | nindent 6 }}
     spec:
-      {{- include "replog.pod" . | nindent 6 }}
+      {{- include "replog.pod" $ | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: members
-          {{- include "replog.container" . | nindent 10 }}
+          {{- include "replog.container" $ | nindent 10 }}
+          {{- $options := printf "--endpoints=%s:7000 --certificates=/certificates" (include "replog.domain" $) }}
+          command: [sh, -c]
           args:
-            - member
-            - set
-            - {{ include "replog.members" (list . .Values.replicas) }}
-            - --endpoints={{ include "replog.domain" . }}:7000
-            - --certificates=/certificates
+            - |
+              {{- if not (and $shrinks (eq $job "members")) }}
+              replog status --timeout=10 {{ $options }} || exit 0
+              {{- end }}
+              replog member set {{ include "replog.members" $ }} {{ $options }}
           volumeMounts:
             - {name: certificates, mountPath: /certificates, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - {name: tmp, emptyDir: {}}
-        - {name: certificates, secret: {secretName: {{ include "replog.secretPrefix" . }}-0, defaultMode: 288}}
+        # It is missing during its renewal.
+        - {name: certificates, secret: {secretName: {{ include "replog.secretPrefix" $ }}-0, defaultMode: 288, optional: true}}
+{{- end }}
+{{- end }}

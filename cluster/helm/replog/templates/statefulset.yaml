@@ -1,4 +1,5 @@
 {{- $name := include "replog.name" . }}
+{{- $isIPv6 := eq (.Values.ipFamily | default "") "IPv6" }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -7,14 +8,13 @@ metadata:
   labels: {{- include "replog.labels" . | nindent 4 }}
 spec:
   serviceName: {{ $name }}-headless
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if .Values.maintenance }}0{{ else }}{{ .Values.replicas }}{{ end }}
   podManagementPolicy: Parallel # no pod is ready before a majority runs
   selector:
     matchLabels: {{- include "replog.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{ merge (include "replog.selector" . | fromYaml) .Values.podLabels | toJson }}
-      annotations: {{ merge (dict "checksum/config" (include "replog.settings" . | sha256sum)) .Values.podAnnotations | toJson }}
+      {{- include "replog.podMetadata" (list . "node" (dict "checksum/config" (include "replog.settings" . | sha256sum))) | nindent 6 }}
     spec:
       {{- include "replog.pod" . | nindent 6 }}
       {{- if .Values.affinity }}
@@ -29,19 +29,26 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ $term }}}]
           {{- end }}
       {{- end }}
+      {{- $constraints := list }}
+      {{- range .Values.topologySpreadConstraints }}
+      {{- $constraints = append $constraints (hasKey . "labelSelector" | ternary . (merge (dict "labelSelector" (dict "matchLabels" (include "replog.selector" $ | fromYaml))) .)) }}
+      {{- end }}
+      {{- with $constraints }}
+      topologySpreadConstraints: {{ toJson . }}
+      {{- end }}
       containers:
         - name: replog
           {{- include "replog.container" . | nindent 10 }}
+          command: [replog]
           args: [serve, --config, /config/$(POD_NAME).toml]
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            - {name: REPLOG_BIND_ADDRESS, value: "0.0.0.0:7000"}
+            - {name: REPLOG_BIND_ADDRESS, value: {{ $isIPv6 | ternary "[::]:7000" "0.0.0.0:7000" | quote }}}
             - {name: REPLOG_DATA_DIR, value: /var/lib/replog/data}
             - {name: REPLOG_CERTIFICATES, value: /certificates/$(POD_NAME)}
-            - {name: REPLOG_ENDPOINTS, value: "127.0.0.1:7000"} # for `kubectl exec POD -- replog ...`
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
-            {{- end }}
+            # For `kubectl exec POD -- replog ...`.
+            - {name: REPLOG_ENDPOINTS, value: {{ $isIPv6 | ternary "[::1]:7000" "127.0.0.1:7000" | quote }}}
+            {{- include "replog.items" .Values.extraEnv | indent 12 }}
           {{- with .Values.backup.existingSecret }}
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
@@ -64,9 +71,11 @@ spec:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: certificates, mountPath: /certificates, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- include "replog.items" .Values.extraVolumeMounts | indent 12 }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: tmp, emptyDir: {}}
+        {{- include "replog.items" .Values.extraVolumes | indent 8 }}
         # The pods share one template, and a subPath mount would not see renewed certificates.
         - name: certificates
           projected:
