@@ -81,8 +81,9 @@ class _Layout:
         return found
 
     def each_item(self, start: int = 0) -> Iterator[_Layout]:
-        """Of the items of an array, from the position `start` on."""
-        return chain(self._positions[start:], repeat(self._items)) if self._positions else repeat(self._items)
+        """Of an array's items from the position `start` on. In a set, positions vary by node."""
+        positions = self._positions[start:] if self.is_ordered else ()
+        return chain(positions, repeat(self._items)) if positions else repeat(self._items)
 
     @cached_property
     def _positions(self) -> list[_Layout]:

@@ -70,6 +70,7 @@ def digest(hint, value, recorded=None):
 
 ONE, OTHER = [0, 8, 16], [16, 8, 0]  # they collide in a small set, so its order follows theirs
 MANY = list(range(20_000))
+PAIRS = [(0, 1), (1, 0)]  # so do these
 
 
 @pytest.mark.parametrize(
@@ -90,6 +91,8 @@ MANY = list(range(20_000))
         (Route, Route(ONE, set(ONE)), Route(ONE, set(OTHER))),
         (Trip, Trip(ONE, set(ONE)), Trip(ONE, set(OTHER))),
         (set[tuple[int, int]], {(1, 2)}, frozenset({(1, 2)})),
+        (Route | frozenset[tuple[int, int]], frozenset(PAIRS), frozenset(PAIRS[::-1])),
+        (tuple[tuple[int, int], Any], frozenset(PAIRS), frozenset(PAIRS[::-1])),
         (defaultdict[str, dict[str, int]], defaultdict(dict), defaultdict(dict, read={})),
         (dict[str, dict[str, int]], {"a": defaultdict(int)}, {"a": defaultdict(int, read=0)}),
         (list[int], set(ONE), set(OTHER)),
