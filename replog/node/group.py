@@ -287,7 +287,7 @@ class Group:
 
     async def _write_final_snapshot(self, owner: Owner) -> None:
         """After a clean shutdown the next run has nothing to replay."""
-        if owner.failure is None and not owner.snapshots.has_failed_locally:
+        if owner.failure is None and owner.snapshots.local_failure is None:
             with suppress(StateMachineFailed, LocalFailure, StorageError, OSError):  # the log has the same changes
                 if (write := owner.replica.final_snapshot()) is not None:
                     await self._in_thread(write)

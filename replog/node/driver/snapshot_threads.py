@@ -25,8 +25,8 @@ class SnapshotThreads:
         self._threads = threads
         self._name = replica.config.node.node_id
         self._snapshots: set[asyncio.Task[None]] = set()
-        self.has_failed_locally = False
-        """A flush has raised `LocalFailure`, so no other may follow it."""
+        self.local_failure: LocalFailure | None = None
+        """A flush has raised it, so no other may follow."""
 
     def take(self, effect: TakeSnapshot | Flush) -> None:
         """Start writing a snapshot. Its outcome is posted to the inbox."""
@@ -38,6 +38,8 @@ class SnapshotThreads:
     async def keep(self, effect: KeepState) -> None:
         """Raises `LocalFailure`, except for corrupt files, which are about to be replaced."""
         await self.settle()
+        if self.local_failure is not None:
+            raise self.local_failure
         try:
             await asyncio.get_running_loop().run_in_executor(self._threads, effect.freeze())
         except (ReplogError, OSError) as error:
@@ -73,7 +75,7 @@ class SnapshotThreads:
         except Exception as error:  # noqa: BLE001 - not fatal: the snapshot is retried later
             failure = error
             if isinstance(error, LocalFailure):
-                self.has_failed_locally = True
+                self.local_failure = error
             else:
                 _drop_tracebacks(error)
             is_logged = isinstance(error, StateMachineFailed | LocalFailure)
@@ -90,7 +92,8 @@ class SnapshotThreads:
             await asyncio.get_running_loop().run_in_executor(self._threads, effect.flush)
         except (StateMachineFailed, LocalFailure) as error:
             failure = error
-            self.has_failed_locally |= isinstance(error, LocalFailure)
+            if isinstance(error, LocalFailure):
+                self.local_failure = error
         self._replica.snapshots.on_flushed(failure)
 
     async def settle(self) -> None:
