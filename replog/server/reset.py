@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Final
 
 from replog.filesystem import OS_FILE_SYSTEM
-from replog.storage import state_directory
+from replog.storage import replaced, state_directory
 from replog.storage.snapshots.files import storage_error
 from replog.storage.staging import SNAPSHOT_DIRECTORY, STATE_FILES, WAL_DIRECTORY
 
 _KEPT_PREFIX: Final = "discarded-"
-_PARTS: Final = (state_directory.NAME, *STATE_FILES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY)
+_PARTS: Final = (state_directory.NAME, *STATE_FILES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, replaced.DIRECTORY)
 """In the order in which they move. Temporary files add a suffix to these names."""
 
 

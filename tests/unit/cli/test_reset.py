@@ -55,6 +55,15 @@ def test_it_deletes_on_request_and_leaves_a_mounted_subdirectory_in_place(tmp_pa
     assert incarnation_of(tmp_path) != before
 
 
+def test_replaced_states_move_with_the_rest(tmp_path, reset):
+    """The rejoined node would delete or overwrite them."""
+    incarnation_of(tmp_path)
+    (tmp_path / "replaced").mkdir()
+    (tmp_path / "replaced" / "behind.snap").touch()
+    reset(tmp_path, "--yes")
+    assert [*tmp_path.rglob("behind.snap")] == [tmp_path / "discarded-1" / "replaced" / "behind.snap"]
+
+
 def test_it_refuses_a_running_node(tmp_path, reset):
     storage = open_storage(tmp_path)
     assert "locked by process" in reset(tmp_path, "--yes")
