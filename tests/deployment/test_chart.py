@@ -1,6 +1,8 @@
 """The manifests that the real Helm renders. `test_kubernetes.py` runs them."""
 
 import base64
+import json
+import re
 import shutil
 import subprocess
 
@@ -37,6 +39,17 @@ def configuration(manifests, pod, tmp_path):
     return load(str(path), {"REPLOG_DATA_DIR": "data"})
 
 
+def installed(manifests, directory):
+    """A copy of the chart whose `lookup` finds the ConfigMap and StatefulSet in `manifests`."""
+    chart = shutil.copytree(CHART, directory / "installed", dirs_exist_ok=True)
+    for kind in ("ConfigMap", "StatefulSet"):
+        (chart / f"{kind}.json").write_text(json.dumps(manifests.get((kind, "db-replog"), {})))
+    for template in (chart / "templates").iterdir():
+        lookup = r'lookup "\S+" "(ConfigMap|StatefulSet)" \.Release\.Namespace \$name'
+        template.write_text(re.sub(lookup, r'.Files.Get "\1.json" | fromJson', template.read_text()))
+    return chart
+
+
 def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
     manifests = render(
         "--set=replicas=5,initialReplicas=3,tls.existingSecretPrefix=nodes,backup.to=s3://bucket/a?region=x",
@@ -66,6 +79,30 @@ def test_settings_restart_the_pods_and_scaling_does_not():
     assert chosen["containers"][0]["envFrom"] == [{"secretRef": {"name": "s3"}}]
     assert chosen["containers"][0]["image"] == "localhost/replog:20261224"
     assert chosen["volumes"][-1]["projected"]["sources"][2]["secret"]["name"] == "nodes-2"
+
+
+@pytest.mark.parametrize("stop", ["replicas=0", "replicas=5,maintenance=true"])
+def test_a_stopped_cluster_cannot_shrink(stop, tmp_path):
+    manifests = render("--set=replicas=5")
+    assert "replicas=5" in helm("--set=replicas=2,maintenance=true", chart=installed(manifests, tmp_path)).stderr
+    for _ in range(2):
+        manifests = render(f"--set={stop}", chart=installed(manifests, tmp_path))
+
+    chart = installed(manifests, tmp_path)
+
+    assert "replicas=5" in helm("--set=replicas=2", chart=chart).stderr
+    for size in (5, 7):
+        assert render(f"--set=replicas={size}", chart=chart)["StatefulSet", "db-replog"]["spec"]["replicas"] == size
+
+
+@pytest.mark.parametrize("deleted", [None, "StatefulSet", "ConfigMap"])
+def test_scaling_down_always_removes_the_members_first(deleted, tmp_path):
+    manifests = render("--set=replicas=5")
+    manifests.pop((deleted, "db-replog"), None)
+
+    job = render("--set=replicas=2", chart=installed(manifests, tmp_path))["Job", "db-replog-members"]
+
+    assert job["spec"]["template"]["spec"]["containers"][0]["args"][0].startswith("replog member set")
 
 
 def test_the_optional_values_reach_the_manifests():

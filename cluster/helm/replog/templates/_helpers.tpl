@@ -40,6 +40,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end -}}
 
+{{/* The number of members before this upgrade, or 0. The ConfigMap keeps it while no node runs. */}}
+{{- define "replog.installedSize" -}}
+{{- $name := include "replog.name" . -}}
+{{- $pods := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{ dig "data" "size" $pods (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- end -}}
+
 {{- define "replog.secretPrefix" -}}
 {{ .Values.tls.existingSecretPrefix | default (printf "%s-tls" (include "replog.name" .)) }}
 {{- end -}}

@@ -9,6 +9,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "replog.labels" . | nindent 4 }}
 data:
+  size: {{ .Values.replicas | default (include "replog.installedSize" .) | quote }}
   settings.toml: |
     {{- include "replog.settings" . | trim | nindent 4 }}
   {{- range $ordinal := until 7 }}

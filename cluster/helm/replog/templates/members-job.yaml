@@ -1,6 +1,11 @@
 {{- $name := include "replog.name" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $shrinks := lt (int .Values.replicas) (dig "spec" "replicas" 0 $live | int) }}
+{{- $size := include "replog.installedSize" . | int }}
+{{- $pods := dig "spec" "replicas" $size $live | int }}
+{{- if and .Values.replicas (lt (int .Values.replicas) $size) (or .Values.maintenance (not $pods)) }}
+{{- fail (printf "cannot scale down while the nodes are stopped: keep replicas=%d until they run again" $size) }}
+{{- end }}
+{{- $shrinks := lt (int .Values.replicas) (max $size $pods | int) }}
 {{- $hooks := dict "rollback" "pre-rollback" }}
 {{- if or $shrinks (dig "status" "readyReplicas" 0 $live) }}
 {{- $_ := set $hooks "members" "pre-upgrade" }}
