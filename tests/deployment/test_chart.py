@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -103,6 +104,50 @@ def test_scaling_down_always_removes_the_members_first(deleted, tmp_path):
     job = render("--set=replicas=2", chart=installed(manifests, tmp_path))["Job", "db-replog-members"]
 
     assert job["spec"]["template"]["spec"]["containers"][0]["args"][0].startswith("replog member set")
+
+
+FAKE_TOOLS = r"""
+helm() { echo "helm $*"; }
+kubectl() {
+    case "$*" in
+        *$FAILING*) return 1 ;;
+        get*) printf 'pod/replog-tools-%s\n' 0 1 2 3 4 ;;
+        *) echo "kubectl $*" ;;
+    esac
+}
+"""
+
+
+@pytest.mark.parametrize(
+    ("heading", "failing", "emptied"),
+    [
+        ("Recovering from quorum loss", "nothing", "1234"),
+        ("Recovering from quorum loss", "replog recover", ""),
+        ("Recovering from quorum loss", "tools-2 -- replog reset", "1"),
+        ("Restoring a backup", "nothing", "01234"),
+        ("Restoring a backup", "backup restore", ""),
+        ("Restoring a backup", "tools-2 -- replog reset", "01"),
+    ],
+)
+def test_a_disaster_procedure_covers_every_node_and_stops_at_an_error(heading, failing, emptied):
+    guide = (ROOT / "docs/kubernetes.md").read_text()
+    block = re.search(rf"^## {heading}\n.*?```sh\n(.*?)```", guide, re.MULTILINE | re.DOTALL)[1]
+    environment = {**os.environ, "FAILING": failing}
+
+    done = subprocess.run(["sh", "-c", FAKE_TOOLS + block], env=environment, capture_output=True, text=True, timeout=60)
+
+    assert "".join(re.findall(r"tools-(\d) -- replog reset", done.stdout)) == emptied
+    assert ("maintenance=false" in done.stdout) == (failing == "nothing")
+
+
+def test_a_maintenance_pod_has_a_data_directory_even_on_a_new_volume(tmp_path):
+    (container,) = render("--set=maintenance=true")["Pod", "db-replog-tools-0"]["spec"]["containers"]
+    command = [part.replace("sleep infinity", "true") for part in container["command"]]
+
+    for _ in range(2):
+        subprocess.run(command, env={**os.environ, "REPLOG_DATA_DIR": str(tmp_path / "data")}, check=True, timeout=5)
+
+    assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700
 
 
 def test_the_optional_values_reach_the_manifests():

@@ -17,7 +17,8 @@ spec:
   containers:
     - name: replog
       {{- include "replog.container" . | nindent 6 }}
-      command: [sleep, infinity]
+      # `replog reset` needs the directory, which a volume lacks if its node has never started.
+      command: [sh, -c, 'mkdir -p -m 700 "$REPLOG_DATA_DIR"; exec sleep infinity']
       env:
         - {name: REPLOG_NODE_ID, value: {{ $node }}}
         - {name: REPLOG_DATA_DIR, value: /var/lib/replog/data}
