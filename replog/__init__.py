@@ -97,7 +97,7 @@ else:
             "objects.changes": ["Change"],
             "objects.declarations": ["migration", "removed", "renamed_from"],
             "objects.replicated": ["Replicated", "command", "query"],
-            "objects.scalars": ["register_type"],
+            "objects.encoding.scalars": ["register_type"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
             "statemachine": [
                 "BytesSnapshot",

@@ -10,6 +10,7 @@ import pytest
 from replog.kv.leases import Leases
 from replog.kv.versions import Version
 from replog.kv.watch import Watch, WatchQueue
+from replog.node.group import Group
 from replog.testing.shell.cluster import VirtualNode
 from tests.simulation.shell_storm.ledger import Broken
 from tests.simulation.shell_storm.store_storm import store_storm
@@ -60,7 +61,7 @@ async def ask_nobody(self: VirtualNode, **_: Any) -> int:
     return self.applied_index
 
 
-def always(_: VirtualNode) -> bool:
+def always(_: Group) -> bool:
     return True
 
 
@@ -93,7 +94,7 @@ def keep_what_is_queued(self: WatchQueue, watch: Watch, version: Version) -> Non
 
 PLANTED: dict[str, tuple[type, str, object, int]] = {
     "reads are answered without asking the others": (VirtualNode, "read_barrier", ask_nobody, 12),
-    "every node takes itself for a leader with a lease": (VirtualNode, "_has_newest_state", always, 37),
+    "every node takes itself for a leader with a lease": (Group, "has_newest_state", always, 37),
     "leases end a little early": (Leases, "grant", end_early, 16),
     "a renewal is answered and does nothing": (Leases, "renew", do_not_renew, 5),
     "a watch loses events": (WatchQueue, "take", skip_some, 6),

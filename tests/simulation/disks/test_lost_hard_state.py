@@ -167,7 +167,7 @@ def test_a_majority_without_its_votes_elects_no_leader():
 @pytest.mark.long
 def test_the_scenario_finds_a_salvage_that_is_not_sealed():
     edit = Edit(
-        "replog.storage.lost_hard_state", "replace_hard_state", "begin(fs, log, ", "begin(fs, log, survey.plan or "
+        "replog.storage.lost_hard_state", "replace_hard_state", "log, SalvagePlan(", "log, survey.plan or SalvagePlan("
     )
     # Otherwise the nodes disconnect as soon as their repaired logs record the old incarnations.
     without_recheck = Edit("replog.replica.members", "Members.announce", "seen.get(node, number)", "number")
