@@ -25,16 +25,21 @@ def fresh_seeds() -> Iterator[int]:
         yield seed
 
 
-def sweep(values: Iterable[object], *, always: Iterable[object] | None = None) -> list[object]:
+def sweep(
+    values: Iterable[object], *, always: Iterable[object] | None = None, in_ci: int | None = None
+) -> list[object]:
     """Parameters of an expensive test. `always` (default: the first) is in the default set of
-    tests, and the rest is in the long one.
+    tests, and the rest is in the long one. Those after the first `in_ci` are exhaustive too.
     """
     values = list(values)
     always = values[:1] if always is None else list(always)
     assert all(value in values for value in always)
+    long, exhaustive = [pytest.mark.long], [pytest.mark.long, pytest.mark.exhaustive]
     return [
         value
         if value in always
-        else pytest.param(*(value if type(value) is tuple else [value]), marks=pytest.mark.long)
+        else pytest.param(
+            *(value if type(value) is tuple else [value]), marks=long if value in values[:in_ci] else exhaustive
+        )
         for value in values
     ]

@@ -96,6 +96,7 @@ def test_a_short_run_of_all_faults_holds(tmp_path: Path) -> None:
         assert report["left_out"] == {}
 
 
+@pytest.mark.exhaustive
 def test_killing_all_nodes_shows_a_disk_that_lies_about_its_syncs(tmp_path: Path) -> None:
     # It takes several kills, since one right after a snapshot on any node may lose nothing.
     code, report, said = run_chaos(

@@ -105,6 +105,7 @@ def refused_as_busy(address: str, context: ssl.SSLContext) -> int:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 async def test_a_thousand_ordinary_clients_are_never_told_that_a_node_is_busy(
     cluster: LocalCluster, files: CertificateFiles, context: ssl.SSLContext
 ) -> None:

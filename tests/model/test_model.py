@@ -21,6 +21,7 @@ GROWN = "NODES=3 FOUNDED GROWN ENTRIES=4 FAULTS=1"
 FOUNDING = "NODES=3 ENTRIES=3 FAULTS=1"
 FOUNDING_TWO_FAULTS = "NODES=3 ENTRIES=2 FAULTS=2"
 BOUNDS = [TWO_NODES, ONE_FAULT, ONE_FAULT_LONGER, TWO_FAULTS, THREE_FAULTS, GROWN, FOUNDING, FOUNDING_TWO_FAULTS]
+LARGEST = [TWO_FAULTS, THREE_FAULTS, FOUNDING_TWO_FAULTS]
 
 REMOVALS = {
     # Founding
@@ -64,7 +65,9 @@ GOALS = {
 }
 
 
-@pytest.mark.parametrize("bounds", BOUNDS)
+@pytest.mark.parametrize(
+    "bounds", [pytest.param(each, marks=[pytest.mark.exhaustive] * (each in LARGEST)) for each in BOUNDS]
+)
 def test_every_property_holds_in_every_state(tmp_path, bounds):
     result = search(tmp_path, bounds)
 

@@ -317,6 +317,7 @@ def test_bench_kills_leaders_and_measures_the_gap() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_bench_restarts_both_systems_with_all_keys() -> None:
     said = bench("--scale", "restart", "--entries", "1000")
 

@@ -340,7 +340,7 @@ async def power_fails_at(victim, operations):
     return failed.is_set()
 
 
-@pytest.mark.parametrize(("victim", "seed"), sweep(itertools.product(["n1", "n2"], range(5))))
+@pytest.mark.parametrize(("seed", "victim"), sweep(itertools.product(range(5), ["n1", "n2"]), in_ci=2))
 def test_the_power_fails_at_each_disk_operation(victim, seed):
     operations = 0
     while run(power_fails_at(victim, operations), seed=f"{seed} {operations}", may_leave=True):
@@ -391,6 +391,6 @@ async def random_faults(seed):
     await cluster.stop()
 
 
-@pytest.mark.parametrize("seed", sweep(range(100), always=range(4)))
+@pytest.mark.parametrize("seed", sweep(range(100), always=range(4), in_ci=30))
 def test_one_cluster_forms_despite_crashes_partitions_and_changing_names(seed):
     run(random_faults(seed), seed=seed)
