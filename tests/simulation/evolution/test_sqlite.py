@@ -21,9 +21,8 @@ def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seeds", [range(24), pytest.param(range(24, 51), marks=pytest.mark.exhaustive)], ids=str)
-def test_many_code_changes_keep_the_acknowledged_history_or_are_refused(seeds):
-    check_all(check_seed, seeds)
+def test_many_code_changes_keep_the_acknowledged_history_or_are_refused():
+    check_all(check_seed, range(51))
 
 
 @pytest.mark.long
