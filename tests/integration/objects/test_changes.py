@@ -317,7 +317,7 @@ class Follower(ServedNode):
     page: Page | None = None
     asked = 0
 
-    async def _applied_page(self, since: int, seconds: float) -> Page:
+    async def applied_page(self, since: int, seconds: float) -> Page:
         self.asked += 1
         if self.page is None:
             await asyncio.sleep(seconds)
