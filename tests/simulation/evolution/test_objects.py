@@ -26,7 +26,7 @@ OBJECT_MUTANTS = tuple(
         (
             "tuple_unordered",
             "A set in a tuple hides the order of a list beside it.",
-            *(_DIGEST, "_Layout.each_item", "if self._positions else", "if False else"),
+            *(_DIGEST, "_Layout.each_item", "if positions else", "if False else"),
         ),
         (
             "empty_skipped",
