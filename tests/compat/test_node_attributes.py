@@ -1,13 +1,16 @@
 """Attributes of `Node` that were public in an earlier release."""
 
+import asyncio
 import inspect
 
 import pytest
 
+from replog.errors import UnknownCall
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
+from replog.types import NO_NUMBERS
 
 
 @virtual_time
@@ -23,3 +26,22 @@ async def test_internal_attributes_work_under_their_former_names_and_warn_at_the
         with pytest.warns(DeprecationWarning, match="until_restored"):
             await node.until_restored()
         assert {"propose_local", "observations", "objects_ready"}.isdisjoint(dir(node))
+
+
+@virtual_time
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+async def test_the_former_methods_reach_the_group():
+    put, new_future = encode_put(b"k", b"v"), asyncio.get_running_loop().create_future
+    async with VirtualCluster(KeyValueStore, count=1) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+
+        await node.propose_numbered([put], NO_NUMBERS)
+        node.propose_for(written := new_future(), [put], None)
+        await written
+        node.read_for(read := new_future())
+
+        assert await read == node.applied_index
+        assert len((await node.applied_page(0, 1)).commands) == 2
+        assert await node.query_until_true(b"", 0) is None
+        with pytest.raises(UnknownCall):
+            await node.check_objects(["absent"])
