@@ -23,7 +23,9 @@ VERSION_6: Final = 6
 """Snapshots and checkpoints carry the checksums of results (`replog.replica.sessions.tally`)."""
 VERSION_7: Final = 7
 """A follower compares a sample of its log with each leader (`replog.replica.log.sampling`)."""
-NEWEST_VERSION: Final = VERSION_7
+VERSION_8: Final = 8
+"""SQLite commands have limits on large values and on the triggers of virtual tables."""
+NEWEST_VERSION: Final = VERSION_8
 """The newest one that this release supports."""
 
 

@@ -29,6 +29,7 @@ FORMAT_2: Final = "62e0f62"
 FORMAT_3: Final = "927b6a93"
 FORMAT_4: Final = "ef75da4a"
 FORMAT_6: Final = "36436bf3"
+FORMAT_7: Final = "efd329a5"
 OLDEST: Final = "df1c4bf953ce"
 """The oldest commit from which one can upgrade node by node.
 
@@ -92,7 +93,9 @@ async def versions(cluster: LocalCluster, key: str = "cluster_version") -> set[i
     return found
 
 
-@pytest.mark.parametrize("commit", [FORMAT_6, FORMAT_4, FORMAT_3, FORMAT_2, OLDEST])
+@pytest.mark.parametrize(
+    "commit", [FORMAT_7, FORMAT_6, FORMAT_4, pytest.param(FORMAT_3, marks=pytest.mark.exhaustive), FORMAT_2, OLDEST]
+)
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
     new, old = cluster.command, (*old_cli, "serve")
@@ -103,7 +106,7 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     first, second, _ = sorted(cluster.nodes, key=lambda name: name == leader)
     # In the first round a new node leads old ones, and is then rolled back.
     trial = [(first, new), (first, old)] if commit != OLDEST else []
-    version = {FORMAT_6: 6, FORMAT_4: 4, FORMAT_3: 3}.get(commit, 2)
+    version = {FORMAT_7: 7, FORMAT_6: 6, FORMAT_4: 4, FORMAT_3: 3}.get(commit, 2)
     refusal = "newer than this release supports" if version > 2 else "nothing is damaged"
 
     async with Writers(cluster.client, clients=2) as writers:
