@@ -30,6 +30,7 @@ The public API is what `__all__` lists here and in these packages. All other mod
 `replog.kv`         the key-value store, its client and its etcd API
 `replog.blocking`   the node and the client for programs with threads
 `replog.client`     the asyncio client and the admin client
+`replog.sqlite`     replicated SQLite
 `replog.backup`     listing, verifying and reading backups
 `replog.restore`    restoring a new cluster from a backup
 `replog.tracing`    OpenTelemetry spans for requests
@@ -61,6 +62,7 @@ from replog.errors import (
     Unavailable,
     UpgradePending,
 )
+from replog.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from replog import backup, blocking, client, errors, kv, objects, raft, restore, testing, tracing, wal

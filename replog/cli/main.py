@@ -16,7 +16,6 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from importlib.metadata import version
 from typing import TYPE_CHECKING, Final
 
 import typer
@@ -26,6 +25,7 @@ from replog.cli.output import say
 from replog.deprecated.imports import old_names
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
 from replog.validation.arguments import WrongArgument
+from replog.version import __version__
 
 MODULES: Final = (
     "replog.cli.serve",
@@ -61,7 +61,7 @@ def make_app(word: str = "") -> typer.Typer:
 
     def show_version(asked: bool) -> None:
         if asked:
-            say(f"replog {version('replog')}")
+            say(f"replog {__version__}")
             raise typer.Exit
 
     @app.callback()  # without it, an app of one command would not expect its name

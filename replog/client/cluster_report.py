@@ -69,6 +69,7 @@ class NodeRow:
     cluster_version: int | None = None
     cluster_version_max: int | None = None
     """The newest cluster version that it supports."""
+    replog_version: str | None = None
     disk_stalls: bool = False
     failure: str | None = None
 
@@ -213,6 +214,7 @@ def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
                 "certificate_seconds_left",
                 "cluster_version",
                 "cluster_version_max",
+                "replog_version",
                 "disk_stalls",
                 "failure",
             )

@@ -17,6 +17,7 @@ _ADDED: Final[dict[str, Any]] = {
     "application_failures": (),
     "certificate_seconds_left": None,
     "sqlite_version": "",
+    "replog_version": "0.1.0",  # the version of all releases that do not report one
 }
 
 

@@ -20,6 +20,7 @@ from replog.rpc.methods import STATUS_FORMAT
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
 from replog.types import Index, Membership, NodeId, Term
+from replog.version import __version__
 
 _FRESHNESS_HEARTBEATS: Final = 4
 """A healthy follower learns the age of its state with at most this delay."""
@@ -169,6 +170,8 @@ class NodeStatus:
     """The state of continuous backup; None if `backup_to` is not set."""
     failure: str | None = None
     """The error that made the node fail; None if it has not failed."""
+    replog_version: str = __version__
+    """The version of replog that the node runs."""
     sqlite_version: str = ""
     """The version of the SQLite library, if the state machine is a SQLite database."""
 

@@ -10,6 +10,7 @@ import subprocess
 import pytest
 import yaml
 
+from replog import __version__
 from replog.config import CertificateFiles
 from replog.security.description import describe
 from replog.security.identity import CERTIFIED_NAME
@@ -163,7 +164,7 @@ def test_the_optional_values_reach_the_manifests():
     nodes, service = manifests["StatefulSet", "db-replog"]["spec"], manifests["Service", "db-replog"]
     assert nodes["replicas"] == 0
     for pod in (nodes["template"]["spec"], manifests["Pod", "db-replog-tools-2"]["spec"]):
-        assert pod["containers"][0]["image"] == f"localhost/replog:0.1.0@{digest}"
+        assert pod["containers"][0]["image"] == f"localhost/replog:{__version__}@{digest}"
         assert {"name": "app", "emptyDir": {}} in pod["volumes"]
         assert {"name": "app", "mountPath": "/opt/app"} in pod["containers"][0]["volumeMounts"]
     pod = nodes["template"]["spec"]

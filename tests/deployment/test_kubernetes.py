@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from replog import __version__
 from tests import ROOT
 from tests.containers import images
 from tests.deployment.follow_the_guide import IMAGE
@@ -16,7 +17,7 @@ def build_images(directory):
     base = images.base_images(directory).get("REPLOG_BASE_IMAGE", images.PULLED)
     (context := directory / "context").mkdir()
     images.build_context(context, images.python_version(base))
-    image, archive = f"{IMAGE}:0.1.0", str(directory / "images.tar")
+    image, archive = f"{IMAGE}:{__version__}", str(directory / "images.tar")
     build = ("env", "DOCKER_BUILDKIT=0", "docker", "build", "--network=none", "--tag")
     images.run(
         *build, image, f"--build-arg=BASE_IMAGE={base}", "-f", "cluster/Dockerfile", ".", directory=context, seconds=900

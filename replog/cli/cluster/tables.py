@@ -43,6 +43,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
+    _print_versions(console, report)
     if report.backup is not None and report.backup["index"]:
         backup = report.backup
         age = duration(backup["age_seconds"] or 0.0)
@@ -90,6 +91,14 @@ def _headline(report: ClusterReport) -> Text:
         styled(voters, "yellow" if report.joint else ""),
         styled(f"{learners}{epoch}"),
     )
+
+
+def _print_versions(console: Console, report: ClusterReport) -> None:
+    versions = {row.node: row.replog_version for row in report.nodes if row.replog_version}
+    if len(distinct := set(versions.values())) == 1:
+        console.print(styled(f"replog {distinct.pop()}"))
+    elif versions:
+        console.print(styled("replog " + ", ".join(f"{version} on {node}" for node, version in versions.items())))
 
 
 def _print_notes(console: Console, report: ClusterReport) -> None:

@@ -67,6 +67,9 @@ class NodeCollector(Collector):
         )
         info.add_metric([status.node_id, status.cluster_id, status.role], 1)
         yield info
+        build = GaugeMetricFamily("replog_build_info", "The version of replog as a label; always 1", labels=["version"])
+        build.add_metric([status.replog_version], 1)
+        yield build
         history = GaugeMetricFamily(
             "replog_history_info", "The id of the cluster's history as a label; always 1", labels=["history_id"]
         )

@@ -90,6 +90,13 @@ def test_the_lag_is_what_the_leader_knows_of_each() -> None:
     assert report.notes == ()
 
 
+def test_different_versions_are_shown_by_node():
+    found = answers(replace(LEADER, replog_version="0.8.1"), status("n2"))
+    del found["10.0.0.2:7000"]["replog_version"]
+
+    assert "replog 0.8.1 on n1, 0.1.0 on n2\n" in shown(found)
+
+
 def test_a_diverged_node_is_named() -> None:
     (note,) = report_of(answers(LEADER, status("n2", diverged_since=41), status("n3"))).notes
 

@@ -1,0 +1,27 @@
+"""Every place that states the version agrees with `replog/version.py`."""
+
+import re
+
+import yaml
+
+import replog
+from tests import ROOT
+
+
+def test_the_chart_and_its_guide_use_this_version():
+    chart = yaml.safe_load((ROOT / "cluster/helm/replog/Chart.yaml").read_text())
+    tags = re.findall(r"/replog:([\d.]+)", (ROOT / "docs/kubernetes.md").read_text())
+
+    assert {chart["version"], chart["appVersion"], *tags} == {replog.__version__}
+
+
+def test_the_changelog_begins_with_this_version():
+    assert re.search(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[1] == replog.__version__
+
+
+def test_a_node_reports_it():
+    with replog.testing.cluster(replog.objects.Counter, size=1) as cluster:
+        (node,) = cluster.nodes.values()
+
+        assert node.status().replog_version == replog.__version__
+        assert node.registry.get_sample_value("replog_build_info", {"version": replog.__version__}) == 1
