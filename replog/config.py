@@ -241,7 +241,7 @@ def _check_deprecated(name: str, found: object) -> None:
             check_whole(name, found, -1, 65535)
         case "http_address" if found != "":
             check_address(name, found)
-        case "log_tail_entries":
+        case "log_tail_entries" | "quickest_majority_after":
             check_whole(name, found, 0, 2**53)
         case "snapshot_from_follower":
             check_flag(name, found)
@@ -332,7 +332,7 @@ class NodeConfig:
     `adaptive` switches between the two according to fsync latency and load. It also uses the
     thread while a `DiskStateMachine` competes for the disk.
     """
-    quickest_majority_after: int = 6
+    thrifty_after_requests: int = 6
     """Number of consecutive small requests in a tick after which thrifty replication starts.
 
     The leader then sends only to the fastest majority, and the other voters catch up at the next
@@ -476,7 +476,7 @@ class NodeConfig:
         check_range("snapshot_replay_seconds", self.snapshot_replay_seconds, 0, 2**53)
         check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
         for name in (
-            "quickest_majority_after",
+            "thrifty_after_requests",
             "snapshot_entries",
             "snapshot_bytes",
             "trailing_entries",

@@ -54,7 +54,7 @@ class NodeRow:
     incarnation_shown: int = 0
     """As found in its data directory; 0 if unknown."""
     removed: bool = False
-    shut_out_by_epoch: int = 0
+    fenced_by_epoch: int = 0
     fenced: str = ""
     """Why it serves nothing until it is recovered or reset."""
     history_id: str = ""
@@ -207,7 +207,7 @@ def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
                 "log_bytes",
                 "staleness_seconds",
                 "removed",
-                "shut_out_by_epoch",
+                "fenced_by_epoch",
                 "bootstrap_pending",
                 "repairs",
                 "application_failures",
@@ -263,9 +263,9 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
     if best["transfer_target"]:
         notes.append(f"leadership is being transferred to {best['transfer_target']}")
     for row in rows:
-        if row.shut_out_by_epoch:
+        if row.fenced_by_epoch:
             notes.append(
-                f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.shut_out_by_epoch}): "
+                f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.fenced_by_epoch}): "
                 "wipe its data directory (`replog reset`), start it without initial_members, add it as a learner"
             )
         elif row.fenced:
@@ -322,10 +322,10 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
     notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("memory_low"))]
     notes += _divergence_notes(found)
     silent = {row.node for row in rows if not row.answers}
-    shut_out = {row.node for row in rows if row.shut_out_by_epoch or row.fenced}
+    fenced = {row.node for row in rows if row.fenced_by_epoch or row.fenced}
     for node, status in sorted(found.by_node.items()):
         for peer, error in sorted(status["peer_errors"].items()):
-            if peer == node or peer in silent or {node, peer} & shut_out:
+            if peer == node or peer in silent or {node, peer} & fenced:
                 continue
             is_refusal = "refused this node" in error or error.startswith("refused ")
             if node == best["node_id"] and peer not in best["membership"]["members"] and not is_refusal:

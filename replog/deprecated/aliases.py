@@ -97,13 +97,18 @@ def add_renamed(cls: type, name: str, new: str, advice: str = "") -> None:
         setattr(cls, name, alias)
 
 
-def accept_keywords(function: Callable[..., _T], label: str, renamed: Mapping[str, str]) -> Callable[..., _T]:
-    """`function`, also accepting the former names of keyword arguments. Not for hot paths."""
+def accept_keywords(
+    function: Callable[..., _T], label: str, renamed: Mapping[str, str], *, old_wins: bool = False
+) -> Callable[..., _T]:
+    """`function`, also accepting the former names of keyword arguments. Not for hot paths.
+
+    A dataclass needs `old_wins`, since `dataclasses.replace` always passes the new name too.
+    """
 
     @functools.wraps(function)
     def accepting(*args: Any, **kwargs: Any) -> _T:
         for old in renamed.keys() & kwargs.keys():
-            if renamed[old] in kwargs:
+            if renamed[old] in kwargs and not old_wins:
                 raise TypeError(f"{label}() got both {renamed[old]} and its former name {old}")
             warn(f"{label}({old}=)", f"use {renamed[old]}=")
             kwargs[renamed[old]] = kwargs.pop(old)

@@ -80,11 +80,11 @@ def _count(read: Callable[[Any], int], node: Any) -> int:
     return read(owner) if owner is not None else 0
 
 
-_STATUS_FIELDS: Final = {"fenced_by_epoch": "shut_out_by_epoch", "founding": "bootstrap_pending"}
+_STATUS_FIELDS: Final = {"shut_out_by_epoch": "fenced_by_epoch", "founding": "bootstrap_pending"}
 
 
 def of_node_status(cls: _Class) -> _Class:
-    cls.__init__ = accept_keywords(cls.__init__, "NodeStatus", _STATUS_FIELDS)
+    cls.__init__ = accept_keywords(cls.__init__, "NodeStatus", _STATUS_FIELDS, old_wins=True)
     for old, new in _STATUS_FIELDS.items():
         add_renamed(cls, old, new)
     return cls

@@ -3,6 +3,8 @@
 from typing import Final
 
 OLD_METRICS: Final = {
+    "replog_connections_shed": "replog_connections_closed_for_room",
+    "replog_requests_refused_for_quota": "replog_requests_refused_for_room",
     "replog_state_repairs": "replog_state_heals",
     "replog_transport_connects": "replog_transport_direct_connects",  # every connection is direct now
 }

@@ -27,6 +27,7 @@ _SETTINGS: Final = {
     "direct_port": _Setting(0, "it has no effect; peers use bind_address, or peer_bind_address for a separate port"),
     "http_address": _Setting("", "use bind_address, which also serves /metrics, /livez and /readyz"),
     "log_tail_entries": _Setting(100_000, "use trailing_entries", "trailing_entries"),
+    "quickest_majority_after": _Setting(6, "use thrifty_after_requests", "thrifty_after_requests"),
     "snapshot_from_follower": _Setting(
         True, "it has no effect; the leader sends snapshots, and snapshot_bytes_per_second limits that load"
     ),

@@ -108,7 +108,7 @@ class NodeStatus:
     """The target of a leadership transfer in progress."""
     removed: bool = False
     """This node was removed from the membership, and no longer serves."""
-    shut_out_by_epoch: int = 0
+    fenced_by_epoch: int = 0
     """The cluster epoch that has permanently fenced this node; 0 if it is not fenced."""
     fenced: str = ""
     """Why this node serves nothing until it is recovered or reset; otherwise empty."""
@@ -232,7 +232,7 @@ def describe(
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
         removed=replica.members.removed,
-        shut_out_by_epoch=admission.durable_fence.epoch if admission.durable_fence is not None else 0,
+        fenced_by_epoch=admission.durable_fence.epoch if admission.durable_fence is not None else 0,
         fenced=admission.fenced if admission.durable_fence is not None else "",
         history_conflicts=tuple(
             HistoryConflict(node=node, kind=kind, difference=text)

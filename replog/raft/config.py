@@ -97,6 +97,6 @@ class CoreConfig:
             # A message per commit would slow down a single writer, and the next append or tick
             # carries the commit index anyway.
             announce_commit_at_once=False,
-            quickest_majority_after=node.quickest_majority_after if cluster.tick_ms <= _SPARED_MS_MAX else 0,
+            quickest_majority_after=node.thrifty_after_requests if cluster.tick_ms <= _SPARED_MS_MAX else 0,
             quiet_after_start=True,
         )

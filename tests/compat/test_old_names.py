@@ -105,16 +105,18 @@ def test_write_frames_does_not_sync_and_vouched_sequence_is_checked(tmp_path):
 async def test_old_status_fields_and_metrics_have_the_values_of_their_successors():
     async with VirtualCluster(KeyValueStore) as cluster:
         node = cluster.nodes[await cluster.leader()]
-        status = dataclasses.replace(node.status(), shut_out_by_epoch=3, bootstrap_pending="why")
+        status = dataclasses.replace(node.status(), bootstrap_pending="why")
         lines = generate_latest(node.registry).decode().splitlines()
-    with deprecated("shut_out_by_epoch"):
-        assert status.fenced_by_epoch == 3
+    with deprecated("fenced_by_epoch"):
+        status = dataclasses.replace(status, shut_out_by_epoch=3)
+    with deprecated("fenced_by_epoch"):
+        assert status.shut_out_by_epoch == status.fenced_by_epoch == 3
     with deprecated("bootstrap_pending"):
         assert status.founding == "why"
     sent = json.loads(status.to_json())
     rows = report_of({"a:1": sent}).as_json()["nodes"]
     for fields in (sent, next(row for row in rows if row["node"] == status.node_id)):
-        assert (fields["fenced_by_epoch"], fields["founding"]) == (3, "why")
+        assert (fields["fenced_by_epoch"], fields["shut_out_by_epoch"], fields["founding"]) == (3, 3, "why")
     samples = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
     assert float(samples["replog_transport_direct_connects_total"]) >= 2
     assert all(samples[f"{old}_total"] == samples[f"{new}_total"] for new, old in OLD_METRICS.items())

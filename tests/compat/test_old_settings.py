@@ -24,6 +24,7 @@ OLD = [
     ("direct_port", 0, "peer_bind_address"),
     ("http_address", "0.0.0.0:8080", "bind_address"),
     ("log_tail_entries", 7, "trailing_entries"),
+    ("quickest_majority_after", 3, "thrifty_after_requests"),
     ("snapshot_from_follower", False, "snapshot_bytes_per_second"),
 ]
 

@@ -32,7 +32,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
             continue
         role = (
             "fenced"
-            if row.shut_out_by_epoch or row.fenced
+            if row.fenced_by_epoch or row.fenced
             else row.role
             if row.member != "none"
             else "removed"

@@ -235,7 +235,7 @@ METRICS: tuple[Metric, ...] = (
         lambda _, c: c.connections,
     ),
     Metric(
-        "replog_connections_closed_for_room",
+        "replog_connections_shed",
         "counter",
         "Idle connections evicted, or new ones rejected, at the connection limit",
         lambda _, c: c.connections_closed_for_room,
@@ -247,7 +247,7 @@ METRICS: tuple[Metric, ...] = (
         lambda _, c: c.unfinished_bytes,
     ),
     Metric(
-        "replog_requests_refused_for_room",
+        "replog_requests_refused_for_quota",
         "counter",
         "Requests rejected as Busy by a quota on the number or bytes of requests in flight",
         lambda _, c: c.requests_refused_for_room,

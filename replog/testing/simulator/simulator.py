@@ -212,7 +212,7 @@ class Simulator:
             "in_flight_messages_max": random.choice((1, 3, 16)),
             "cache_bytes": random.choice((256, 2048, 65536)),
             "segment_bytes_max": random.choice((4096, 16384)),
-            "quickest_majority_after": random.choice((0, 1, 2, 6)),
+            "thrifty_after_requests": random.choice((0, 1, 2, 6)),
             "sync_mode": random.choice(("adaptive", "thread")),
             "scrub_interval_seconds": random.choice((0, 1)) if self.weather.corruption else 0,
         }

@@ -61,7 +61,7 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
             cluster.start(node_id)
         await until_status(
             cluster,
-            lambda found: all(status and status["shut_out_by_epoch"] == 1 for status in (found["n1"], found["n2"])),
+            lambda found: all(status and status["fenced_by_epoch"] == 1 for status in (found["n1"], found["n2"])),
         )
         found = await report(cluster)
         assert (found["leader"], found["voters"], found["epoch"]) == ("n3", ["n3"], 1)

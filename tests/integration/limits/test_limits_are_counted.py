@@ -24,7 +24,7 @@ from replog.testing.shell.cluster import PORT
 from tests.unit.net.http2.frames_of_http2 import DATA, END_STREAM, POST, RST, call, frame, message, request, u32
 from tests.unit.net.http2.test_http2_limits import HELLO
 
-NO_ROOM: Final = "replog_requests_refused_for_room_total"
+NO_ROOM: Final = "replog_requests_refused_for_quota_total"
 REFUSED: Final = "replog_refusals_total"
 
 

@@ -121,7 +121,7 @@ async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_mor
         await old.propose(b"of the old epoch", timeout=5)
 
         survivor = await cluster.start("n3")
-        await until(lambda: all(cluster.nodes[name].status().shut_out_by_epoch == EPOCH for name in ("n1", "n2")))
+        await until(lambda: all(cluster.nodes[name].status().fenced_by_epoch == EPOCH for name in ("n1", "n2")))
 
         assert not old.is_leader
         assert "recovered as epoch 1" in old.not_ready_reason()
@@ -137,7 +137,7 @@ async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_mor
         await asyncio.sleep(election_seconds(cluster, 4))
         for name in ("n1", "n2"):
             status = cluster.nodes[name].status()
-            assert (status.leader, status.shut_out_by_epoch, status.role) == (None, EPOCH, "follower")
+            assert (status.leader, status.fenced_by_epoch, status.role) == (None, EPOCH, "follower")
         assert {name: cluster.disks[name].epoch for name in ("n1", "n2")} == {"n1": EPOCH, "n2": EPOCH}
 
 
@@ -152,7 +152,7 @@ async def test_old_members_are_fenced_by_a_survivor_that_has_forgotten_them(monk
 
         old = [await cluster.start(name) for name in ("n1", "n2")]
 
-        await until(lambda: all(node.status().shut_out_by_epoch == EPOCH for node in old), 10)
+        await until(lambda: all(node.status().fenced_by_epoch == EPOCH for node in old), 10)
 
 
 async def test_a_directory_that_was_shut_out_comes_back_wiped_as_a_learner() -> None:
@@ -161,7 +161,7 @@ async def test_a_directory_that_was_shut_out_comes_back_wiped_as_a_learner() -> 
         recover(cluster, "n3")
         survivor = await cluster.start("n3")
         old = await cluster.start("n1")
-        await until(lambda: old.status().shut_out_by_epoch == EPOCH)
+        await until(lambda: old.status().fenced_by_epoch == EPOCH)
         await cluster.nodes.pop("n1").stop()
 
         cluster.disks["n1"] = new_disk()
@@ -170,5 +170,5 @@ async def test_a_directory_that_was_shut_out_comes_back_wiped_as_a_learner() -> 
         await survivor.change_membership([AddLearner(node="n1", address=again.bound_address)], timeout=10)
 
         await until(lambda: survivor.status().membership.voters == ("n1", "n3"))
-        assert again.status().shut_out_by_epoch == 0
+        assert again.status().fenced_by_epoch == 0
         assert (await again.propose(b"back", timeout=5)).endswith(b"back")

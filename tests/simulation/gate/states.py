@@ -224,7 +224,7 @@ async def fenced(scene):
     await scene.cluster.stop(scene.leader, scene.third)
     scene.recover(scene.third)
     await scene.cluster.start(scene.third)
-    await until(lambda: scene.node.status().shut_out_by_epoch)
+    await until(lambda: scene.node.status().fenced_by_epoch)
 
 
 async def failed(scene):

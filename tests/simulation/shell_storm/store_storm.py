@@ -73,7 +73,7 @@ async def _storm(
         cluster_options={"state_digest_entries": random.choice((0, 16))},
         node_options={
             "sync_mode": random.choice(("inline", "thread", "adaptive")),
-            "quickest_majority_after": Random(f"quickest {virtual_loop().seed}").choice((0, 1, 2, 6)),
+            "thrifty_after_requests": Random(f"quickest {virtual_loop().seed}").choice((0, 1, 2, 6)),
             **(TEST_MIN if random.random() < 0.3 else {}),
         },
         services=lambda node: EtcdApi(node, EtcdOptions(progress_seconds=0.5, lease_reads=lease_reads)),

@@ -55,7 +55,7 @@ async def _storm(random: Random, ledger: Ledger, seconds: float) -> None:
         cluster_options={"state_digest_entries": random.choice((0, 16))},
         node_options={
             "sync_mode": random.choice(("inline", "thread", "adaptive")),
-            "quickest_majority_after": Random(f"quickest {virtual_loop().seed}").choice((0, 1, 2, 6)),
+            "thrifty_after_requests": Random(f"quickest {virtual_loop().seed}").choice((0, 1, 2, 6)),
             **(TEST_MIN if random.random() < 0.3 else {}),
         },
     )

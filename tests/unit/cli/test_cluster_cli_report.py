@@ -142,13 +142,13 @@ def test_what_a_node_that_is_shut_out_and_its_peers_say_of_each_other_is_left_ou
     leader = replace(
         LEADER, peer_errors={"n2": "n2 at 10.0.0.2:7000 refused this node: epoch: found '1', expected '0'"}
     )
-    shut_out = status(
+    fenced = status(
         "n2",
-        shut_out_by_epoch=1,
+        fenced_by_epoch=1,
         peer_errors={"n1": "n1 at 10.0.0.1:7000 refused this node: epoch: found '0', expected '1'"},
     )
 
-    notes = report_of(answers(leader, shut_out, status("n3"))).notes
+    notes = report_of(answers(leader, fenced, status("n3"))).notes
 
     assert [note.partition(":")[0] for note in notes] == ["n2"]
 
@@ -246,7 +246,7 @@ def test_a_wiped_node_is_told_with_both_numbers_and_the_command_that_helps() -> 
 def test_a_node_that_is_shut_out_and_one_whose_bootstrap_is_pending_are_reported() -> None:
     found = answers(
         LEADER,
-        status("n2", shut_out_by_epoch=1),
+        status("n2", fenced_by_epoch=1),
         status("n3", bootstrap_pending="this data directory is empty: waiting"),
     )
 
