@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from replog.testing.mutants import ALL
-from replog.testing.properties import SAFETY
+from replog.testing.properties.safety import SAFETY
 from replog.testing.simulator.world.faults import ALL_PROFILES
 from tests import ROOT
 

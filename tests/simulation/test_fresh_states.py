@@ -8,7 +8,7 @@ import pytest
 
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import NodeRecord
-from replog.testing.properties.watch import Watch
+from replog.testing.properties.monitor import Monitor
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.testing.simulator.storm import Storm
 from replog.testing.simulator.world.clock import MILLISECOND, SECOND
@@ -31,7 +31,7 @@ class Started(Simulator):
         return super().start_node(name)
 
 
-class Ages(Watch):
+class Ages(Monitor):
     """Looks at each node after each of its steps."""
 
     def __init__(self, simulator: Started) -> None:

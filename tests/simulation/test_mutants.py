@@ -15,7 +15,7 @@ from replog.testing import simulation_command
 from replog.testing.command import main
 from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, judge, planted
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
-from replog.testing.properties import SAFETY
+from replog.testing.properties.safety import SAFETY
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
 HARMLESS = Mutant(

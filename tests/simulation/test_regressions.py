@@ -149,7 +149,7 @@ REGRESSIONS = {
             "replog.testing.simulator.node",
             "SimulatedNode._observed_turn",
             "self._storage.snapshots.append(effect)",
-            "world.properties.snapshot(record, effect.meta)",
+            "world.properties.all.on_snapshot(record, effect.meta)",
         ),
         snapshot_in_the_turn_that_commits_a_membership,
     ),
@@ -158,7 +158,7 @@ REGRESSIONS = {
         one_node_is_lost_and_another_has_a_torn_write,
     ),
     "S3 remembers the lost term of a single voter": (
-        Edit("replog.testing.properties.watch", "Watch.write", "in self._term_anew", "in ()"),
+        Edit("replog.testing.properties.monitor", "Monitor.write", "if replica.core.is_leader", "if False"),
         single_voter_loses_its_first_write,
     ),
 }

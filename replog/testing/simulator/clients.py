@@ -237,10 +237,10 @@ class SimulatedClients:
             elif not request.done and waiter.serial:
                 self._world.coverage.add("results not kept")
                 if self._resending.has_room:
-                    self._world.properties.reply(request.number, result)
+                    self._world.properties.all.on_reply(request.number, result)
                 self._end(request, "unknown", None, elsewhere=False)
             return
-        self._world.properties.reply(request.number, result)
+        self._world.properties.all.on_reply(request.number, result)
         if not request.done:
             index = self._world.ledger.operation_index.get(request.number)
             self._answer(request, self._world.workload.result(request.step, result), index)
@@ -256,7 +256,7 @@ class SimulatedClients:
         if isinstance(waiter, AdminRequest):
             waiter.end("ok", value)
         elif isinstance(waiter, Request) and not waiter.done:
-            self._world.properties.read(node.node, value, waiter.acknowledged_before)
+            self._world.properties.all.on_read(node.node, value, waiter.acknowledged_before)
             if refusal is not None:
                 self.failed(waiter, refusal)
                 return

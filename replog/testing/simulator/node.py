@@ -133,7 +133,7 @@ class _ObservedStorage:
         self.snapshots = [each for each in self.snapshots if each.meta is not meta]
         try:
             # Not when the snapshot begins: that turn may not have written all it has committed.
-            world.properties.snapshot(record, meta)
+            world.properties.all.on_snapshot(record, meta)
             meta = self._storage.write_snapshot(meta, writer)
         except StorageError:
             world.coverage.add("snapshots failed")
@@ -215,7 +215,7 @@ class SimulatedNode:
             index = frames[-1].last_index + 1
         record.rotten |= self.disk.bytes_rotted > 0
         mirror = world.ledger.recovered(record, found, frames)
-        world.properties.restart(record, found, mirror)
+        world.properties.all.on_restart(record, found, mirror)
         if found.salvaged_upto:
             record.split_logs.append(record.log)
         record.machine_version = VERSION_2
@@ -334,7 +334,8 @@ class SimulatedNode:
             if world.check_core:
                 replica.core.check()
             if replies and replica.core.is_leader:
-                world.properties.acknowledged(record, replica, replies)
+                for reply in replies:
+                    world.properties.all.on_acknowledged(record, replica, reply)
         except AssertionError as error:
             world.clock.abort(error)
             raise
@@ -358,14 +359,7 @@ class SimulatedNode:
                 )
 
     def _begin_write(self, replica: Replica, write: Write) -> None:
-        world, record = self.world, self.record
-        world.properties.write(record, replica, write)
-        kept = record.log.last_index
-        if write.discard_from is not None:
-            kept = min(kept, write.discard_from - 1)
-        world.ledger.begin_write(record, write)
-        world.properties.written(record, replica, max(record.log.base, kept if write.install is None else 0) + 1)
-        world.properties.watch(record, replica)
+        self.world.properties.write(self.record, replica, write)
         self._storage.writing = write
         if self.doomed is not None:
             crash, self.doomed = self.doomed, None

@@ -73,7 +73,7 @@ def _play(simulator: Simulator) -> None:
         _demand_recovery(simulator, storm.corruption)
     else:
         demand_progress(simulator)
-    simulator.properties.at_end(simulator.clients.close())
+    simulator.properties.all.on_end(simulator.clients.close())
 
 
 def _demand_recovery(simulator: Simulator, corruption: Corruption) -> None:

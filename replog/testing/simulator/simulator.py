@@ -32,7 +32,7 @@ from replog.replica.replica import ReplicaConfig
 from replog.replica.sessions.table import Sessions
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
-from replog.testing.properties.watch import Watch
+from replog.testing.properties.monitor import Monitor
 from replog.testing.simulator.clients import SimulatedClients
 from replog.testing.simulator.network import LinkFaults, VirtualNetwork
 from replog.testing.simulator.node import OpenStorage, SimulatedNode
@@ -134,7 +134,7 @@ class Simulator:
         self.ledger = Ledger()
         self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.weather.drift)
         self.workload: Workload = workload if workload is not None else self._draw_workload()
-        self.properties = Watch(self.ledger, model=self.workload.model, without=plan.without)
+        self.properties = Monitor(self.ledger, model=self.workload.model, without=plan.without)
         self.open_storage = open_storage
         self.network = VirtualNetwork(self.clock, self.stream("network"), self._deliver, self._lost)
         self.nodes: dict[NodeId, SimulatedNode] = {}
@@ -283,7 +283,8 @@ class Simulator:
     def send(self, node: SimulatedNode, messages: Sequence[Message]) -> None:
         replica = node.replica
         assert replica is not None
-        self.properties.send(node.record, replica, messages)
+        for message in messages:
+            self.properties.all.on_send(node.record, replica, message)
         self.network.send(messages)
 
     def _deliver(self, message: Message) -> None:

@@ -8,7 +8,7 @@ from typing import BinaryIO
 from zlib import crc32
 
 from replog.statemachine import CommandError, StateMachine
-from replog.testing.properties.watch import Watch
+from replog.testing.properties.monitor import Monitor
 from replog.testing.simulator.world.kv_workload import Workload
 from replog.types import Entry, Index, NodeId, SnapshotWriter, Term, Time
 
@@ -23,7 +23,7 @@ class WatchedMachine(StateMachine):
     one that the state machine should not raise, is kept in `broken`. The simulator looks there.
     """
 
-    def __init__(self, workload: Workload, node: NodeId, properties: Watch) -> None:
+    def __init__(self, workload: Workload, node: NodeId, properties: Monitor) -> None:
         self.broken: BaseException | None = None
         self.inner = workload.machine()
         self._workload, self._node, self._properties = workload, node, properties
@@ -56,11 +56,11 @@ class WatchedMachine(StateMachine):
             results += answered
             number, result = workload.number(payload), answered[0]
             if number is not None:
-                self._properties.command(self._node, index, number, result)
+                self._properties.all.on_command(self._node, index, number, result)
             digest = workload.digest(inner)
             if digest is None:
                 digest = crc32(result if isinstance(result, bytes) else result.kind.encode())
-            self._properties.state(self._node, index, time, digest)
+            self._properties.all.on_state(self._node, index, time, digest)
         return results
 
     def advance(self, time: Time) -> None:
@@ -68,7 +68,7 @@ class WatchedMachine(StateMachine):
             self.inner.advance(time)
             digest = self._workload.digest(self.inner)
             if digest is not None:
-                self._properties.advanced(self._node, time, digest)
+                self._properties.all.on_advanced(self._node, time, digest)
 
     def begin_term(self, term: Term) -> None:
         with self._kept():

@@ -10,11 +10,8 @@ import pytest
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.progress import Progress
 from replog.replica.replica import Replica
-from replog.testing.properties.callers.s14_acknowledged_survives import AcknowledgedSurvives
-from replog.testing.properties.callers.s15_equal_states import EqualStates
 from replog.testing.properties.ledger import Ledger, LogMirror, NodeRecord, PropertyBroken
-from replog.testing.properties.protocol.s07_synced_quorum import SyncedQuorum
-from replog.testing.properties.protocol.s09_match_index import MatchIndex
+from replog.testing.properties.safety import AcknowledgedSurvives, EqualStates, MatchIndex, SyncedQuorum
 from replog.types import Index, Member, Membership, SnapshotMeta
 
 

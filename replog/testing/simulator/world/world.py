@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from replog.testing.properties.ledger import Ledger
-from replog.testing.properties.watch import Watch
+from replog.testing.properties.monitor import Monitor
 from replog.testing.simulator.world.clock import VirtualClock
 from replog.testing.simulator.world.coverage import Coverage
 from replog.testing.simulator.world.faults import Weather
@@ -16,6 +16,6 @@ class World(Protocol):
     clock: VirtualClock
     coverage: Coverage
     ledger: Ledger
-    properties: Watch
+    properties: Monitor
     weather: Weather
     workload: Workload

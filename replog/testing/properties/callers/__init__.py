@@ -1,1 +1,0 @@
-"""S12 to S19: what the nodes promise to those who call them."""

@@ -1,1 +1,0 @@
-"""S1 to S11: what the protocol promises to itself, about terms, logs and disks."""
