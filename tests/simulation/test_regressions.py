@@ -19,7 +19,8 @@ from replog.replica.sessions.format import Change, Operation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
 from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
-from replog.testing.mutants import Edit, Mutant, log_scenarios, planted
+from replog.testing.mutants import Edit, Mutant, planted
+from replog.testing.mutants import log as log_scenarios
 from replog.testing.simulator import liveness
 from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.run import run

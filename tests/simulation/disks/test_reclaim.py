@@ -8,7 +8,7 @@ import pytest
 
 from replog.raft.rules.membership import AddLearner
 from replog.testing.mutants.planting import Edit, Mutant, planted
-from replog.testing.mutants.repair_mutants import WITHOUT_COMMIT_FLOOR
+from replog.testing.mutants.repair import WITHOUT_COMMIT_FLOOR
 from replog.testing.shell import run
 from tests.simulation.disks.support import (
     cluster_of,

@@ -11,9 +11,9 @@ from replog.replica.guards import quarantine
 from replog.replica.repair import coordinator, donor, inquiry, rebuild
 from replog.storage import applied_mark, data_directory, extent
 from replog.storage.corruption import survey
-from replog.testing.mutants.cluster_scenarios import idle_cluster
 from replog.testing.mutants.kills import Scenario
 from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.mutants.replica import idle_cluster
 from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.liveness import settle
 from replog.testing.simulator.node import SimulatedNode
@@ -243,10 +243,7 @@ REPAIR: tuple[Mutant, ...] = (
     Mutant(
         name="damaged leader bounds lost entries",
         breaks="a former leader's log counts as the end of its term, although it has lost entries too",
-        edits=(
-            WITHOUT_COMMIT_FLOOR,
-            Edit(coordinator.__name__, _HAS_LED, " and not core.may_have_lost_entries", ""),
-        ),
+        edits=(WITHOUT_COMMIT_FLOOR, Edit(coordinator.__name__, _HAS_LED, " and not core.may_have_lost_entries", "")),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
     ),
     Mutant(
