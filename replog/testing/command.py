@@ -9,19 +9,39 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Sequence
+from argparse import ArgumentTypeError
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from random import Random
-from typing import Final, TextIO
+from typing import Any, Final, TextIO
 
-from replog.testing.arguments import whole
-from replog.testing.check_command import EXIT_UNUSABLE, add_check, read_text
-from replog.testing.histories.history import HistoryMalformed
+from replog.testing.histories.draw import to_html
+from replog.testing.histories.formats import parse
+from replog.testing.histories.history import (
+    CheckResult,
+    HistoryMalformed,
+    KeyResult,
+    Operation,
+    Verdict,
+    dump,
+    operation_to_json,
+)
+from replog.testing.histories.linearizability import CONFIGURATIONS_MAX, check
+from replog.testing.histories.models import MODELS, Model, RegisterModel
+from replog.testing.histories.store_model import StoreModel, complete
 from replog.testing.machines.determinism import ZONES, NotAStateMachine, compare_processes, load
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.machines.suite import COMMANDS_DRAWN, Commands, ReplogFault, check_state_machine
-from replog.testing.simulation_command import add_commands
+from replog.testing.mutants import ALL, Mutant, judge, planted
+from replog.testing.shrink import shrink
+from replog.testing.simulator.profiles import ALL_PROFILES
+from replog.testing.simulator.run import run
+from replog.testing.simulator.simulator import Plan
+from replog.testing.sweep import Outcome, Sweep, Totals, sweep
+from replog.testing.workers import Stopped, stopped_by_signals
 
+EXIT_UNUSABLE: Final = 2
 EXIT_REPLOG: Final = 4
 
 
@@ -45,8 +65,8 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m replog.testing", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
-    add_check(commands)
-    add_commands(commands)
+    _add_check(commands)
+    _add_simulation_commands(commands)
     machine = commands.add_parser(
         "machine", help="check a state machine against replog's rules (docs/state-machines.md)"
     )
@@ -143,11 +163,357 @@ def _commands(chosen: argparse.Namespace) -> Commands:
 def _lines(path: str, *, as_hex: bool) -> list[bytes]:
     """Each line as a command or query: UTF-8, or hexadecimal. Empty lines are left out."""
     found: list[bytes] = []
-    for number, line in enumerate(read_text(path).splitlines(), 1):
+    for number, line in enumerate(_read_text(path).splitlines(), 1):
         if not line.strip():
             continue
         try:
             found.append(bytes.fromhex(line) if as_hex else line.encode())
         except ValueError:
             raise NotAStateMachine(f"{path}, line {number}: {line[:60]!r} is not hexadecimal") from None
+    return found
+
+
+# --- check
+
+EXIT: Final = {Verdict.LINEARIZABLE: 0, Verdict.NOT_LINEARIZABLE: 1, Verdict.UNDECIDED: 3}
+
+
+def _add_check(commands: Any) -> None:
+    """Add the command to the subparsers of ``python -m replog.testing``."""
+    check = commands.add_parser(
+        "check",
+        help="check whether a history is linearizable",
+        epilog="exit code: 0 linearizable, 1 not linearizable, 2 invalid or empty history, 3 undecided",
+    )
+    check.add_argument(
+        "file",
+        help="JSON lines (see replog.testing.histories.history), Jepsen's EDN or JSON events, jepsen.util lines; -"
+        " for standard input",
+    )
+    check.add_argument("--html", metavar="OUT", help="write a diagram of the failed keys to this HTML file")
+    check.add_argument("--json", action="store_true", help="print the verdict and its reason as one JSON object")
+    check.add_argument(
+        "--model",
+        choices=["auto", *MODELS, StoreModel.name],
+        default="auto",
+        help="auto: register, or register-empty if gets return '' and never null; store if there are watches"
+        " (see replog.testing.histories.store_model)",
+    )
+    check.add_argument("--initial", metavar="VALUE", help="initial value of each key, as JSON (default: absent)")
+    check.add_argument(
+        "--configurations-max",
+        type=whole(1),
+        default=CONFIGURATIONS_MAX,
+        help="search budget per key; exceeding it gives the verdict undecided (default %(default)s)",
+    )
+    check.set_defaults(run=_check)
+
+
+def _check(chosen: argparse.Namespace, out: TextIO) -> int:
+    try:
+        history = parse(_read_text(chosen.file))
+        if chosen.model == StoreModel.name or (
+            chosen.model == "auto" and any(each.kind == "watch" for each in history)
+        ):
+            history, chosen.model = complete(history), StoreModel.name
+        model = (
+            _model(chosen.model, history)
+            if chosen.initial is None
+            else RegisterModel(missing=_json(chosen.initial), name="register")
+        )
+        result = check(history, model, configurations_max=chosen.configurations_max)
+    except (HistoryMalformed, OSError) as error:
+        if chosen.json:
+            out.write(json.dumps({"file": chosen.file, "verdict": "refused", "reason": str(error)}) + "\n")
+        reason = str(error) if chosen.file in str(error) else f"{chosen.file}: {error}"
+        print(f"replog.testing check: {reason}", file=sys.stderr)  # noqa: T201 - a command line prints
+        return EXIT_UNUSABLE
+    hints = _hints(chosen, history, result, model)
+    if chosen.json:
+        out.write(json.dumps(_as_json(chosen, history, result, model, hints)) + "\n")
+    else:
+        out.writelines(line + "\n" for line in _verdict_lines(chosen, history, result, model, hints))
+    if chosen.html:
+        with open(chosen.html, "w", encoding="utf-8", errors="backslashreplace") as target:
+            target.write(to_html(result, chosen.file))
+    return EXIT[result.verdict]
+
+
+def _verdict_lines(
+    chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model, hints: Sequence[str]
+) -> list[str]:
+    count = len(result.keys) + len(result.left_out)
+    keys = f"{count} key{'s' * (count != 1)}"
+    lines = [*map(_reason, result.failed), *hints]
+    lines.append(f"{chosen.file}: {result.verdict.value} ({len(history)} operations, {keys}, model {model.name})")
+    if result.left_out:
+        lines.append(f"{len(result.left_out)} keys were not fully searched: one failed key refutes the history")
+    if chosen.html:
+        lines.append(f"picture: {chosen.html}")
+    return lines
+
+
+def _as_json(
+    chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model, hints: Sequence[str]
+) -> dict[str, Any]:
+    return {
+        "file": chosen.file,
+        "verdict": result.verdict.value,
+        "operations": len(history),
+        "keys": len(result.keys) + len(result.left_out),
+        "keys_left_out": len(result.left_out),
+        "model": model.name,
+        "failed": [
+            {
+                "key": key.key,
+                "verdict": key.verdict.value,
+                "reason": _reason(key),
+                "operation": operation_to_json(key.operations[key.blocked]) if key.blocked is not None else None,
+                "configurations": key.configurations,
+            }
+            for key in result.failed
+        ],
+        "notes": list(hints),
+        "picture": chosen.html,
+    }
+
+
+def _reason(key: KeyResult) -> str:
+    if key.blocked is not None:
+        return key.explain()
+    return f"key {key.key!r}: undecided after {key.configurations} configurations; --configurations-max allows more"
+
+
+def _hints(chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model) -> list[str]:
+    """Notes for a person who reads the verdict."""
+    if chosen.initial is None and any(key.states == (model.show(model.initial()),) for key in result.failed):
+        return ["if keys have a value before the history begins, pass it with --initial"]
+    answered = [operation for operation in history if operation.outcome == "ok"]
+    if result.verdict is Verdict.LINEARIZABLE and all(model.is_pure(operation) for operation in answered):
+        return ["note: no completed operation changed anything, so this verdict says little"]
+    return []
+
+
+def _read_text(path: str) -> str:
+    """The text of a file, or of the standard input for ``-``.
+
+    Raises `OSError`, and `HistoryMalformed` if it is not text.
+    """
+    try:
+        if path == "-":
+            return sys.stdin.read()
+        with open(path, encoding="utf-8") as source:
+            return source.read()
+    except UnicodeDecodeError as error:
+        raise HistoryMalformed(f"{path}: not UTF-8 text ({error})") from None
+
+
+def _json(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except ValueError:
+        raise HistoryMalformed(f"--initial: {text!r} is not JSON (a string needs its own quotes)") from None
+
+
+def _model(name: str, history: Sequence[Operation]) -> Model:
+    if name == StoreModel.name:
+        return StoreModel(history)
+    if name != "auto":
+        return MODELS[name]
+    answers = [operation.result for operation in history if operation.kind == "get" and operation.outcome == "ok"]
+    return MODELS["register-empty" if "" in answers and None not in answers else "register"]
+
+
+# --- run, sweep and mutants
+
+_REPORTED_RUNS: Final = 200
+"""A sweep prints its progress at this interval."""
+
+
+def _add_simulation_commands(commands: Any) -> None:
+    """Add the three commands to the subparsers of ``python -m replog.testing``."""
+    _add_run(commands.add_parser("run", help="simulate a cluster from a seed and check all properties"))
+    _add_sweep(commands.add_parser("sweep", help="run a seed sweep over the fault profiles and print its coverage"))
+    _add_sweep(commands.add_parser("hunt"))  # the former name; without `help` it is not described
+    listing = commands.add_parser("mutants", help="list the mutants (injected bugs) and the runs that detect them")
+    listing.add_argument("names", nargs="*", help="mutant names (default: all)")
+    listing.add_argument(
+        "--judge", action="store_true", help="check that each mutant is detected; exit code 1 if one survives"
+    )
+    listing.set_defaults(run=_mutants)
+
+
+def _add_run(once: argparse.ArgumentParser) -> None:
+    once.add_argument("--seed", type=int, required=True, help="any integer; determines the whole run")
+    once.add_argument("--seeds", type=whole(1), default=1, help="number of seeds, starting at --seed (default 1)")
+    once.add_argument("--profile", choices=sorted(ALL_PROFILES), default="swarm", help="fault profile (default swarm)")
+    _add_fault_seconds(once, 8.0)
+    once.add_argument("--trace", action="store_true", help="print events as they happen")
+    once.add_argument("--mutant", help="inject this bug (see the mutants command)")
+    once.add_argument("--shrink", action="store_true", help="reduce a failure to a minimal run")
+    once.add_argument("--history", metavar="OUT", help="write the history of the (last) run as JSON lines")
+    once.set_defaults(run=_run)
+
+
+def _add_sweep(many: argparse.ArgumentParser) -> None:
+    many.add_argument("--first-seed", type=int, default=1, help="first seed (default %(default)s)")
+    many.add_argument("--seeds", type=whole(1), help="seeds per profile (default: no limit)")
+    many.add_argument("--minutes", type=positive, help="wall-clock limit (default: no limit)")
+    many.add_argument(
+        "--profile", action="append", choices=sorted(ALL_PROFILES), help="fault profile; may be repeated (default: all)"
+    )
+    _add_fault_seconds(many, 6.0)
+    many.add_argument("--processes", type=whole(1), default=1, help="number of worker processes (default %(default)s)")
+    many.add_argument("--mutant", help="inject this bug, to find seeds that detect it")
+    many.add_argument("--json", metavar="OUT", help="also write the totals to this file, periodically and at the end")
+    many.set_defaults(run=_sweep)
+
+
+def _add_fault_seconds(parser: argparse.ArgumentParser, default: float) -> None:
+    parser.add_argument(
+        "--fault-seconds", type=positive, default=default, help="virtual seconds of faults (default %(default)s)"
+    )
+    parser.add_argument("--storm-seconds", dest="fault_seconds", type=positive, help=argparse.SUPPRESS)  # former name
+
+
+def _mutant(name: str | None) -> Mutant | None:
+    """The mutant with this name. Raises KeyError if there is none."""
+    if name is None:
+        return None
+    found = next((one for one in ALL if one.name == name), None)
+    if found is None:
+        raise KeyError(name)
+    return found
+
+
+def _unusable(chosen: argparse.Namespace, text: str) -> int:
+    print(f"replog.testing {chosen.command}: {text}", file=sys.stderr)  # noqa: T201 - a command line prints
+    return EXIT_UNUSABLE
+
+
+def _run(chosen: argparse.Namespace, out: TextIO) -> int:
+    try:
+        mutant = _mutant(chosen.mutant)
+    except KeyError:
+        return _unusable(chosen, f"no mutant {chosen.mutant!r}; see replog.testing mutants")
+    options = (f" --mutant {chosen.mutant!r}" if chosen.mutant else "") + " --shrink" * chosen.shrink
+    failed = 0
+    with planted(mutant) if mutant is not None else nullcontext():
+        for seed in range(chosen.seed, chosen.seed + chosen.seeds):
+            history: list[Operation] = []
+            plan = Plan(seed=seed, profile=chosen.profile, storm_seconds=chosen.fault_seconds)
+            report = run(plan, on_trace=(lambda line: print(line, file=out)) if chosen.trace else None, history=history)
+            if chosen.shrink and report.broken is not None:
+                shrunk = shrink(report, run)
+                report = shrunk.report
+                out.write(f"shrunk in {shrunk.runs} runs: {', '.join(shrunk.steps) or 'nothing could be removed'}\n")
+            out.write(report.describe(options) + "\n")
+            if chosen.seeds == 1:
+                out.writelines(line + "\n" for line in report.coverage.lines())
+            failed += report.broken is not None
+            if chosen.history:
+                with open(chosen.history, "w", encoding="utf-8") as target:
+                    target.writelines(
+                        dump(one for one in history if one.kind not in ("poison", "hold"))
+                    )  # these concern no key
+    return 1 if failed else 0
+
+
+def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
+    if chosen.seeds is None and chosen.minutes is None:
+        return _unusable(chosen, "a limit is required: pass --seeds or --minutes")
+    try:
+        _mutant(chosen.mutant)
+    except KeyError:
+        return _unusable(chosen, f"no mutant {chosen.mutant!r}; see replog.testing mutants")
+    plan = Sweep(
+        profiles=tuple(chosen.profile or ALL_PROFILES),
+        first_seed=chosen.first_seed,
+        storm_seconds=chosen.fault_seconds,
+        seeds_max=chosen.seeds,
+        seconds_max=chosen.minutes * 60 if chosen.minutes is not None else None,
+        processes=chosen.processes,
+        mutant=chosen.mutant,
+    )
+
+    totals, stopped = Totals(), None
+
+    def report(outcome: Outcome, so_far: Totals) -> None:
+        nonlocal totals
+        totals = so_far
+        if outcome.broken:
+            out.write(outcome.text + "\n")
+        if totals.runs % _REPORTED_RUNS == 0:
+            out.write(totals.lines()[0] + "\n")
+            out.flush()
+            _write_json(chosen.json, totals)
+
+    try:
+        with stopped_by_signals():
+            sweep(plan, on_outcome=report)
+    except Stopped as signalled:
+        stopped = signalled
+        out.write(f"stopped by {stopped}; totals so far:\n")
+    _write_json(chosen.json, totals)
+    out.writelines(line + "\n" for line in totals.lines())
+    out.writelines(
+        f"FAILED {one.profile} {one.seed} {chosen.fault_seconds:g} {one.broken}\n" for one in totals.failures
+    )
+    if totals.failures:
+        return 1
+    return stopped.exit_code if stopped is not None else 0
+
+
+def _write_json(path: str | None, totals: Totals) -> None:
+    if path is not None:
+        with open(path, "w", encoding="utf-8") as target:
+            json.dump(totals.as_json(), target, indent=1)
+            target.write("\n")
+
+
+def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:
+    try:
+        mutants = [one for name in chosen.names if (one := _mutant(name)) is not None] or list(ALL)
+    except KeyError as unknown:
+        return _unusable(chosen, f"no mutant {unknown}; see replog.testing mutants")
+    living = 0
+    for mutant in mutants:
+        if chosen.judge:
+            verdict = judge(mutant)
+            living += not verdict.is_killed
+            out.write(verdict.describe() + "\n")
+        else:
+            runs = "; ".join(f"{kill.describe()}: {' or '.join(kill.breaks)}" for kill in mutant.kills)
+            out.write(f"{mutant.name}: {mutant.breaks} [{runs}]\n")
+    if chosen.judge:
+        out.write(f"{len(mutants) - living} of {len(mutants)} mutants detected\n")
+    return 1 if living else 0
+
+
+# --- Argument types. They reject 0 where it would let a check pass without checking anything.
+
+
+def whole(least: int) -> Callable[[str], int]:
+    """For argparse: a whole number of at least `least`."""
+
+    def parse(text: str) -> int:
+        try:
+            found = int(text)
+        except ValueError:
+            found = least - 1
+        if found < least:
+            raise ArgumentTypeError(f"found {text!r}, allowed: a whole number of at least {least}")
+        return found
+
+    return parse
+
+
+def positive(text: str) -> float:
+    """For argparse: a finite number above 0."""
+    try:
+        found = float(text)
+    except ValueError:
+        found = 0.0
+    if not 0 < found < float("inf"):
+        raise ArgumentTypeError(f"found {text!r}, allowed: a number above 0")
     return found

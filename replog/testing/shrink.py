@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
+from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.simulator import Plan, Report
-from replog.testing.simulator.world.clock import SECOND
 
 RUNS_MAX = 200
 

@@ -19,11 +19,11 @@ from typing import Any
 
 from replog.system import platform
 from replog.testing.mutants import ALL, planted
+from replog.testing.simulator.clock import SECOND
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
-from replog.testing.simulator.world.clock import SECOND
-from replog.testing.simulator.world.coverage import Coverage
-from replog.testing.simulator.world.faults import ALL_PROFILES
 from replog.testing.workers import end_with
 
 _AHEAD = 4

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replog.testing.mutants import ALL
 from replog.testing.properties.safety import SAFETY
-from replog.testing.simulator.world.faults import ALL_PROFILES
+from replog.testing.simulator.profiles import ALL_PROFILES
 from tests import ROOT
 
 TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")

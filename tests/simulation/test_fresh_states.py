@@ -9,9 +9,9 @@ import pytest
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import NodeRecord
 from replog.testing.properties.monitor import Monitor
+from replog.testing.simulator.clock import MILLISECOND, SECOND
+from replog.testing.simulator.faults import Storm
 from replog.testing.simulator.simulator import Plan, Simulator
-from replog.testing.simulator.storm import Storm
-from replog.testing.simulator.world.clock import MILLISECOND, SECOND
 from replog.types import Index, NodeId
 from tests.sweeps import sweep
 

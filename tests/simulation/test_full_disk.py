@@ -15,8 +15,8 @@ from replog import wal
 from replog.errors import DiskFull
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
-from replog.testing.simulator.world.faults import Weather
 
 
 @pytest.mark.parametrize("room_bytes", [0, 1, 100, 199])

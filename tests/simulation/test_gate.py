@@ -13,10 +13,10 @@ from itertools import cycle
 
 import pytest
 
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
-from replog.testing.simulator.world.coverage import Coverage
-from replog.testing.simulator.world.faults import ALL_PROFILES
 from tests.sweeps import fresh_seeds, sweep
 
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))

@@ -11,7 +11,6 @@ from dataclasses import replace
 import pytest
 
 from replog.raft import quorum
-from replog.testing import simulation_command
 from replog.testing.command import main
 from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, judge, planted
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
@@ -130,7 +129,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
 @pytest.mark.slow
 def test_judging_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.MonkeyPatch) -> None:
     found = BY_NAME["second vote in a term"]
-    monkeypatch.setattr(simulation_command, "ALL", (found, HARMLESS))
+    monkeypatch.setattr("replog.testing.command.ALL", (found, HARMLESS))
     alone, both, listing = io.StringIO(), io.StringIO(), io.StringIO()
 
     assert main(["mutants", "--judge", found.name], alone) == 0

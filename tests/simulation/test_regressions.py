@@ -23,9 +23,9 @@ from replog.testing.mutants import Edit, Mutant, planted
 from replog.testing.mutants import log as log_scenarios
 from replog.testing.simulator import liveness
 from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Simulator
-from replog.testing.simulator.world.faults import Weather
 from replog.types import HardState
 from replog.wal.options import LengthEncoding
 from tests.simulation import test_killed_between_rename_and_sync as rename

@@ -10,8 +10,8 @@ from __future__ import annotations
 from replog.raft.rules.membership import AddLearner
 from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.node import SimulatedNode
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
-from replog.testing.simulator.world.faults import Weather
 from replog.types import SnapshotMeta
 
 

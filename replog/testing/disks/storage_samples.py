@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import zlib
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any, BinaryIO, Final, Protocol
 
@@ -13,7 +12,7 @@ from replog.errors import (
 )
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
-from replog.types import EntryFrames, EntryKind, HardState, Index, Member, Membership, SnapshotMeta, Term
+from replog.types import EntryFrames, EntryKind, Index, Member, Membership, SnapshotMeta, Term
 
 CLUSTER: Final = ClusterConfig(cluster_id="suite")
 NODE: Final = NodeConfig(
@@ -116,29 +115,3 @@ class StoragePlace(Protocol):
     def abandon(self, storage: Storage) -> None:
         """End a process run as a kill does: nothing is closed, but the lock is free."""
         ...
-
-
-class StorageTests(ABC):
-    """A base for tests of storages. Subclasses say how a storage is opened."""
-
-    @abstractmethod
-    def place(self) -> StoragePlace:
-        """A new, empty place."""
-
-    def opened(self) -> tuple[StoragePlace, Storage]:
-        """A new place with an open storage, in term 1.
-
-        A node writes no entry of a term that its hard state does not know.
-        """
-        place = self.place()
-        storage = place.open(CLUSTER, NODE)
-        storage.persist(Write(hard_state=HardState(term=1)))
-        return place, storage
-
-    def again(self, place: StoragePlace, storage: Storage, *, cleanly: bool = True, node: NodeConfig = NODE) -> Storage:
-        """End this process run, and begin the next one."""
-        if cleanly:
-            storage.close()
-        else:
-            place.abandon(storage)
-        return place.open(CLUSTER, node)

@@ -5,9 +5,8 @@ watches. `parse` reads a history file, including the formats of Jepsen and Porcu
 """
 
 from replog.testing.histories.formats import parse
-from replog.testing.histories.history import HistoryMalformed, Operation
+from replog.testing.histories.history import CheckResult, HistoryMalformed, KeyResult, Operation, Verdict
 from replog.testing.histories.linearizability import check
 from replog.testing.histories.store_model import check_store
-from replog.testing.histories.verdict import CheckResult, KeyResult, Verdict
 
 __all__ = ["CheckResult", "HistoryMalformed", "KeyResult", "Operation", "Verdict", "check", "check_store", "parse"]

@@ -18,8 +18,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from typing import Final
 
-from replog.testing.histories.history import NEVER, Operation, freeze
-from replog.testing.histories.verdict import CheckResult, KeyResult, Verdict
+from replog.testing.histories.history import NEVER, CheckResult, KeyResult, Operation, Verdict, freeze
 
 KEYS_DRAWN_MAX: Final = 10
 WIDTH_MAX: Final = 1_080

@@ -23,9 +23,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from replog.testing.histories.history import Operation, freeze
+from replog.testing.histories.history import KeyResult, Operation, Verdict, freeze
 from replog.testing.histories.models import Model
-from replog.testing.histories.verdict import KeyResult, Verdict
 
 _UNIT_BITS: Final = 2_048
 """For each so many bits, a remembered configuration costs one more of the budget."""

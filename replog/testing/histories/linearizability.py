@@ -22,10 +22,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from replog.testing.histories.history import HistoryMalformed, Operation
+from replog.testing.histories.history import CheckResult, HistoryMalformed, KeyResult, Operation, Verdict
 from replog.testing.histories.key_search import KeySearch
 from replog.testing.histories.models import Model, RegisterModel
-from replog.testing.histories.verdict import CheckResult, KeyResult, Verdict
 
 CONFIGURATIONS_MAX: Final = 3_000_000
 """Default budget of a key: one to two minutes, and some 200 MB.

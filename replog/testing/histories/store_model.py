@@ -46,17 +46,8 @@ from dataclasses import replace
 from operator import eq, gt, lt, ne
 from typing import Any, Final
 
-from replog.testing.histories.history import HistoryMalformed, Operation
+from replog.testing.histories.history import CheckResult, HistoryMalformed, Operation
 from replog.testing.histories.linearizability import CONFIGURATIONS_MAX, check
-from replog.testing.histories.store_operations import (
-    as_tuples,
-    error_of,
-    has_written,
-    leases_of,
-    place_of,
-    revision_of,
-)
-from replog.testing.histories.verdict import CheckResult
 
 CLOCK_SECONDS: Final = 0.01
 """The store's time is counted in milliseconds, and rounded once or twice."""
@@ -88,7 +79,8 @@ def complete(history: Iterable[Operation]) -> list[Operation]:
     Raises `HistoryMalformed`.
     """
     operations = [
-        replace(operation, args=as_tuples(operation.args), result=as_tuples(operation.result)) for operation in history
+        replace(operation, args=_as_tuples(operation.args), result=_as_tuples(operation.result))
+        for operation in history
     ]
     try:
         return operations + _ends_of_leases(operations)
@@ -168,20 +160,20 @@ class StoreModel:
         """Leases that an answer speaks of."""
         for operation in history:
             if operation.kind not in KINDS:
-                raise HistoryMalformed(f"{place_of(operation)}: kind {operation.kind!r} is not in the store model")
+                raise HistoryMalformed(f"{_location(operation)}: kind {operation.kind!r} is not in the store model")
             if operation.outcome == "ok":
-                leases = leases_of(operation)
+                leases = _leases_of(operation)
                 self._used |= leases
-                if error_of(operation) or operation.result == 0:
+                if _error_of(operation) or operation.result == 0:
                     self._lost |= leases
                 if operation.kind == "watch":
                     watches[operation.key].append(operation)
         self._groups = {key: _Group(key, seen) for key, seen in watches.items()}
         for operation in history:
-            group, revision = self._groups.get(operation.key), revision_of(operation)
+            group, revision = self._groups.get(operation.key), _revision_of(operation)
             if operation.outcome == "ok" and (group is None or revision > group.covered):
                 raise HistoryMalformed(
-                    f"{place_of(operation)}: no watch has seen revision {revision} of {operation.key}"
+                    f"{_location(operation)}: no watch has seen revision {revision} of {operation.key}"
                 )
 
     def initial(self) -> Hashable:
@@ -192,7 +184,7 @@ class StoreModel:
             return self._step(state, operation)
         except (TypeError, ValueError, IndexError, KeyError) as error:
             shape = f"{operation.describe()} does not match the store model"
-            raise HistoryMalformed(f"{place_of(operation)}: {shape} ({error!r})") from None
+            raise HistoryMalformed(f"{_location(operation)}: {shape} ({error!r})") from None
 
     def _step(self, state: _State, operation: Operation) -> tuple[bool, _State]:
         if operation.key not in self._groups:  # nothing in it was answered
@@ -226,8 +218,8 @@ class StoreModel:
     def _revoke(self, group: _Group, state: _State, operation: Operation) -> tuple[bool, _State]:
         _, position, leases = state
         lease, known = operation.args[0], operation.outcome == "ok"
-        if lease not in leases or error_of(operation):
-            return not known or (lease not in leases and error_of(operation) == LEASE_UNKNOWN), state
+        if lease not in leases or _error_of(operation):
+            return not known or (lease not in leases and _error_of(operation) == LEASE_UNKNOWN), state
         after = operation.key, position, leases - {lease}
         keys = [key for key, item in group.items[position].items() if item[5] == lease]
         if not keys:
@@ -245,8 +237,8 @@ class StoreModel:
             else:
                 answer = transaction.run((operation.kind, *operation.args))
         except _Refused as refused:
-            return not known or error_of(operation) == str(refused), state
-        if known and error_of(operation):
+            return not known or _error_of(operation) == str(refused), state
+        if known and _error_of(operation):
             return False, state
         revision = result
         if known and operation.kind == "txn":
@@ -274,11 +266,11 @@ class StoreModel:
                 return True
             case "delete":
                 return bool(operation.result == 0)
-            case "txn" if not error_of(operation):
+            case "txn" if not _error_of(operation):
                 _, then, otherwise = operation.args
                 _, succeeded, results = operation.result
-                return not has_written(then if succeeded else otherwise, results)
-        return bool(error_of(operation))
+                return not _has_written(then if succeeded else otherwise, results)
+        return bool(_error_of(operation))
 
     def is_blind(self, operation: Operation) -> bool:  # noqa: ARG002 - the interface of models
         return False
@@ -365,3 +357,59 @@ def _revision_wanted(read: Sequence[Any]) -> int:
     """0: the newest."""
     revision: int = read[-1] if len(read) == (3 if read[0] == "get" else 2) else 0
     return revision
+
+
+def _has_written(operations: Sequence[Any], results: Sequence[Any]) -> bool:
+    """Whether any of them has changed something."""
+    for operation, result in zip(operations, results, strict=True):
+        if operation[0] == "txn":
+            if _has_written(operation[2] if result[0] else operation[3], result[1]):
+                return True
+        elif operation[0] == "put" or (operation[0] == "delete" and result):
+            return True
+    return False
+
+
+def _leases_of(operation: Operation) -> set[int]:
+    match operation.kind:
+        case "renew" | "revoke":
+            return {operation.args[0]}
+        case "put":
+            return set(operation.args[2:])
+        case "txn":
+            return _leases_in((*operation.args[1], *operation.args[2]))
+        case "watch":
+            return {item[5] for item in operation.result[1] if item[1] is not None} - {0}
+    return set()
+
+
+def _leases_in(operations: Iterable[Sequence[Any]]) -> set[int]:
+    found: set[int] = set()
+    for operation in operations:
+        if operation[0] == "txn":
+            found |= _leases_in((*operation[2], *operation[3]))
+        elif operation[0] == "put":
+            found |= set(operation[3:])
+    return found
+
+
+def _error_of(operation: Operation) -> str:
+    """The name of the error that was the answer."""
+    return operation.result if isinstance(operation.result, str) else ""
+
+
+def _revision_of(operation: Operation) -> int:
+    """The one that the answer names, or 0."""
+    result = operation.result
+    if isinstance(result, tuple) and result:
+        result = result[0]
+    return result if isinstance(result, int) and operation.kind != "renew" else 0
+
+
+def _location(operation: Operation) -> str:
+    return f"client {operation.client}, start {operation.start}"
+
+
+def _as_tuples(value: Any) -> Any:
+    """JSON's lists as tuples."""
+    return tuple(map(_as_tuples, value)) if isinstance(value, (list, tuple)) else value

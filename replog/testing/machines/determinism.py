@@ -30,7 +30,7 @@ from replog.statemachine import CommandError, DiskStateMachine, StateMachine
 from replog.system import platform
 from replog.testing.machines import scratch
 from replog.testing.machines.objects import CheckedObjects, as_call
-from replog.testing.simulator.world.kv_workload import snapshot_body
+from replog.testing.simulator.workload import snapshot_body
 from replog.testing.workers import end_with
 
 ZONES: Final = ("AAA-11", "BBB+8", "CCC-3:30", "DDD+1")

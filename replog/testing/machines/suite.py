@@ -28,10 +28,10 @@ from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.machines.objects import CheckedObjects
 from replog.testing.machines.workload import CommandsWorkload
 from replog.testing.properties.ledger import PropertyBroken
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
-from replog.testing.simulator.world.coverage import Coverage
-from replog.testing.simulator.world.faults import Weather
 
 __tracebackhide__ = True
 """Hides this module's frames in pytest's tracebacks."""

@@ -30,7 +30,7 @@ from replog.testing.machines import hooks
 from replog.testing.machines.determinism import Made, describe, new
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.properties.ledger import PropertyBroken
-from replog.testing.simulator.world.kv_workload import Step
+from replog.testing.simulator.workload import Step
 from replog.types import Entry, Index, Term, Time
 
 _NUMBER = struct.Struct("<Q")
@@ -165,7 +165,7 @@ class _NumberedSnapshot:
 
 
 class CommandsWorkload:
-    """A `replog.testing.simulator.world.kv_workload.Workload`. Call `judge` after the run."""
+    """A `replog.testing.simulator.workload.Workload`. Call `judge` after the run."""
 
     model: Model | None = None
 

@@ -14,9 +14,9 @@ from typing import Final, Protocol
 
 from replog.testing.disks.enumerator import CrashFault
 from replog.testing.properties.ledger import PropertyBroken
+from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
-from replog.testing.simulator.world.clock import SECOND
 
 STORM_SECONDS: Final = 3.0
 _CONTROL_MARGIN_SECONDS: Final = 0.25

@@ -29,8 +29,8 @@ from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.node import SimulatedNode
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
-from replog.testing.simulator.world.faults import Weather
 from replog.types import NodeId
 from replog.wal.format.header import HEADER_BYTES
 

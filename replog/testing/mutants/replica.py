@@ -13,11 +13,11 @@ from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.liveness import hold_quiet
 from replog.testing.simulator.node import SimulatedNode
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
-from replog.testing.simulator.world.clock import SECOND
-from replog.testing.simulator.world.faults import Weather
 from replog.types import Origin
 
 

@@ -16,11 +16,10 @@ from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, 
 from replog.replica.replica import Replica
 from replog.storage.entry_frames import cluster_version_in
 from replog.storage.interface import Recovered, Write
-from replog.testing.histories.history import Operation
+from replog.testing.histories.history import Operation, Verdict
 from replog.testing.histories.index_check import check_indexes
 from replog.testing.histories.linearizability import check
 from replog.testing.histories.models import Model
-from replog.testing.histories.verdict import Verdict
 from replog.testing.properties.ledger import Commitment, Ledger, LogMirror, NodeRecord, PropertyBroken
 from replog.types import CommandError, Index, Membership, NodeId, Refusal, SnapshotMeta, Term, Time
 

@@ -15,11 +15,8 @@ from random import Random
 from typing import Any, Final
 
 from replog.testing.shell.hosts import HOST, Host
-from replog.testing.shell.links import Link
-from replog.testing.shell.pipe import Pipe
-from replog.testing.shell.server import Factory, VirtualServer
-from replog.testing.shell.sockets import Address, VirtualSocket
-from replog.testing.shell.transport import VirtualTransport
+from replog.testing.shell.pipe import Link, Pipe
+from replog.testing.shell.transport import Address, Factory, VirtualServer, VirtualSocket, VirtualTransport
 
 LOOPBACK: Final = "127.0.0.1"
 _LOOPBACK_6: Final = "::1"

@@ -1,4 +1,4 @@
-"""The transport of an in-memory connection: what `asyncio` promises of one over TCP."""
+"""asyncio's sockets, transports and servers for in-memory connections, which behave as over TCP."""
 
 from __future__ import annotations
 
@@ -11,8 +11,51 @@ from typing import Any, Final
 
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.pipe import UNACKNOWLEDGED_SECONDS_MAX, End, Pipe
-from replog.testing.shell.sockets import TCP_USER_TIMEOUT, VirtualSocket
 from replog.text.loggers import named_logger
+
+Address = tuple[str, int]
+"""An IPv4 address and a port."""
+TCP_USER_TIMEOUT: Final[int] = getattr(socket, "TCP_USER_TIMEOUT", 18)
+"""The option, also where the system that runs the test has none."""
+
+
+class VirtualSocket:
+    """What `get_extra_info("socket")` and `Server.sockets` return: addresses and options only."""
+
+    family: Final = socket.AF_INET
+    type: Final = socket.SOCK_STREAM
+    proto: Final = socket.IPPROTO_TCP
+
+    def __init__(self, name: Address, peer: Address | None = None) -> None:
+        self._name, self._peer = name, peer
+        self._options: dict[tuple[int, int], int] = {}
+        self._open = True
+
+    def getsockname(self) -> Address:
+        return self._name
+
+    def getpeername(self) -> Address:
+        if self._peer is None:
+            raise OSError("a listener has no peer")
+        return self._peer
+
+    def setsockopt(self, level: int, option: int, value: int) -> None:
+        """Remember the option. Only TCP_USER_TIMEOUT has an effect."""
+        self._options[level, option] = value
+
+    def getsockopt(self, level: int, option: int) -> int:
+        return self._options.get((level, option), 0)
+
+    def fileno(self) -> int:
+        """-1: there is no descriptor."""
+        return -1
+
+    def close(self) -> None:
+        self._open = False
+
+    def __repr__(self) -> str:
+        return f"<VirtualSocket {self._name} {'open' if self._open else 'closed'}>"
+
 
 logger = named_logger("replog.testing")
 
@@ -363,3 +406,123 @@ def _reset() -> ConnectionResetError:
 
 def _nothing() -> None:
     return None
+
+
+RETRY_SECONDS: Final = 1.0
+"""As asyncio: after a failed accept it looks again a second later."""
+Factory = Callable[[], asyncio.BaseProtocol]
+
+
+class VirtualServer(asyncio.AbstractServer):
+    """A listener, as `asyncio.Server` of Python 3.12 and later.
+
+    There, `wait_closed` waits until the last connection is closed. Python 3.11 returned at once.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        factory: Factory,
+        sock: VirtualSocket,
+        context: Context,
+        on_closed: Callable[[VirtualServer], None],
+    ) -> None:
+        """Protocols are made and run in `context`."""
+        self._loop, self._factory, self._sock, self._context = loop, factory, sock, context
+        self._on_closed = on_closed
+        self._serving = self._closed = False
+        self._clients: dict[VirtualTransport, None] = {}
+        self._waiters: list[asyncio.Future[None]] = []
+
+    @property
+    def sockets(self) -> tuple[VirtualSocket, ...]:
+        return () if self._closed else (self._sock,)
+
+    def get_loop(self) -> asyncio.AbstractEventLoop:
+        return self._loop
+
+    def is_serving(self) -> bool:
+        return self._serving
+
+    async def start_serving(self) -> None:
+        if self._closed:
+            raise RuntimeError(f"server {self!r} is closed")
+        self._serving = True
+
+    async def serve_forever(self) -> None:
+        await self.start_serving()
+        try:
+            await self._loop.create_future()
+        finally:
+            self.close()
+            await self.wait_closed()
+
+    def close(self) -> None:
+        if not self._closed:
+            self._closed, self._serving = True, False
+            self._sock.close()
+            self._on_closed(self)
+            self._maybe_wake()
+
+    def close_clients(self) -> None:
+        for transport in list(self._clients):
+            transport.close()
+
+    def abort_clients(self) -> None:
+        for transport in list(self._clients):
+            transport.abort()
+
+    async def wait_closed(self) -> None:
+        if not self._closed or self._clients:
+            waiter = self._loop.create_future()
+            self._waiters.append(waiter)
+            await waiter
+
+    def accept(
+        self, sent: Pipe, received: Pipe, sock: VirtualSocket, on_closed: Callable[[VirtualTransport], None]
+    ) -> VirtualTransport:
+        """The server's end of a new connection.
+
+        The other end is connected at once, also if the process cannot accept it yet.
+        """
+
+        def closed(transport: VirtualTransport) -> None:
+            del self._clients[transport]
+            on_closed(transport)
+            self._maybe_wake()
+
+        context = self._context.copy()
+        protocol = asyncio.Protocol()  # nobody's, until it is accepted
+        transport = VirtualTransport(self._loop, protocol, sent, received, context=context, sock=sock, on_closed=closed)
+        self._clients[transport] = None
+        return transport
+
+    def take(self, transport: VirtualTransport) -> None:
+        """Give the process a connection that waits; later if it has no descriptor left."""
+        if transport.closed:
+            return
+        if self._closed:
+            transport.vanish(told=True)
+        elif transport.host is not None and transport.host.is_full:
+            self._loop.call_later(RETRY_SECONDS, self.take, transport, context=self._context)
+        else:
+            transport.set_protocol(transport.context.run(self._factory))
+            transport.start()
+
+    def _maybe_wake(self) -> None:
+        if self._closed and not self._clients:
+            for waiter in self._waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
+            self._waiters.clear()
+
+    def __repr__(self) -> str:
+        host, port = self._sock.getsockname()
+        return f"<VirtualServer {host}:{port} {'closed' if self._closed else 'open'}>"
+
+
+def no_sockets(**options: Any) -> None:
+    """Refuse what the virtual network does not have."""
+    for name in ("ssl", "sock"):
+        if options.get(name):
+            raise NotImplementedError(f"the virtual network has no {name}=; TLS is made above it, with MemoryBIO")

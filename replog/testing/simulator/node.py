@@ -42,9 +42,8 @@ from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.properties.ledger import NodeRecord, PropertyBroken
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.simulator.clients import SimulatedClients
-from replog.testing.simulator.watched_machine import WatchedMachine
-from replog.testing.simulator.world.clock import SECOND
-from replog.testing.simulator.world.world import World
+from replog.testing.simulator.clock import SECOND
+from replog.testing.simulator.shared import WatchedMachine, World
 from replog.types import CommandError, Index, NodeId, Numbers, Refusal, SnapshotMeta, SnapshotWriter, Term, Time
 
 OpenStorage = Callable[[VirtualDisk, ReplicaConfig], Storage]

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.histories.history import Operation
 from replog.testing.properties.ledger import PropertyBroken
+from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.corruption import Corruption
+from replog.testing.simulator.faults import Storm
 from replog.testing.simulator.liveness import demand_operations, demand_progress, settle
 from replog.testing.simulator.node import OpenStorage
 from replog.testing.simulator.simulator import Plan, Report, Simulator
-from replog.testing.simulator.storm import Storm
-from replog.testing.simulator.world.clock import SECOND
-from replog.testing.simulator.world.kv_workload import Workload
+from replog.testing.simulator.workload import Workload
 
 _LAST_RESORT_SECONDS = 4.0
 """Long enough for the nodes that lack entries to campaign, which they must not win."""

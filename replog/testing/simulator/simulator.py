@@ -7,8 +7,8 @@ reorder them; the listener, the peer transport and the client library are not in
 The network, the disks, the faults, the workload and each node have their own random streams, so
 disabling one fault does not change what the others generate. Nothing depends on hash order.
 
-A run injects faults (`replog.testing.simulator.storm`), then heals everything and requires progress
-(`replog.testing.simulator.liveness`). The safety properties are checked at every step.
+A run injects faults (`faults`), then heals everything and requires progress (`liveness`).
+The safety properties are checked at every step.
 """
 
 from __future__ import annotations
@@ -33,16 +33,14 @@ from replog.replica.sessions.table import Sessions
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.monitor import Monitor
-from replog.testing.simulator.clients import SimulatedClients
-from replog.testing.simulator.network import LinkFaults, VirtualNetwork
+from replog.testing.simulator.clients import Resending, SimulatedClients, draw_limits
+from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.network import LinkFaults, VirtualNetwork, Wire, received_by_value
 from replog.testing.simulator.node import OpenStorage, SimulatedNode
-from replog.testing.simulator.resending import Resending, draw_limits
-from replog.testing.simulator.watched_machine import WatchedMachine
-from replog.testing.simulator.wire import Wire, received_by_value
-from replog.testing.simulator.world.clock import MILLISECOND, SECOND, VirtualClock
-from replog.testing.simulator.world.coverage import Coverage
-from replog.testing.simulator.world.faults import Weather, draw_weather
-from replog.testing.simulator.world.kv_workload import KvWorkload, Workload
+from replog.testing.simulator.profiles import Weather, draw_weather
+from replog.testing.simulator.shared import WatchedMachine
+from replog.testing.simulator.workload import KvWorkload, Workload
 from replog.types import Index, Member, Membership, NodeId, Role
 
 TRACE_LINES_MAX = 60

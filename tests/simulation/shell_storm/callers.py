@@ -11,7 +11,7 @@ from replog.errors import CommandFailed, DiskFull, NodeStopped, OutcomeUnknown, 
 from replog.statemachine import CommandError
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import Host
-from replog.testing.simulator.world.kv_workload import Step
+from replog.testing.simulator.workload import Step
 from tests.simulation.shell_storm.ledger import Asked, Ledger, Mischief, look_at
 
 TIMEOUTS: Final = (0.05, 0.5, 1.0, 3.0, 8.0)

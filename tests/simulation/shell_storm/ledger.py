@@ -14,7 +14,7 @@ from replog.testing.histories import Verdict, check
 from replog.testing.histories.history import NEVER, Operation, Outcome
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
-from replog.testing.simulator.world.kv_workload import KvMachine, KvModel, KvWorkload, Step
+from replog.testing.simulator.workload import KvMachine, KvModel, KvWorkload, Step
 from replog.types import Entry, Index, SnapshotWriter
 
 _LOGGERS: Final = ("replog", "asyncio")

@@ -16,7 +16,7 @@ from replog.testing import ReplogFault, StateMachineFault, check_state_machine
 from replog.testing.machines.determinism import NotAStateMachine, compare_processes, name_of
 from replog.testing.machines.workload import CommandsWorkload, FaultOfReplog
 from replog.testing.mutants import ALL, planted
-from replog.testing.simulator.world.kv_workload import KvMachine
+from replog.testing.simulator.workload import KvMachine
 from tests.sweeps import sweep
 from tests.unit.testing import machines
 from tests.unit.testing.machines import COMMANDS, QUERIES, Reminds, Teams

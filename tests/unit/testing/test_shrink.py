@@ -9,9 +9,9 @@ import pytest
 
 from replog.testing.mutants import ALL, Mutant, planted
 from replog.testing.shrink import shrink
+from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
-from replog.testing.simulator.world.faults import Weather
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

@@ -12,10 +12,10 @@ import pytest
 from replog.testing.command import main
 from replog.testing.histories.history import Operation
 from replog.testing.mutants import ALL, Edit, planted
+from replog.testing.simulator.coverage import EXPECTED, STRIKES, Coverage
+from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
-from replog.testing.simulator.world.coverage import EXPECTED, STRIKES, Coverage
-from replog.testing.simulator.world.faults import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
 from replog.testing.sweep import Outcome, Sweep, Totals, run_one, sweep
 
 pytestmark = pytest.mark.long

@@ -6,8 +6,8 @@ from random import Random
 
 from replog.raft.messages import Heartbeat
 from replog.replica.messages import Message
+from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.network import LinkFaults, VirtualNetwork
-from replog.testing.simulator.world.clock import SECOND, VirtualClock
 
 
 class Bench:

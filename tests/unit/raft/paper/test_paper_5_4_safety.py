@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from replog.raft.messages import AppendEntries, VoteReply, VoteRequest
-from replog.testing.cores.cluster import CoreCluster
-from replog.testing.cores.disk import DiskEntry
+from replog.testing.cores.cluster import CoreCluster, DiskEntry
 from replog.types import EntryKind, HardState
 from tests.unit.raft.support import (
     accept,

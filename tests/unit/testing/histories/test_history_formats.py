@@ -11,10 +11,9 @@ import pytest
 from replog.testing.command import main
 from replog.testing.histories.edn import EdnMalformed, parse_edn
 from replog.testing.histories.formats import parse
-from replog.testing.histories.history import NEVER, HistoryMalformed, Operation, dump
+from replog.testing.histories.history import NEVER, HistoryMalformed, Operation, Verdict, dump
 from replog.testing.histories.linearizability import check
 from replog.testing.histories.models import RegisterModel
-from replog.testing.histories.verdict import Verdict
 from tests.unit.testing.histories.histories import hard_history
 
 NATIVE = (

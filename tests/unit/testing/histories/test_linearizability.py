@@ -13,11 +13,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.testing.histories.history import NEVER, HistoryMalformed, Operation
+from replog.testing.histories.history import NEVER, HistoryMalformed, Operation, Verdict
 from replog.testing.histories.key_search import KeySearch
 from replog.testing.histories.linearizability import check
 from replog.testing.histories.models import RegisterModel
-from replog.testing.histories.verdict import Verdict
 from tests.unit.testing.histories.histories import concurrent_history, hard_history
 
 pytestmark = pytest.mark.long

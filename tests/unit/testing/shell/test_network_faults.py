@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from replog.testing.shell import LeftBehind, VirtualLoop, network, run
-from replog.testing.shell.sockets import TCP_USER_TIMEOUT
+from replog.testing.shell.transport import TCP_USER_TIMEOUT
 from tests.performance.calls import CallCounter
 
 Client = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[Any]]

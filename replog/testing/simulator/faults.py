@@ -14,10 +14,10 @@ from typing import Any
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
 from replog.testing.simulator.clients import AdminRequest
+from replog.testing.simulator.clock import MILLISECOND, SECOND
 from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
-from replog.testing.simulator.world.clock import MILLISECOND, SECOND
 from replog.types import NodeId
 
 _VOTERS_MAX = 7

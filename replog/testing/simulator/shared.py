@@ -1,16 +1,29 @@
-"""A state machine under observation: the properties see each command and each state."""
+"""What nodes and clients share: the simulator's parts, and the observed state machine."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import BinaryIO
+from typing import BinaryIO, Protocol
 from zlib import crc32
 
 from replog.statemachine import CommandError, StateMachine
+from replog.testing.properties.ledger import Ledger
 from replog.testing.properties.monitor import Monitor
-from replog.testing.simulator.world.kv_workload import Workload
+from replog.testing.simulator.clock import VirtualClock
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.workload import Workload
 from replog.types import Entry, Index, NodeId, SnapshotWriter, Term, Time
+
+
+class World(Protocol):
+    clock: VirtualClock
+    coverage: Coverage
+    ledger: Ledger
+    properties: Monitor
+    weather: Weather
+    workload: Workload
 
 
 class WatchedMachine(StateMachine):

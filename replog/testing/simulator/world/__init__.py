@@ -1,4 +1,0 @@
-"""What the parts of a run share: the clock, fault rates, workload and coverage.
-
-Start with `world`.
-"""
