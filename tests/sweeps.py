@@ -25,6 +25,11 @@ def fresh_seeds() -> Iterator[int]:
         yield seed
 
 
+def exhaustive(*values: object) -> object:
+    """Parameters of a case that repeats another at greater cost, which CI runs only nightly."""
+    return pytest.param(*values, marks=[pytest.mark.long, pytest.mark.exhaustive])
+
+
 def sweep(
     values: Iterable[object], *, always: Iterable[object] | None = None, in_ci: int | None = None
 ) -> list[object]:
@@ -34,12 +39,12 @@ def sweep(
     values = list(values)
     always = values[:1] if always is None else list(always)
     assert all(value in values for value in always)
-    long, exhaustive = [pytest.mark.long], [pytest.mark.long, pytest.mark.exhaustive]
+    long, nightly = [pytest.mark.long], [pytest.mark.long, pytest.mark.exhaustive]
     return [
         value
         if value in always
         else pytest.param(
-            *(value if type(value) is tuple else [value]), marks=long if value in values[:in_ci] else exhaustive
+            *(value if type(value) is tuple else [value]), marks=long if value in values[:in_ci] else nightly
         )
         for value in values
     ]

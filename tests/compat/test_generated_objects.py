@@ -10,15 +10,19 @@ import pytest
 
 from tests.compat import generated_objects as generated
 from tests.compat.releases import RELEASES, extract
+from tests.sweeps import exhaustive
 
 VALUES, PROGRAMS = 300, 30
 SHARE_SET_MEMBERS = ("dd21ca85", "ef75da4a")
 """These corrupt mutable set members and dict keys, in a way that depends on their snapshots."""
+IN_CI = (RELEASES[1], SHARE_SET_MEMBERS[-1], RELEASES[-1])
+"""One release for each way of passing values."""
 
 calls_now = cache(generated.calls)
 
 
-@pytest.fixture(scope="module", params=RELEASES[1:])  # the first one has no replicated objects
+# The first release has no replicated objects.
+@pytest.fixture(scope="module", params=[each if each in IN_CI else exhaustive(each) for each in RELEASES[1:]])
 def release(request, tmp_path_factory):
     tree = extract(request.param, tmp_path_factory.mktemp(request.param))
     command = [sys.executable, "-P", generated.__file__, str(VALUES), str(PROGRAMS)]

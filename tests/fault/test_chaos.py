@@ -201,7 +201,7 @@ def test_what_a_killed_run_leaves_behind_is_removed_by_the_next_and_a_living_run
     assert living.returncode == 130
 
 
-@pytest.mark.long
+@pytest.mark.exhaustive
 @pytest.mark.timeout(7200)
 def test_a_long_run_of_all_faults_holds(tmp_path: Path) -> None:
     seconds = float(os.environ.get("REPLOG_SWEEP_SECONDS", "90"))

@@ -16,6 +16,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
 from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.sweeps import exhaustive
 
 PUT = encode_put(b"k", b"v")
 
@@ -82,7 +83,7 @@ async def pause_after_kill(kind, count, seed):
 
 @pytest.mark.parametrize("kind", ["native", "embedded", "etcd"])
 @pytest.mark.parametrize("count", [3, 5])
-@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 14), marks=pytest.mark.long)], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(2), exhaustive(range(2, 14))], ids=["few", "many"])
 def test_writes_resume_without_an_election_timeout(kind, count, seeds):
     pauses = [run(pause_after_kill(kind, count, seed), seed=seed) for seed in seeds]
 

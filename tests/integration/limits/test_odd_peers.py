@@ -11,6 +11,7 @@ from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
 from replog.types import Entry, SnapshotWriter
+from tests.sweeps import exhaustive
 
 
 class Nothing(StateMachine):
@@ -51,7 +52,7 @@ def test_a_link_that_swallows_bytes_is_noticed_within_an_election_timeout_and_re
     run(main())
 
 
-@pytest.mark.parametrize("seconds", [5, pytest.param(3600, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+@pytest.mark.parametrize("seconds", [5, exhaustive(3600)])
 def test_a_follower_that_is_down_costs_less_than_one_that_runs_and_is_taken_back(
     seconds: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -111,7 +111,7 @@ async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
     assert "diverged" not in caplog.text
 
 
-@pytest.mark.parametrize("seed", sweep(range(3, 9), always={6}))
+@pytest.mark.parametrize("seed", sweep(range(3, 9), always={6}, in_ci=1))
 def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(seed, caplog):
     async def main():
         random = Random(seed)

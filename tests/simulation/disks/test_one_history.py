@@ -451,7 +451,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("seed", sweep(range(1, 5)))
+@pytest.mark.parametrize("seed", sweep(range(1, 5), in_ci=1))
 @pytest.mark.parametrize("scenario", MUTANTS)
 def test_the_rule_holds(scenario, seed):
     run(scenario(), seed=seed)
@@ -576,7 +576,7 @@ async def test_a_proposal_is_not_forwarded_to_another_history(monkeypatch, is_co
         assert pairs(cluster, "n1") == {"own": "1"}
 
 
-@pytest.mark.parametrize("seed", sweep(range(1, 4)))
+@pytest.mark.parametrize("seed", sweep(range(1, 4), in_ci=1))
 @pytest.mark.parametrize("victims", [["n1"], ["n1", "n2", "n3"]])
 def test_the_id_survives_a_crash_before_any_node_has_recorded_it(victims, seed):
     async def scenario():

@@ -184,7 +184,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("seed", sweep(range(1, 4)))
+@pytest.mark.parametrize("seed", sweep(range(1, 4), in_ci=1))
 @pytest.mark.parametrize("scenario", MUTANTS)
 def test_it_returns_to_the_cluster_that_has_every_write(scenario, seed):
     run(scenario(), seed=seed)
@@ -293,7 +293,7 @@ async def test_a_member_that_joined_after_it_can_report_a_rollback():
     await cluster.stop()
 
 
-@pytest.mark.parametrize("seed", sweep(range(1, 4)))
+@pytest.mark.parametrize("seed", sweep(range(1, 4), in_ci=1))
 @pytest.mark.parametrize("lose", [wipe, lose_hard_state])
 def test_a_removed_node_that_has_seen_later_runs_does_not_undo_it(lose, seed):
     async def scenario():

@@ -179,6 +179,6 @@ def play(seed):
     return run(main(), seed=seed)
 
 
-@pytest.mark.parametrize("seed", sweep(range(1, 7), in_ci=3))
+@pytest.mark.parametrize("seed", sweep(range(1, 7), in_ci=1))
 def test_no_write_is_lost_and_the_cluster_heals_by_itself(seed):
     play(seed)

@@ -57,6 +57,7 @@ def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_many_code_changes_keep_the_acknowledged_history_or_are_refused():
     check_all(check_seed, range(48))
 

@@ -391,6 +391,6 @@ async def random_faults(seed):
     await cluster.stop()
 
 
-@pytest.mark.parametrize("seed", sweep(range(100), always=range(4), in_ci=30))
+@pytest.mark.parametrize("seed", sweep(range(100), always=range(4), in_ci=8))
 def test_one_cluster_forms_despite_crashes_partitions_and_changing_names(seed):
     run(random_faults(seed), seed=seed)

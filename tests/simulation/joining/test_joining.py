@@ -260,7 +260,7 @@ def test_mutant_that_takes_entries_for_membership():
         run(addition_is_lost())
 
 
-@pytest.mark.parametrize("seed", sweep(range(40), always=range(3), in_ci=15))
+@pytest.mark.parametrize("seed", sweep(range(40), always=range(3), in_ci=5))
 def test_nodes_join_while_leaders_fail(seed):
     async def main():
         async with Running(6) as cluster:

@@ -121,10 +121,11 @@ def test_the_oracle_notices_a_missing_rule(rules, monkeypatch):
         [
             "--sizes 1,2 --depth 1 --sample 0",
             "--sizes 3 --depth 1 --sample 0",
+            "--sizes 3,5 --depth 0 --sample 10 --length 5",
             "--sizes 1 --depth 2 --sample 20",
             "--sizes 2 --depth 2 --sample 0 --merge",
-            "--sizes 3,5 --depth 0 --sample 10 --length 5",
-        ]
+        ],
+        in_ci=3,
     ),
 )
 def test_no_sequence_violates_a_rule(options):

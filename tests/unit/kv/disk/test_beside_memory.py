@@ -44,6 +44,7 @@ from replog.kv.disk.rows import INLINE_BYTES_MAX
 from replog.kv.disk.table import Table
 from replog.kv.steps import finished
 from replog.kv.store import KeyValueStore
+from tests.sweeps import sweep
 from tests.unit.kv.engines import Record, checkpoint, opened, tiny_disk_steps
 from tests.unit.kv.steps import tiny_steps
 
@@ -204,7 +205,7 @@ def compare(seed, directory):
         disk.close()
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 24))])
+@pytest.mark.parametrize("seed", sweep(range(24), always=range(4), in_ci=8))
 def test_both_engines_agree(seed, tmp_path):
     with (
         tiny_steps() if seed % 2 else patch.object(transactions, "LARGE_MIN", 6),
