@@ -36,11 +36,12 @@ SERVERS = {
 
 
 @pytest.fixture(scope="module")
-def wheel(tmp_path_factory):
+def installed(tmp_path_factory):
     directory = tmp_path_factory.mktemp("wheel")
     pip("wheel", "--wheel-dir", directory, ROOT)
     (built,) = directory.glob("replog-*.whl")
-    return built
+    pip("install", "--target", directory / "installed", built)
+    return directory / "installed"
 
 
 def pip(command, *arguments):
@@ -48,11 +49,11 @@ def pip(command, *arguments):
 
 
 @pytest.fixture(scope="module", params=RELEASES)
-def tree(request, tmp_path_factory, wheel):
+def tree(request, tmp_path_factory, installed):
     """The files of a release, with the wheel installed in place of its package."""
     tree = extract(request.param, tmp_path_factory.mktemp(request.param))
     shutil.rmtree(tree / "replog")
-    pip("install", "--target", tree, wheel)
+    shutil.copytree(installed, tree, dirs_exist_ok=True)  # with the compiled files
     assert run(tree, tree / "docs", "-c", "import replog; print(replog.__file__)").startswith(str(tree))
     return tree
 
@@ -66,7 +67,7 @@ def run(tree, directory, *arguments):
 
 @pytest.fixture(scope="module")
 def passed():
-    """The texts of the examples that have passed. Most are the same in several releases."""
+    """The texts of the programs that have passed. Most are the same in several releases."""
     return set()
 
 
@@ -86,8 +87,14 @@ def test_the_examples(tree, passed, tmp_path_factory, monkeypatch):
         passed.add(example.read_bytes())
 
 
-async def test_the_readme_program(tree, tmp_path, monkeypatch):
+async def test_the_readme_program(tree, passed, tmp_path, monkeypatch):
     (program,) = python_blocks(tree / "README.md")
+    if program not in passed:
+        await check_readme_program(program, tree, tmp_path, monkeypatch)
+        passed.add(program)
+
+
+async def check_readme_program(program, tree, tmp_path, monkeypatch):
     if "Visits" in program:
         (node,) = plan_nodes(str(tmp_path), 1, 0)
         program = program.replace("127.0.0.1:7000", node.address)  # the fixed port may be in use
