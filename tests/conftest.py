@@ -23,8 +23,9 @@ from replog.text import loggers
 from tests.own_clock import own_the_clock
 from tests.stall_free_clock import StallFreeClock
 
-# How long an example takes says how busy the machine is.
-settings.register_profile("replog", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# An example's duration depends on the machine's load. `--hypothesis-profile=fresh` tries new ones.
+settings.register_profile("fresh", derandomize=False, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("replog", settings.get_profile("fresh"), derandomize=True)
 settings.load_profile("replog")
 # Hypothesis would parse all of replog for constants to try, which takes each worker ten seconds on
 # a fresh clone and makes its examples depend on what other tests have imported.

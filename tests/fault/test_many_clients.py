@@ -67,6 +67,7 @@ async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elect
 
     async def come_back(number: int) -> None:
         host, _, port = addresses[number % 3].rpartition(":")
+        jitter = random.Random(number)
         for attempt in itertools.count():
             try:
                 reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
@@ -74,7 +75,7 @@ async def test_a_thousand_clients_with_tls_come_back_at_once_and_nobody_is_elect
                 assert await reader.readuntil(b"ok\n")
             except (ConnectionError, asyncio.IncompleteReadError):
                 # This process was too slow for its handshake. Without backoff it would stay so.
-                await asyncio.sleep(random.uniform(0, min(120, 15 * 2**attempt)))
+                await asyncio.sleep(jitter.uniform(0, min(120, 15 * 2**attempt)))
                 continue
             writer.close()
             with suppress(OSError):  # a TLS shutdown that outlives the loop would leak its socket

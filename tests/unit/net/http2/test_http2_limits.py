@@ -14,6 +14,7 @@ import pytest
 from replog.net.http2 import limits
 from replog.net.http2.fast_path import ResponseTemplate
 from replog.net.http2.wire import Code
+from tests.performance.calls import CallCounter
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
     CONTINUATION,
@@ -291,11 +292,11 @@ async def test_new_windows_for_thousands_of_requests_cost_little() -> None:
     client = RawClient(Site(), HELLO)
     for n in range(4_000):
         client.send(request(2 * n + 1, SLOW))
-    before = time.thread_time()
 
-    client.send(settings(*[(INITIAL_WINDOW, n) for n in range(100)]))
+    with CallCounter() as calls:
+        client.send(settings(*[(INITIAL_WINDOW, n) for n in range(100)]))
 
-    assert time.thread_time() - before < 0.1
+    assert 4_000 <= calls.counts().total() < 10 * 4_000  # one pass over the streams, not one per value
     client.send(settings(*[(INITIAL_WINDOW, n) for n in range(101)]))
     assert ended_with(client) is Code.ENHANCE_YOUR_CALM
 
