@@ -44,3 +44,18 @@ def test_an_unknown_step_is_refused_before_any_step_runs():
 
     assert (done.returncode, done.stdout) == (2, "")
     assert "Unknown step 'tset'" in done.stderr
+
+
+@pytest.mark.parametrize(("failing", "step"), [("nothing", None), ("pytest", "sweeps (wait)"), ("ruff", "lint")])
+def test_a_run_fails_if_a_command_in_the_foreground_or_the_background_does(tmp_path, failing, step):
+    (programs := tmp_path / "bin").mkdir()
+    for name in ("python3", "python", "ruff", "lint-imports"):
+        (programs / name).write_text(f'#!/bin/sh\necho "ran $*"\n[ {name} != {failing} ] && [ "$2" != {failing} ]\n')
+        (programs / name).chmod(0o755)
+    environment = {"PATH": f"{programs}:{os.environ['PATH']}", "REPLOG_VENV": str(tmp_path)}
+
+    done = subprocess.run(["bash", ROOT / ".ci/run", "sweeps", "lint"], env=environment, capture_output=True, text=True)
+
+    failed = [line.removesuffix("FAILED").strip() for line in done.stdout.splitlines() if line.endswith("FAILED")]
+    assert (done.returncode, failed) == ((1, [step]) if step else (0, []))
+    assert ("ran -m pytest" in done.stdout) == (step != "lint")
