@@ -67,6 +67,7 @@ nav:
       - Chaos testing: chaos.md
       - Benchmarks: benchmarks.md
       - Contributing: contributing.md
+      - Security policy: security-policy.md
 
 theme:
   name: material

@@ -7,7 +7,11 @@ import re
 from pathlib import Path
 from typing import Final
 
-ROOT_PAGES: Final = {"CHANGELOG.md": "changelog.md", "CONTRIBUTING.md": "contributing.md"}
+ROOT_PAGES: Final = {
+    "CHANGELOG.md": "changelog.md",
+    "CONTRIBUTING.md": "contributing.md",
+    "SECURITY.md": "security-policy.md",
+}
 """Files of the repository root that the site includes, and their paths there."""
 
 _CODE_OR_LINK: Final = re.compile(

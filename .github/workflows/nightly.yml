@@ -1,0 +1,39 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [sweeps, long, exhaustive, hypothesis, install]
+    uses: ./.github/workflows/steps.yml
+    with:
+      steps: ${{ matrix.step }}
+      seed: ${{ github.run_id }} # a rerun repeats the seeds
+      seconds: "120"
+
+  sequences: # every sequence of up to three operator-level faults, and samples of longer ones
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4, 5, 6, 7, 8]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: pip install -e '.[speed,test]'
+      - run: >-
+          python -m tests.simulation.sequences --depth 3 --seed "$GITHUB_RUN_ID"
+          --shard ${{ matrix.shard }}/${{ strategy.job-total }}

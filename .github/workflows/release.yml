@@ -1,0 +1,96 @@
+# CONTRIBUTING.md, "Releases", lists the repository settings that this needs.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  checks:
+    strategy:
+      matrix:
+        steps: ["", install]
+    uses: ./.github/workflows/steps.yml
+    with:
+      steps: ${{ matrix.steps }}
+
+  build:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: pip install build -e '.[docs]'
+      - name: The tag is the version
+        run: test "$(replog --version)" = "replog ${GITHUB_REF_NAME#v}"
+      - run: python -m build --outdir dist/python
+      - run: helm package cluster/helm/replog --destination dist/chart
+      - run: mkdocs build
+      - name: Extract the newest section of the changelog
+        run: |
+          awk '/^## / { section++; next } section == 1' CHANGELOG.md |
+            sed "s|](docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" >dist/notes.md
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: build/site
+
+  publish:
+    needs: [checks, build]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: dist
+      - name: Push the image and the chart
+        run: |
+          repository=ghcr.io/${GITHUB_REPOSITORY,,}
+          docker build -f cluster/Dockerfile -t "$repository:${GITHUB_REF_NAME#v}" .
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker push "$repository:${GITHUB_REF_NAME#v}"
+          helm push dist/chart/*.tgz "oci://$repository/charts"
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/notes.md dist/python/* dist/chart/*
+
+  pypi:
+    needs: publish
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    runs-on: ubuntu-24.04
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: python
+
+  site:
+    needs: publish
+    runs-on: ubuntu-24.04
+    environment: github-pages
+    permissions:
+      pages: write
+      id-token: write
+    steps:
+      - uses: actions/deploy-pages@v4
