@@ -17,6 +17,7 @@ from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, 
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.sweep import Outcome, Sweep, Totals, run_one, sweep
+from tests.sweeps import exhaustive
 
 pytestmark = pytest.mark.long
 
@@ -45,9 +46,7 @@ _REPLAYED = {"everything"}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "profile", [pytest.param(name, marks=() if name in _REPLAYED else pytest.mark.long) for name in ALL_PROFILES]
-)
+@pytest.mark.parametrize("profile", [name if name in _REPLAYED else exhaustive(name) for name in ALL_PROFILES])
 def test_a_plan_is_the_same_run_every_time(profile: str) -> None:
     plan = Plan(seed=5, profile=profile, storm_seconds=1.5)
 
