@@ -184,7 +184,7 @@ class Authority:
             raise ConfigError(
                 "certificate",
                 files.certificate,
-                f"a directory without one; `replog cert renew {quote(directory)}` renews it",
+                f"a directory without one; `replog cert renew {quote(directory)}` renews it when it is due",
             )
         if Path(files.key).exists():  # it was created earlier, perhaps by an interrupted attempt
             key = read_keys(files.key)[0]
