@@ -10,13 +10,15 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_6
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8
 from replog.sqlite.budget import (
     BYTES_PER_STEP,
+    CACHED_STATEMENTS,
     DISTINCT_STATEMENTS,
     FINE_TICK_STEPS,
     RESULT_BYTES_MAX,
@@ -25,6 +27,7 @@ from replog.sqlite.budget import (
     Budget,
     parameter_steps,
 )
+from replog.sqlite.catalog import Catalog, opcodes
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
 from replog.sqlite.functions import (
@@ -38,11 +41,12 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
-from replog.sqlite.index_settings import IndexSettings, index_tables
+from replog.sqlite.index_settings import IndexSettings, index_tables, reload_schema
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
+from replog.sqlite.recursion import Trials
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
-from replog.sqlite.statements import has_keyword, keywords, split, write_verb
+from replog.sqlite.statements import has_keyword, keywords, may_recurse, split, write_verb
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
@@ -102,6 +106,10 @@ class _Statement(NamedTuple):
     is_uncounted: bool = False
     """A write for which `sqlite3` has no `rowcount`."""
     is_trigger: bool = False
+    is_definition: bool = False
+    """It may change the schema."""
+    is_pragma: bool = False
+    may_recurse: bool = False
 
 
 _QUERY: Final = _Statement()
@@ -124,8 +132,15 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
-        return _Statement(write=write, is_upsert="CONFLICT" in words.upper(), is_uncounted=is_uncounted)
-    return _Statement(change, is_trigger=bool(re.match(r"(?i)[\s;]*CREATE\s+TRIGGER\b", words)))
+        is_upsert = "CONFLICT" in words.upper()
+        return _Statement(write=write, is_upsert=is_upsert, is_uncounted=is_uncounted, may_recurse=may_recurse(sql))
+    return _Statement(
+        change,
+        is_trigger=bool(re.match(r"(?i)[\s;]*CREATE\s+TRIGGER\b", words)),
+        is_definition=bool(re.match(r"(?i)[\s;]*(?:CREATE|ALTER|DROP)\b", words)),
+        is_pragma=bool(re.match(_PRAGMA, words, re.IGNORECASE)),
+        may_recurse=may_recurse(sql),
+    )
 
 
 class Database:
@@ -146,6 +161,14 @@ class Database:
         """The setting of foreign keys that the last statement has requested."""
         self._index_tables: set[str] = set()
         """Up to date while a trigger is created."""
+        self._catalog: Catalog | None = None
+        """From cluster version 8 on, it is up to date during a command's statement."""
+        self._is_schema_changed = False
+        """In this batch, so that a rollback outdates the catalog."""
+        self._may_recurse = False
+        """Whether the current statement may need a trial."""
+        self._is_recursive = False
+        """Set when the authorizer sees a recursion."""
         self._is_schema = False
         self._now = ""
         self._random: RandomStream | Entry | bytes | None = None
@@ -174,7 +197,10 @@ class Database:
         Raises `RefusedSQL`, or another `sqlite3.Error` such as `IntegrityError`.
         """
         self._budget.steps += parameter_steps(parameters)
-        return self._run(sqlite3.Cursor.execute, sql, parameters)
+        return self._run(self._execute_one, sql, parameters)
+
+    def _execute_one(self, cursor: sqlite3.Cursor, sql: str, parameters: Parameters) -> None:
+        cursor.execute(sql, self._tried(parameters) if self._may_recurse else parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
         """Run an INSERT, UPDATE or DELETE once for each item of `parameters`."""
@@ -184,6 +210,8 @@ class Database:
         """Return the number of changed rows."""
         if self._budget.is_limited:
             parameters = map(self._charged, parameters)
+        if self._may_recurse:
+            parameters = map(partial(self._tried_again, self._sql, self._statement), parameters)
         if not self._statement.is_uncounted:
             return cursor.executemany(sql, parameters).rowcount
         count = 0
@@ -197,6 +225,60 @@ class Database:
         if self._budget.must_stop:
             self._abort(sqlite3.OperationalError("interrupted"))
         return parameters
+
+    def _tried_again(self, sql: str, statement: _Statement, parameters: Parameters) -> Parameters:
+        self._prepare(sql, statement)  # a generator of parameters may have run other statements
+        return self._tried(parameters)
+
+    def _tried(self, parameters: Parameters) -> Parameters:
+        """Abort unless the current statement, if it is recursive, passes its trials."""
+        catalog, sql = self._catalog, self._sql
+        if catalog is None or sql in catalog.not_recursive:
+            return parameters
+        self._is_recursive = False
+        program = opcodes(self._connection, sql, parameters)  # which also validates the parameters
+        if program and self._is_recursive:
+            try:
+                self._run_trials(parameters, catalog, program)
+            except Exception as error:  # noqa: BLE001 - nothing of a trial may remain
+                self._abort(error)
+        elif program:
+            if len(catalog.not_recursive) >= CACHED_STATEMENTS:
+                catalog.not_recursive.clear()
+            catalog.not_recursive.add(sql)
+        self._refusal = ""
+        return parameters
+
+    def _run_trials(self, parameters: Parameters, catalog: Catalog, program: set[bytes]) -> None:
+        writes = bool(self._statement.write or self._statement.is_definition)
+        uses_index = catalog.has_virtual_tables and not program.isdisjoint((b"VOpen", b"VUpdate"))
+        # The cached statements of virtual tables would make the steps differ between nodes.
+        reloads = uses_index or (catalog.has_virtual_tables and writes)
+
+        def control(*statements: str) -> None:
+            for sql in statements if writes else ():
+                self._connection.execute(sql)
+            if reloads:
+                reload_schema(self._connection)
+            if writes or reloads:  # loading the schema takes steps too
+                self._connection.execute("SELECT 1 FROM sqlite_master LIMIT 0")
+
+        budget, steps, random = self._budget, self._budget.steps, self._random
+        self._internally(lambda _: control("SAVEPOINT trial"))  # also in a redo, since it flushes indexes
+        if budget.is_limited:
+            trials = Trials(self._connection, budget.allowed, self._on_tick, uses_index=uses_index)
+            has_passed = False
+            while not has_passed:
+                self._random = copy(random) if isinstance(random, RandomStream) else random
+                has_passed = trials.passes(self._sql, parameters)
+                if not budget.is_kept:
+                    raise sqlite3.OperationalError("interrupted")
+                self._set_tick()
+                self._internally(lambda _: control("ROLLBACK TO trial"))
+                budget.steps, self._random = steps, random
+        if writes:
+            self._internally(lambda connection: connection.execute("RELEASE trial"))
+            self._internally(lambda _: self._probe.forget_rowid())
 
     def executescript(self, script: str) -> None:
         """Run several statements that are separated by semicolons."""
@@ -226,6 +308,7 @@ class Database:
     def allow_steps(self, steps: int) -> None:
         """Raise this command's limit to `steps` instructions of SQLite's virtual machine.
 
+        The limit of a recursion over large values rises in proportion.
         Call it before the first statement, with the same value on every node.
         """
         if self._mode != "command" or self._budget.steps:
@@ -267,6 +350,11 @@ class Database:
 
     def _prepare(self, sql: str, statement: _Statement) -> None:
         self._sql, self._statement, self._refusal = sql, statement, ""
+        self._may_recurse = False
+        if self._cluster_version >= VERSION_8 and self._mode == "command":
+            catalog = self._catalog = self._catalog or self._internally(Catalog)
+            # A pragma takes effect when it is compiled.
+            self._may_recurse = (statement.may_recurse or catalog.may_recurse) and not statement.is_pragma
         if self._pragma is not None and has_keyword(sql, r"\w"):
             self._pragma = None
         if statement.write == "INSERT" and (statement.is_upsert or self._probe.may_lack_rowids):
@@ -307,9 +395,19 @@ class Database:
             if statement.change and self._failure is None:
                 self._internally(self._keys.find_actions)
                 self._internally(self._guard_rowids)
+            if statement.is_definition and self._failure is None:
+                self._check_definition()
             if self._settings.written and self._mode == "command" and self._failure is None:
                 self._internally(self._settings.after_statement)
         return rows
+
+    def _check_definition(self) -> None:
+        """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
+        if (before := self._catalog) is not None:
+            self._catalog, self._is_schema_changed = self._internally(Catalog), True
+            for table, cause in self._catalog.hazards.items():
+                if table not in before.hazards:
+                    self._abort(RefusedSQL(f"refused a schema in which {cause}"))
 
     def _check_command(self) -> None:
         """Raise what a commit of the command would."""
@@ -353,14 +451,19 @@ class Database:
         finally:
             self._mode = mode
 
-    def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
+    ) -> int:
         name, detail = (first or "").lower(), (second or "").lower()
         if action == sqlite3.SQLITE_PRAGMA and name == "user_version":
             detail, database = "" if second is None else "set", database and database.lower()  # '' sets it too
         if self._is_ignored(action, name, detail):
             return sqlite3.SQLITE_IGNORE
         reason = self._objection(action, name, detail, database) if self._mode else ""
+        if self._mode == "command" and self._catalog is not None and self._catalog.hazards:
+            reason = reason or self._objection_to_hazard(self._catalog.hazards, action, name or detail, trigger)
         if not reason:
+            self._is_recursive |= action == sqlite3.SQLITE_RECURSIVE
             if action in _WRITES:
                 self._settings.compiling_write(first or "")
             return sqlite3.SQLITE_OK
@@ -419,6 +522,13 @@ class Database:
         if first in _PHYSICAL_TABLES or (action != sqlite3.SQLITE_READ and second in _PHYSICAL_TABLES):
             return f"the table {first if first in _PHYSICAL_TABLES else second}: it differs between nodes"
         return ""
+
+    def _objection_to_hazard(self, hazards: dict[str, str], action: int, name: str, trigger: str | None) -> str:
+        """An unsafe virtual table from `schema` or an earlier version can be read and dropped."""
+        if action == sqlite3.SQLITE_FUNCTION and name == "optimize":  # it writes to an FTS3 index
+            return f"optimize() while {min(hazards.values())}"
+        is_drop = self._statement.change == "DROP" and trigger is None
+        return f"a write while {hazards[name]}" if action in _WRITES and name in hazards and not is_drop else ""
 
     def _volatile(self, name: str, *arguments: object) -> Any:
         if name in OF_CONNECTION:

@@ -172,6 +172,7 @@ class DatabaseFile:
         if budget is not None and budget.rows is not None:
             with as_local_failure(self.path):
                 self._database._internally(reload_schema)
+            self._database._catalog = None
         self._control("SAVEPOINT command")
         try:
             result = self.call("command", work, budget)
@@ -203,11 +204,11 @@ class DatabaseFile:
             if self._has_batch:
                 self._run("RELEASE batch")
             if database._cluster_version != cluster_version:
-                database._cluster_version = cluster_version
+                database._cluster_version, database._catalog = cluster_version, None
                 database._internally(database._guard_rowids)
             self._run("SAVEPOINT batch")
             database._internally(partial(database._settings.begin_batch, reloads=cluster_version >= VERSION_5))
-        self._has_batch = True
+        self._has_batch, database._is_schema_changed = True, False
 
     def undo_batch(self) -> None:
         with as_local_failure(self.path):
@@ -215,6 +216,8 @@ class DatabaseFile:
 
     def _roll_back(self, savepoint: str) -> None:
         self._run(f"ROLLBACK TO {savepoint}")
+        if self._database._is_schema_changed:
+            self._database._catalog = None
         self._database._internally(self._database._settings.after_rollback)
 
     def digest(self, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:

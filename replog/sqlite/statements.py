@@ -9,6 +9,11 @@ from typing import Final
 
 _NOT_KEYWORDS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
 _SEMICOLONS: Final = re.compile(rf"""(;)|{_NOT_KEYWORDS.pattern}|['"`\[].*""", re.DOTALL)
+_SPACE: Final = r"[ \t\n\v\f\r\ufeff]|--[^\n]*|/\*.*?(?:\*/|\Z)"
+_PREFIX: Final = re.compile(rf"(?:;|{_SPACE})*+", re.DOTALL)
+_TOKENS: Final = re.compile(
+    rf"""{_SPACE}|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^\]]*\]|(?:[\w$]|[^\0-\x7f])+|.)""", re.DOTALL
+)
 
 
 def keywords(sql: str) -> str:
@@ -18,6 +23,22 @@ def keywords(sql: str) -> str:
 
 def has_keyword(sql: str, pattern: str) -> bool:
     return re.search(pattern, keywords(sql), re.IGNORECASE) is not None
+
+
+def tokens(sql: str) -> list[str]:
+    """In lower case, with their quotes, and without comments."""
+    return [token.lower() for token in _TOKENS.findall(sql) if token]
+
+
+def without_prefix(sql: str) -> str:
+    """The statement from its first keyword on."""
+    return _PREFIX.sub("", sql, count=1)
+
+
+def may_recurse(sql: str) -> bool:
+    """The keyword `RECURSIVE` is optional, but these two are not."""
+    upper = sql.upper()
+    return "UNION" in upper and "WITH" in upper
 
 
 def split(script: str) -> Iterator[str]:

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from replog import Entry
-from replog.sqlite import SQLiteStateMachine, budget
+from replog.sqlite import SQLiteStateMachine, budget, recursion
 from tests import ROOT
 
 FIXTURE = ROOT / "tests/data/compat/sql-rules-6.json"
@@ -33,12 +33,19 @@ def outcomes(directory, version, commands):
                 yield f"{type(error).__name__}: {error}"
 
 
-@pytest.mark.parametrize("version", [5, 6])
+@pytest.mark.parametrize("version", [5, 6, 8])
 def test_commands_keep_their_outcomes(tmp_path, version):
     cases = json.loads(FIXTURE.read_text())
-    assert [*outcomes(tmp_path, version, [case["calls"] for case in cases])] == [case[str(version)] for case in cases]
+    assert [*outcomes(tmp_path, version, [case["calls"] for case in cases])] == [
+        case[str(min(version, 6))] for case in cases
+    ]
 
 
 def test_the_limits_of_cluster_version_6_keep_their_values():
     limits = {name: value for name, value in vars(budget).items() if name.isupper()}
     assert limits == json.loads(FIXTURE.with_name("sql-limits-6.json").read_text())
+
+
+def test_the_limits_of_cluster_version_8_keep_their_values():
+    limits = recursion.TICK_STEPS, recursion.VALUE_BYTES, recursion.INDEX_VALUE_BYTES, recursion.GRACE_STEPS
+    assert (*limits, recursion.VALUE_BYTES_MAX) == (100, 256, 8192, 1000, 64 << 20)

@@ -9,6 +9,10 @@ from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import run
 from tests.simulation.disks.support import cluster_of, whole
 from tests.unit.sqlite.test_containment import BAD_COMMANDS, SEARCH, STALE_INDEX, Sql, shrink_limits
+from tests.unit.sqlite.test_recursion import INDEX, RUNAWAYS, TOO_LARGE
+from tests.unit.sqlite.test_reentry import HAZARDS, WRITE
+
+FROM_VERSION_8 = (RUNAWAYS["growing"], TOO_LARGE), (f"{INDEX}; {HAZARDS['rebuild'][1]}; {WRITE}", "can crash SQLite")
 
 
 class Synchronous(Sql):
@@ -22,7 +26,7 @@ async def bad_requests_fail_alone():
     async with cluster_of(Synchronous) as cluster, cluster.client() as client:
         await whole(cluster)
         await client.propose(STALE_INDEX.encode())
-        for number, (sql, message) in enumerate(BAD_COMMANDS.values(), 1):
+        for number, (sql, message) in enumerate([*BAD_COMMANDS.values(), *FROM_VERSION_8], 1):
             await client.propose(b"INSERT INTO t VALUES (%d)" % number)
             with pytest.raises(CommandFailed) as failed:
                 await client.propose(sql.encode())

@@ -100,7 +100,7 @@ BAD_COMMANDS = {
     "caught": (f"python:with suppress(Exception): db.execute('UPDATE t SET x = ({count_to(-1)})')", "SQL steps"),
     "endless loop": ("python:while True: db.execute('SELECT 1')", "SQL steps"),
     "endless parameters": ("python:db.executemany('DELETE FROM t', iter(tuple, None))", "SQL steps"),
-    "huge result": (f"{ENDLESS} SELECT zeroblob(100000) FROM r", "result exceeds"),
+    "huge result": (f"SELECT zeroblob(100000) FROM json_each('{[0] * 99}')", "result exceeds"),
     "last rowid": (
         f"CREATE TABLE search_log (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO search_log VALUES ({LAST}), (NULL)",
         "rowid",

@@ -1,0 +1,96 @@
+"""Finds virtual tables that SQLite could re-enter until its stack overflows.
+
+A virtual table keeps its data in ordinary *shadow tables*, and writes them with SQL. Such a write
+calls a virtual table again in two ways. A trigger can write to one. Or the write opens a savepoint,
+as it does for a trigger, a foreign key or a constraint, and a full-text index flushes its segments
+at every savepoint. The findings are rules of cluster version 8.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from replog.sqlite.rowids import quoted
+from replog.sqlite.statements import tokens
+
+_FTS3: Final = ("segments", "segdir", "stat", "content")
+_SHADOWS: Final[dict[str, tuple[str, ...]]] = {
+    "fts3": _FTS3,
+    "fts4": (*_FTS3, "docsize"),
+    "fts5": ("data", "idx", "config", "content", "docsize"),
+    **dict.fromkeys(("rtree", "rtree_i32", "geopoly"), ("node", "parent", "rowid")),
+}
+_OPTIONAL: Final = {"content": r"[(,] content =", "docsize": r"[(,] (?:columnsize = 0|matchinfo = fts3)"}
+"""With these options, a table of that name belongs to the application."""
+_FLUSHED: Final = {
+    "data": "(id INTEGER PRIMARY KEY, block BLOB)",
+    "idx": "(segid, term, pgno, PRIMARY KEY(segid, term)) WITHOUT ROWID",
+    "segments": "(blockid INTEGER PRIMARY KEY, block BLOB)",
+    "segdir": "(level INTEGER, idx INTEGER, start_block INTEGER, leaves_end_block INTEGER, end_block INTEGER,"
+    " root BLOB, PRIMARY KEY(level, idx))",
+    "stat": "(id INTEGER PRIMARY KEY, value BLOB)",
+}
+"""The tables that a flush writes. Their definitions are part of SQLite's file format."""
+
+
+class Definition(NamedTuple):
+    """A row of the schema. `kind` is its type, or `virtual`."""
+
+    kind: str
+    name: str
+    table: str
+    sql: str
+
+
+def find_hazards(
+    connection: sqlite3.Connection, schema: list[Definition], opcodes: Callable[[str], set[bytes]]
+) -> dict[str, str]:
+    """The cause for each virtual table that is unsafe to write, by its name in lower case."""
+    owners = {shadow: (each.name, suffix) for each in schema for shadow, suffix in _shadows(each)}
+    if not owners:
+        return {}
+    parents = {
+        _folded(key[2]): each.name
+        for each in schema
+        if each.kind == "table" and "REFERENCES" in each.sql.upper()
+        for key in connection.execute(f"PRAGMA foreign_key_list({quoted(each.name)})").fetchall()
+    }
+
+    def cause(each: Definition, suffix: str) -> str:
+        child = parents.get(_folded(each.table))
+        if each.kind in ("view", "virtual"):
+            return "is not an ordinary table"
+        if suffix not in _FLUSHED:
+            # SQLite itself hides virtual tables from a module's inserts and updates.
+            delete = f"DELETE FROM {quoted(each.table)}"  # noqa: S608 - quoted
+            writes = (each.kind == "trigger" or child is not None) and b"VUpdate" in opcodes(delete)
+            return "fires a trigger that writes to a virtual table" if writes else ""
+        if each.kind != "table":
+            return f"has the {each.kind} {each.name}"
+        if child is not None:
+            return f"is referenced by {child}"
+        return "" if tokens(each.sql)[3:] == tokens(_FLUSHED[suffix]) else "has a changed definition"
+
+    hazards = {}
+    for each in schema:
+        owner, suffix = owners.get(_folded(each.table), ("", ""))
+        if suffix and (found := cause(each, suffix)):
+            hazards[owner.lower()] = f"{each.table}, which is part of {owner}, {found}; that can crash SQLite"
+    return hazards
+
+
+def _shadows(table: Definition) -> Iterator[tuple[str, str]]:
+    if table.kind == "virtual":
+        words = tokens(table.sql)
+        module, *arguments = [word.strip("'\"`[]") for word in words[words.index("using") + 1 :]]
+        for suffix in _SHADOWS.get(module, ()):
+            if suffix not in _OPTIONAL or not re.search(_OPTIONAL[suffix], " ".join(arguments)):
+                yield _folded(f"{table.name}_{suffix}"), suffix
+
+
+def _folded(name: str) -> str:
+    """SQLite ignores the case of ASCII letters only."""
+    return name.encode().lower().decode()

@@ -1,0 +1,162 @@
+"""A recursion over large values fails on every node, and the trials that find it leave no trace."""
+
+import sqlite3
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from replog.cluster_version import VERSION_7, VERSION_8
+from replog.sqlite import recursion
+from tests.unit.sqlite.test_containment import BASES, ENDLESS, opened, shrink_limits
+from tests.unit.sqlite.test_sqlite_machine import rows, run
+
+TOO_LARGE = "too long for the size of its values"
+GROWING = "WITH r (s) AS (SELECT '' UNION ALL SELECT s || 'abcdefgh' FROM r)"
+BLOBS = f"{ENDLESS} SELECT zeroblob(20000) AS a FROM r"
+INDEX = "CREATE VIRTUAL TABLE f USING fts5(a)"
+
+
+def numbers(count):
+    return f"WITH r (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r LIMIT {count})"
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    shrink_limits(monkeypatch)
+
+
+@pytest.fixture
+def machine(tmp_path):
+    with opened(tmp_path, VERSION_8) as machine:
+        run(machine, "CREATE TABLE big (a)")
+        yield machine
+
+
+RUNAWAYS = {
+    "growing": f"{GROWING} SELECT count(*) FROM r",
+    "insert": f"INSERT INTO big {BLOBS}",
+    "sort": f"{BLOBS} ORDER BY -n",
+    "new table": f"CREATE TABLE copy AS {BLOBS}",
+    "view": f"CREATE VIEW v AS {BLOBS}; INSERT INTO big SELECT * FROM v",
+    "trigger of a cached statement": "; INSERT INTO t VALUES (NULL);"
+    f"CREATE TRIGGER g AFTER INSERT ON t BEGIN INSERT INTO big {BLOBS}; END; INSERT INTO t VALUES (NULL);",
+    "index": f"{INDEX}; INSERT INTO f {BLOBS}",
+    "prefix": f"python:db.execute('\\ufeff; /* ; */ ;INSERT INTO big {BLOBS}')",
+    "blob literal": f"INSERT INTO big {BLOBS} WHERE n != x'ff'",
+    "parameter": f"python:db.execute('INSERT INTO big {ENDLESS} SELECT ? FROM r', [bytes(20000)])",
+    "executemany": f"python:db.executemany('INSERT INTO big {BLOBS} LIMIT ?', [[1], [-1]])",
+    "generator": f"python:db.executemany('INSERT INTO big {BLOBS} LIMIT ?', (db.execute('SELECT -1')[0] for _ in 'a'))",
+    "caught": f"python:with suppress(BaseException): db.execute('INSERT INTO big {BLOBS}')",
+}
+
+
+@pytest.mark.parametrize("runaway", RUNAWAYS)
+def test_a_recursion_over_large_values_fails_before_it_fills_the_disk(machine, runaway):
+    machine._submit(partial(machine._file._run, "PRAGMA max_page_count = 500")).result()
+    machine.calls = 0
+    with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
+        run(machine, RUNAWAYS[runaway])
+    assert machine.calls == 2  # with the redo of CREATE; a full disk would take another try
+    run(machine, "INSERT INTO big VALUES (zeroblob(1000000))")
+    assert rows(machine, "SELECT count(*) FROM big") == "[(1,)]"
+
+
+def test_a_doubling_value_ends_before_it_exhausts_memory(machine, monkeypatch):
+    monkeypatch.setattr(recursion, "VALUE_BYTES_MAX", 0)
+    doubling = "WITH r (s) AS (SELECT 1 UNION ALL SELECT s || s FROM r LIMIT 14) SELECT count(*) FROM r"
+    with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
+        run(machine, doubling)
+    run(machine, f"python:db.allow_steps(50_000); db.execute('{doubling}')")
+
+
+def test_a_recursion_over_small_values_reaches_the_step_limit(machine):
+    with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
+        run(machine, f"INSERT INTO big {ENDLESS} SELECT n FROM r")
+
+
+def test_allow_steps_and_version_7_admit_a_larger_recursion(machine):
+    fill = f"INSERT INTO big {BLOBS} LIMIT 100"
+    machine.set_cluster_version(VERSION_7)
+    run(machine, fill)
+    machine.set_cluster_version(VERSION_8)
+    run(machine, f"python:db.allow_steps(500_000); db.execute('{fill}')")
+    with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
+        run(machine, fill)
+    assert rows(machine, "SELECT count(*) FROM big") == "[(200,)]"
+
+
+def test_a_view_that_a_rollback_restores_is_tried_again(machine):
+    run(machine, f"CREATE VIEW v AS {BLOBS}")
+    copy = "; INSERT INTO big SELECT * FROM v;"
+    with pytest.raises(sqlite3.OperationalError, match="syntax"):
+        run(machine, f"DROP VIEW v; CREATE VIEW v AS SELECT 1 {copy} wrong")
+    with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
+        run(machine, copy)
+
+
+ORDINARY = {
+    "large result": f"INSERT INTO t {numbers(500)} SELECT group_concat(n || 'abcdefgh') FROM r",
+    "large JSON": f"{numbers(500)} SELECT json_group_array(n || 'abcdefgh') FROM r",
+    "printf": f"INSERT INTO t {numbers(300)} SELECT printf('%.*c', iif(n = 200, 9000, 1), 'x') || n FROM r",
+    "long names": f"{numbers(20)} SELECT n{' + 1' * 99} FROM r",
+    "wide new table": f"CREATE TABLE {'c' * 240} AS {numbers(20)} SELECT n{' + 1' * 99} FROM r",
+    "long message": f"{numbers(20)} SELECT json_extract('1', '{'x' * 250}') FROM r",
+    "pragma": f"{numbers(20)} SELECT n, name FROM r, pragma_table_info('t')",
+    "random": f"INSERT INTO t {numbers(50)} SELECT random() FROM r RETURNING x",
+    "partial failure": f"INSERT OR FAIL INTO t {numbers(200)} SELECT n % 150 FROM r",
+    "upsert": f"{numbers(20)} INSERT INTO t SELECT 0 FROM r WHERE 1 ON CONFLICT DO UPDATE SET x = 0",
+    "refused": f"{numbers(20)} SELECT iif(n = 15, sqlite_version(), n) FROM r",
+    "invalid": f"{numbers(20)} SELECT missing FROM r",
+    "missing parameter": f"{numbers('?')} SELECT n FROM r",
+    "new table": f"CREATE TABLE copy AS {numbers(200)} SELECT n FROM r",
+    "index": f"INSERT INTO f {numbers(50)} SELECT 'word ' || n FROM r",
+    "deferred key": f"INSERT INTO child {numbers(5)} SELECT -7 FROM r",
+    "near the step limit": f"{numbers(1300)} SELECT count(*) FROM r",
+    "no recursion": f"WITH j AS (SELECT 1 UNION SELECT 2) SELECT zeroblob(5000 + key) FROM j, json_each('{[0] * 90}')",
+}
+
+
+@pytest.mark.parametrize("name", ORDINARY)
+def test_trials_change_no_outcome(tmp_path, name):
+    def outcome(version):
+        def execute(db, _):
+            db.executescript("SELECT random(); INSERT INTO t VALUES (0); INSERT INTO f VALUES ('word')")
+            try:
+                result = db.execute(ORDINARY[name])
+            except sqlite3.Error as error:
+                return repr(error).encode()
+            db.execute("INSERT INTO t VALUES (-7), (random())")
+            return repr((result, vars(result))).encode()
+
+        with opened(tmp_path / str(version), version) as machine:
+            run(machine, f"{INDEX}; CREATE TABLE child (a REFERENCES t (x) DEFERRABLE INITIALLY DEFERRED)")
+            BASES["checkpoint"](machine)
+            machine.execute = execute
+            result, digest = run(machine, ""), machine._digest_rows()
+            machine._submit(partial(machine._SQLiteStateMachine__open_transaction._redo, verifies=False)).result()
+            assert machine._digest_rows() == digest
+            return result, rows(machine, "SELECT rowid, x FROM t"), rows(machine, "SELECT rowid FROM f('word')")
+
+    assert outcome(VERSION_8) == outcome(VERSION_7)
+
+
+@pytest.mark.parametrize("table", ["big", "f"])
+def test_the_largest_accepted_value_does_not_depend_on_a_nodes_history(tmp_path, table):
+    def largest(base, warm_ups):
+        command = f"python:db.execute('INSERT INTO {table} {numbers(15)} SELECT zeroblob(?) FROM r', [%d]); 1 / 0"
+        with opened(tmp_path / base, VERSION_8) as machine:
+            run(machine, f"CREATE TABLE big (a); {INDEX if table == 'f' else ''}")
+            BASES[base](machine)
+            size = 0
+            for bit in reversed(range(7, 17)):
+                for _ in range(warm_ups):
+                    with suppress(ZeroDivisionError):
+                        run(machine, command % 1)
+                with pytest.raises((ZeroDivisionError, sqlite3.OperationalError)) as raised:
+                    run(machine, command % (size + 2**bit))
+                size += 2**bit * (raised.type is ZeroDivisionError)
+            return size
+
+    (size,) = {largest(base, warm_ups) for warm_ups, base in enumerate(BASES)}
+    assert 4000 < size < 100_000
