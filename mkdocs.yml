@@ -17,10 +17,12 @@ nav:
   - Home: index.md
   - Tutorial: getting-started.md
   - Guides:
+      - Choosing an API: choosing.md
       - Replicated objects: embedding.md
       - Evolving objects: evolution.md
       - State machines: state-machines.md
       - SQLite and state on disk: state-on-disk.md
+      - Key-value client: key-value.md
       - Key-value store and etcd API: etcd.md
       - Storage engines: engines.md
       - Guarantees: promises.md
@@ -28,9 +30,12 @@ nav:
       - Write-ahead log: wal.md
       - Examples: examples.md
   - Operations:
+      - Production checklist: production.md
       - Deployment: deployment.md
       - Kubernetes: kubernetes.md
       - Operating a cluster: operations.md
+      - Recovery: recovery.md
+      - Limits: limits.md
       - Joining by address: joining.md
       - Monitoring: monitoring.md
       - One cluster, one history: history.md
@@ -60,6 +65,7 @@ nav:
           - replog.sqlite: reference/api/replog.sqlite.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md
+      - Glossary: glossary.md
       - Changelog: changelog.md
   - Internals:
       - Architecture: architecture.md

@@ -132,6 +132,16 @@ async def test_the_tutorial_client_finds_its_certificate_and_reads_its_write(tmp
     assert "value=b'on'" in printed
 
 
+def test_the_samples_of_the_key_value_guide_run_in_order(capsys):
+    async def main():
+        async with VirtualCluster(replog.kv.KeyValueStore) as cluster:
+            await execute("".join(samples("docs/key-value.md")), {"store": replog.kv.KeyValueClient(cluster.client())})
+
+    run(main(), seed=1)
+
+    assert "fencing token" in capsys.readouterr().out
+
+
 @pytest.mark.slow
 def test_the_embedded_state_machine_prints_what_its_comments_say(tmp_path):
     (tmp_path / "tickets.py").write_text(sample("docs/state-machines.md", "class Tickets"))
