@@ -18,6 +18,7 @@ from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN, Refus
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION
 from replog.storage.process_runs import Run
+from replog.transport.fields import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
 from replog.transport.handshake import (
     NAME_CHARACTERS_MAX,
     OF_INITIAL_MEMBERS,
@@ -26,7 +27,6 @@ from replog.transport.handshake import (
     encode_refusal,
     settings_conflict,
 )
-from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, anywhere
 from replog.transport.version_4_peers import KEYS_MAX, KNOWN_MAX
 from replog.types import INDEX_MAX, TERM_MAX, EntryId, Index, NodeId, Term
 

@@ -50,7 +50,7 @@ STATUS_FORMAT: Final = 1
 FOLLOW_VERSION: Final = 2
 """The first version with `Follow` and `Query.wants_index`."""
 SHORT_VERSION: Final = 3
-"""The first version with the compact peer encoding (`replog.transport.compact`)."""
+"""The first version with the compact peer encoding (`replog.transport.messages`)."""
 
 
 def is_understood(version: int, oldest: int) -> bool:

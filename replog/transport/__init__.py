@@ -1,7 +1,6 @@
 """The peer transport, which carries Raft messages between nodes.
 
-Start with `transport`. Incoming messages are validated in `decode`. Internal: not part of the
-public API.
+Start with `transport`; `messages` has the encodings. Internal: not part of the public API.
 """
 
 from typing import TYPE_CHECKING

@@ -1,22 +1,93 @@
 """Validation of the fields of peer messages.
 
-Each function raises `MalformedMessage`, naming the message kind and the field.
+A violation raises `MalformedMessage`, naming the message type, the field, and the found and allowed
+values; the connection is then dropped. Only rules that a correct node can never break are checked
+here: value ranges, consistent terms and size limits. Checks that depend on the receiver's state
+(stale terms, unknown senders, log gaps) belong to the Raft core.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Final
 
-from replog.codec import decode_membership
+import msgspec
+
+from replog import history
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.codec import decode_membership, encode_membership
 from replog.config import check_name
 from replog.errors import ConfigError, MalformedMessage
 from replog.raft.messages import EntryRange
 from replog.replica.claims import Claim
-from replog.transport.progress_bounds import ProgressBounds, bad
-from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryKind, Index, Membership, NodeId, Term
+from replog.replica.messages import Report
+from replog.rpc import raft_pb2 as pb
+from replog.transport.limits import WireLimits
+from replog.types import (
+    INDEX_MAX,
+    TERM_MAX,
+    EntryFrames,
+    EntryId,
+    EntryKind,
+    Index,
+    Membership,
+    NodeId,
+    SnapshotMeta,
+    Term,
+)
 
-_MEMBERSHIP_KIND: Final = bytes((EntryKind.MEMBERSHIP,))
+_MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
+_REFUSED_CHARACTERS_MAX: Final = 256
+TERMS_AHEAD_MAX: Final = 2**32
+"""Each term costs some node an election timeout. With default settings, seven voters that do
+nothing but campaign need 19 years for this many.
+"""
+ENTRIES_AHEAD_MAX: Final = 2**48
+"""Nine years at a million entries per second."""
+
+
+def anywhere() -> tuple[Term, Index]:
+    """No bounds but those of the format."""
+    return TERM_MAX, INDEX_MAX
+
+
+class ProgressBounds:
+    """Upper bounds on the terms and indexes that a correct member can have reached.
+
+    Accepting one message with term 2^63 - 1 would leave no term for the next election. The bounds
+    follow from this node's own term and index, and from the minimum duration of elections and
+    writes. A joining node has no history, so it accepts any value.
+
+    The bounds are cached, and refreshed before a value is rejected.
+    """
+
+    __slots__ = ("_ask", "index_max", "term_max")
+
+    def __init__(self, ask: Callable[[], tuple[Term, Index]] = anywhere) -> None:
+        """`ask` returns the current bounds on term and index."""
+        self._ask = ask
+        self.term_max, self.index_max = ask()
+
+    def check_term(self, kind: str | None, term: Term) -> None:
+        """Raises `MalformedMessage`."""
+        if term > self.term_max:
+            self.term_max, self.index_max = self._ask()
+            if term > self.term_max:
+                raise bad(kind, "term", term, f"at most {self.term_max}")
+
+    def check_index(self, kind: str, field: str, index: Index) -> Index:
+        """Return `index`, or raise `MalformedMessage`."""
+        if index > self.index_max:
+            self.term_max, self.index_max = self._ask()
+            if index > self.index_max:
+                raise bad(kind, field, index, f"at most {self.index_max}")
+        return index
+
+
+def bad(kind: str | None, field: str, found: object, allowed: str) -> MalformedMessage:
+    """The error for a `field` of a message of this `kind`."""
+    return MalformedMessage(f"{kind}: {field}: found {found}, allowed: {allowed}")
 
 
 def check_peer_name(field: str, value: str) -> NodeId:
@@ -34,30 +105,131 @@ def checked_index(kind: str, field: str, value: int) -> Index:
     return value
 
 
-def checked_term(kind: str, field: str, value: int) -> Term:
-    if value > TERM_MAX:
-        raise bad(kind, field, value, f"at most {TERM_MAX}")
-    return value
+@dataclass(slots=True)
+class Check:
+    """The field types. Each method takes a field's name and wire value, and returns its value."""
+
+    kind: str
+    values: dict[str, Any]
+    """All fields of the message. Those that were checked before are already converted."""
+    limits: WireLimits
+    bounds: ProgressBounds
+
+    def number(self, field: str, value: int) -> int:
+        return checked_index(self.kind, field, value)
+
+    def positive(self, field: str, value: int) -> int:
+        if not value:
+            raise bad(self.kind, field, value, "at least 1")
+        return value
+
+    def index(self, field: str, index: Index) -> Index:
+        return self.bounds.check_index(self.kind, field, index)
+
+    def entry_index(self, field: str, index: Index) -> Index:
+        return self.index(field, self.positive(field, index))
+
+    def rejected_index(self, field: str, index: Index) -> Index:
+        if self.index(field, index) < self.values["hint_index"]:
+            raise bad(self.kind, "hint_index", self.values["hint_index"], f"at most {field}, {index}")
+        return index
+
+    def entry_term(self, field: str, term: Term) -> Term:
+        """The `x_term` of the entry `x_index`."""
+        name = field.removesuffix("_term")
+        self._position(name, self.values[f"{name}_index"], term)
+        return term
+
+    def entry_id(self, field: str, entry: pb.EntryId) -> EntryId:
+        self._position(field, entry.index, entry.term)
+        return EntryId(entry.term, self.index(field, entry.index))
+
+    def entry_ids(self, field: str, entries: Iterable[pb.EntryId]) -> tuple[EntryId, ...]:
+        return tuple(self.entry_id(field, each) for each in entries)
+
+    def text(self, field: str, text: str) -> str:
+        if len(text) > self.limits.text_bytes_max:
+            raise bad(self.kind, field, f"{len(text)} characters", f"at most {self.limits.text_bytes_max}")
+        return text
+
+    def frames(self, field: str, data: bytes) -> bytes:
+        return self._sized(field, data, self.limits.frames_bytes_max)
+
+    def membership(self, field: str, data: bytes) -> Membership:
+        return checked_membership(self.kind, self._sized(field, data, self.limits.membership_bytes_max))
+
+    def meta(self, field: str, meta: pb.SnapshotMeta) -> SnapshotMeta:
+        self._position(field, self.entry_index("meta.index", meta.index), meta.term)
+        self.number("meta.size_bytes", meta.size_bytes)
+        version = meta.cluster_version or VERSION_2
+        if not VERSION_2 <= version <= NEWEST_VERSION:
+            allowed = f"{VERSION_2} to {NEWEST_VERSION}; a newer one needs an upgrade"
+            raise bad(self.kind, "meta.cluster_version", version, allowed)
+        return SnapshotMeta(
+            index=meta.index,
+            term=meta.term,
+            membership=self.membership("meta.membership", meta.membership),
+            size_bytes=meta.size_bytes,
+            cluster_version=version,
+            timeline=history.decode(meta.timeline, history.Timeline) if meta.timeline else None,
+        )
+
+    def chunk(self, field: str, data: bytes) -> bytes:
+        """A piece of the snapshot `meta`."""
+        meta, offset, done, late_from = (self.values[name] for name in ("meta", "offset", "done", "late_from"))
+        kind, size = self.kind, meta.size_bytes
+        end = offset + len(self._sized(field, data, self.limits.chunk_bytes_max))
+        if end > size:
+            raise bad(kind, "offset", f"{offset} and {len(data)} bytes", f"an end within the size, {size}")
+        if done != (end == size):
+            raise bad(kind, "done", f"{done} at {end}", f"true where the body ends, at {size}, and only there")
+        if not data and not done:
+            raise bad(kind, field, "0 bytes", "at least 1 in every chunk but the last")
+        if late_from > meta.index:
+            raise bad(kind, "late_from", late_from, f"at most the snapshot's index, {meta.index}")
+        return data
+
+    def report(self, field: str, data: bytes) -> Report:
+        try:
+            report = msgspec.msgpack.decode(data, type=Report)
+        except (ValueError, RecursionError) as error:
+            raise MalformedMessage(f"{self.kind}: {field}: {error}") from None
+        for name in ("verified_index", "refuted_index", "wanted_index"):
+            self.index(name, getattr(report, name))
+        for point in report.points:
+            self.index("index", point.index)
+        return report
+
+    def _position(self, name: str, index: Index, term: Term) -> None:
+        if (index == 0) != (term == 0):
+            raise bad(self.kind, f"{name}_term", term, f"0 if and only if {name}_index is 0; it is {index}")
+        if term > self.values["term"]:
+            raise bad(self.kind, f"{name}_term", term, f"at most the message's term, {self.values['term']}")
+
+    def _sized(self, field: str, data: bytes, bytes_max: int) -> bytes:
+        if len(data) > bytes_max:
+            raise bad(self.kind, field, f"{len(data)} bytes", f"at most {bytes_max}")
+        return data
 
 
-def check_term(kind: str, term: Term) -> None:
-    """Reject term 0, which is valid only in messages sent before the first election."""
-    if not term:
-        raise bad(kind, "term", term, "at least 1")
+WRITERS: Final[dict[object, Callable[[Any], Any]]] = {
+    Check.entry_id: lambda entry: pb.EntryId(term=entry[0], index=entry[1]),
+    Check.entry_ids: lambda entries: [pb.EntryId(term=term, index=index) for term, index in entries],
+    Check.text: lambda text: text[:_REFUSED_CHARACTERS_MAX],
+    Check.membership: encode_membership,
+    Check.meta: lambda meta: pb.SnapshotMeta(
+        index=meta.index,
+        term=meta.term,
+        membership=encode_membership(meta.membership),
+        size_bytes=meta.size_bytes,
+        cluster_version=0 if meta.cluster_version == VERSION_2 else meta.cluster_version,
+        timeline=b"" if meta.timeline is None else history.encode(meta.timeline),
+    ),
+}
+"""For the field types that protobuf cannot take as they are, the conversion to the wire value."""
 
 
-def check_position(kind: str, name: str, index: Index, position_term: Term, term: Term) -> None:
-    """Check a log position: index and term are both 0 or both positive.
-
-    Its term cannot exceed the term of the message.
-    """
-    if (index == 0) != (position_term == 0):
-        raise bad(kind, f"{name}_term", position_term, f"0 if and only if {name}_index is 0; it is {index}")
-    if position_term > term:
-        raise bad(kind, f"{name}_term", position_term, f"at most the message's term, {term}")
-
-
-def check_entries(frames: EntryFrames, prev_index: Index, prev_term: Term, term: Term) -> EntryRange:
+def check_entries(frames: EntryFrames, prev_term: Term, term: Term) -> EntryRange:
     """Check verified frames against their message.
 
     `decode_frames` has already checked the order of indexes and terms among the entries.
@@ -65,10 +237,9 @@ def check_entries(frames: EntryFrames, prev_index: Index, prev_term: Term, term:
     kind, terms = "append_entries", frames.terms
     if not frames.kinds:
         raise bad(kind, "frames", "no entry", "at least one")
-    assert frames.first_index == prev_index + 1
     if frames.last_index > INDEX_MAX:
         raise bad(kind, "frames", f"an entry {frames.last_index}", f"at most {INDEX_MAX}")
-    if terms[0][1] < max(prev_term, 1):
+    if terms[0][1] < (prev_term or 1):
         raise bad(
             kind, "frames", f"entry {terms[0][0]} of term {terms[0][1]}", f"at least prev_term, {prev_term}, and 1"
         )
@@ -78,21 +249,17 @@ def check_entries(frames: EntryFrames, prev_index: Index, prev_term: Term, term:
         first_index=frames.first_index,
         last_index=frames.last_index,
         terms=terms,
-        size_bytes=len(frames.buffer),
-        memberships=_memberships(frames.kinds, frames.payloads, frames.first_index),
+        size_bytes=frames.size_bytes,
+        memberships=_memberships(frames) if _MEMBERSHIP in frames.kinds else (),
     )
 
 
-def _memberships(kinds: bytes, payloads: Sequence[bytes], first_index: Index) -> tuple[tuple[Index, Membership], ...]:
-    """The membership entries of a batch; nearly always none, found by one scan."""
-    position = kinds.find(_MEMBERSHIP_KIND)
-    if position < 0:
-        return ()
-    found = []
-    while position >= 0:
-        found.append((first_index + position, checked_membership("append_entries", payloads[position])))
-        position = kinds.find(_MEMBERSHIP_KIND, position + 1)
-    return tuple(found)
+def _memberships(frames: EntryFrames) -> tuple[tuple[Index, Membership], ...]:
+    return tuple(
+        (frames.first_index + at, checked_membership("append_entries", frames.payloads[at]))
+        for at, kind in enumerate(frames.kinds)
+        if kind == _MEMBERSHIP
+    )
 
 
 def checked_membership(kind: str, payload: bytes) -> Membership:

@@ -28,9 +28,15 @@ from replog.replica.replica import Replica
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
 from replog.transport import version_4_peers
-from replog.transport.fields import check_claim, check_peer_name
+from replog.transport.fields import (
+    ENTRIES_AHEAD_MAX,
+    TERMS_AHEAD_MAX,
+    ProgressBounds,
+    anywhere,
+    check_claim,
+    check_peer_name,
+)
 from replog.transport.limits import WireLimits
-from replog.transport.progress_bounds import ENTRIES_AHEAD_MAX, TERMS_AHEAD_MAX, ProgressBounds, anywhere
 from replog.types import INDEX_MAX, TERM_MAX, Index, NodeId, Term
 
 NAME_CHARACTERS_MAX: Final = 4000

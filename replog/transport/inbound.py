@@ -21,10 +21,10 @@ from replog.security.audit import AuditLog
 from replog.security.callers import Caller
 from replog.text.loggers import named_logger
 from replog.transport.counters import Counters
-from replog.transport.decode import Gateway, parse_envelope
 from replog.transport.handshake import describe
 from replog.transport.interface import DecodeFrames, Handshake, Receive
 from replog.transport.limits import CONNECTIONS_INBOUND_MAX, WireLimits
+from replog.transport.messages import Gateway, parse_envelope
 from replog.types import NodeId
 
 logger = named_logger("replog.transport")

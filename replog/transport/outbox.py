@@ -11,7 +11,7 @@ from collections import deque
 
 from replog.raft.messages import AppendEntries
 from replog.replica.messages import Message
-from replog.transport.encode import size_of
+from replog.transport.messages import size_of
 
 
 class Outbox:

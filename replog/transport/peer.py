@@ -34,9 +34,7 @@ from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential, Trust
 from replog.text.loggers import named_logger
-from replog.transport.compact import encode_many, encode_one
 from replog.transport.counters import Counters
-from replog.transport.encode import encode_envelope
 from replog.transport.handshake import describe
 from replog.transport.interface import Handshake
 from replog.transport.limits import (
@@ -45,6 +43,7 @@ from replog.transport.limits import (
     OUTBOX_UNCONNECTED_MESSAGES_MAX,
     WireLimits,
 )
+from replog.transport.messages import encode_envelope, encode_many, encode_one
 from replog.transport.outbox import Outbox
 from replog.types import NodeId
 
@@ -116,7 +115,7 @@ class Peer:
         self._outbox_bytes_max = outbox_bytes_max
         self._counters = counters
         self._reads_short = False
-        """The peer supports `replog.transport.compact`."""
+        """The peer supports `replog.transport.messages`."""
         self._certificates = certificates
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable

@@ -11,9 +11,8 @@ import pytest
 from replog.config import ClusterConfig
 from replog.replica.messages import AuditReport, Doubt, Point, Report, SnapshotChunk
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.transport.decode import Gateway
-from replog.transport.encode import encode_envelope
 from replog.transport.limits import WireLimits
+from replog.transport.messages import Gateway, encode_envelope
 from replog.types import Member, Membership, SnapshotMeta
 from tests import ROOT
 from tests.compat.releases import extract

@@ -8,10 +8,8 @@ from replog.config import ClusterConfig
 from replog.raft.messages import Heartbeat
 from replog.replica.messages import LeadershipRequest
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.transport.compact import encode_one
-from replog.transport.decode import Gateway
-from replog.transport.encode import encode_envelope
 from replog.transport.limits import WireLimits
+from replog.transport.messages import Gateway, encode_envelope, encode_one
 
 HEAD = {"source": "a", "target": "b", "term": 3}
 LEASE = Heartbeat(**HEAD, committed_index=4, round=2)

@@ -28,9 +28,8 @@ from replog.statemachine import StateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.transport.decode import Gateway
-from replog.transport.encode import encode_envelope
 from replog.transport.limits import WireLimits
+from replog.transport.messages import Gateway, encode_envelope
 from tests.integration.cluster_of_nodes import until
 from tests.integration.served_node import ServedNode, served
 from tests.performance.calls import CallCounter, Run

@@ -16,7 +16,7 @@ from replog.config import MIB
 from replog.errors import Busy
 from replog.replica.effects import Waiter
 from replog.replica.inputs import Inputs
-from replog.transport.encode import size_of
+from replog.transport.messages import size_of
 from replog.types import Numbers
 
 _OLD_MESSAGES_MAX: Final = 1_024

@@ -22,9 +22,8 @@ from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import MILLISECOND, VirtualClock
-from replog.transport.compact import encode_one
-from replog.transport.decode import Gateway
 from replog.transport.limits import WireLimits
+from replog.transport.messages import Gateway, encode_one
 from replog.types import EntryKind, NodeId
 
 _DELAY_US_MIN: Final = 100

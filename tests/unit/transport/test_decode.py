@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 import pytest
@@ -40,9 +40,8 @@ from replog.replica.messages import (
 )
 from replog.rpc import raft_pb2 as pb
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.transport.decode import Gateway
-from replog.transport.encode import encode_envelope, encode_message, size_of
 from replog.transport.limits import WireLimits
+from replog.transport.messages import _KINDS, Gateway, encode_envelope, size_of
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryKind, Index, Member, Membership, SnapshotMeta, Term
 
 CLUSTER = ClusterConfig(cluster_id="test")
@@ -312,9 +311,12 @@ def test_a_broken_rule_is_named(name: str) -> None:
         GATEWAY.decode(data)
 
 
-def test_a_snapshot_never_travels_as_one_message() -> None:
-    with pytest.raises(AssertionError):
-        encode_message(InstallSnapshot(**HEAD, meta=META), pb.Message())
+def test_every_message_but_a_whole_snapshot_has_all_its_fields_on_the_wire() -> None:
+    assert {kind.cls for kind in _KINDS} == set(get_args(Message)) - {InstallSnapshot}
+    for kind in _KINDS:
+        on_the_wire = {"source", "target", "term", *kind._names}
+        assert set(kind.cls.__struct_fields__) - on_the_wire <= {"entries", "claim"}
+        assert kind._checks.keys() <= on_the_wire
 
 
 def test_entries_without_their_frames_are_our_own_mistake() -> None:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from replog.raft.messages import AppendEntries, EntryRange, HeartbeatReply
 from replog.replica.messages import Message
-from replog.transport.encode import size_of
+from replog.transport.messages import size_of
 from replog.transport.outbox import Outbox
 
 

@@ -14,10 +14,8 @@ from replog.errors import MalformedMessage
 from replog.raft.messages import AppendEntries, AppendEntriesReply, EntryRange, Heartbeat, HeartbeatReply
 from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.transport.compact import PIECE_BYTES_MIN, SHORT_KINDS, encode_many, encode_one
-from replog.transport.decode import Gateway
-from replog.transport.encode import encode_envelope
 from replog.transport.limits import WireLimits
+from replog.transport.messages import PIECE_BYTES_MIN, SHORT_KINDS, Gateway, encode_envelope, encode_many, encode_one
 from replog.types import EntryKind
 
 CODEC = EntryFrameCodec("uint32", "crc32")
