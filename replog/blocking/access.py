@@ -45,6 +45,7 @@ class BlockingAccess(ThreadOwner):
     read = blocking(ObjectAccess.read)
     read_with_index = blocking(ObjectAccess.read_with_index)
     query_with_index = blocking(ObjectAccess.query_with_index)
+    follow = blocking(ObjectAccess.follow)
     wait_for = blocking(ObjectAccess.wait_for)
     options = proxying(ObjectAccess.options, Caller)
     lock = proxying(ObjectAccess.lock, Lock)

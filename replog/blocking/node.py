@@ -54,6 +54,9 @@ class NodeInThread(ThreadOwner):
         )
         self.cluster = cluster
         self.config = config
+        self.registry = self._inner.registry
+        self.state_machine = self._inner.state_machine
+        """It changes in the node's thread, so read its state with `query` or `read`."""
 
     @property
     def failure(self) -> Exception | None:

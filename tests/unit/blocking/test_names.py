@@ -17,7 +17,7 @@ from replog.deprecated.aliases import is_deprecated
 from replog.objects import access, changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 
-OF_THE_NODE_ITSELF = {"propose_again", "follow", "connect_in"}
+OF_THE_NODE_ITSELF = {"propose_again", "connect_in"}
 """What only replog's own services and its event loop can use."""
 PAIRS = [
     (replog.Node, blocking.Node),
@@ -77,6 +77,15 @@ def test_they_are_made_with_the_same_arguments(own: type, other: type) -> None:
     expected = [text for text in of_asyncio if not text.startswith("clock")]
 
     assert parameters(other.__init__) == expected  # type: ignore[misc]
+
+
+@pytest.mark.parametrize("cls", [blocking.Node, replog.ThreadedNode])
+def test_nodes_have_the_attributes_that_the_asyncio_node_sets(cls, tmp_path):
+    cluster = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7000"})
+    node = cls(cluster, replog.NodeConfig(node_id="n1", data_dir=str(tmp_path)), replog.objects.Counter())
+    public = {name: value for name, value in vars(node._inner).items() if not name.startswith("_")}
+
+    assert {name: getattr(node, name, None) for name in public} == public
 
 
 @pytest.mark.parametrize("cls", [other for _, other in PAIRS[:3]], ids=lambda cls: f"{cls.__module__}.{cls.__name__}")
