@@ -27,6 +27,7 @@ logger = named_logger("replog.net")
 
 LENGTH: Final = struct.Struct("<I")
 _LENGTH_BYTES: Final = LENGTH.size
+_PAYLOAD: Final = slice(_LENGTH_BYTES, None)
 _GOODBYE: Final = struct.Struct("<IHH")
 CONTROL_MIN: Final = 0xFFFFFFFD
 _PING: Final = LENGTH.pack(0xFFFFFFFF)
@@ -133,7 +134,7 @@ class FramedConnection(asyncio.Protocol):
         if transport is None or transport.is_closing():
             return False
         if len(pieces) == 1:
-            piece = pieces[0]
+            (piece,) = pieces
             transport.write(LENGTH.pack(len(piece)) + piece)
         else:
             transport.writelines([LENGTH.pack(sum(map(len, pieces))), *pieces])
@@ -224,31 +225,27 @@ class FramedConnection(asyncio.Protocol):
         if self._error is not None:
             return
         self._is_heard = True
-        partial = self._partial
-        came: bytes | bytearray = data
-        if partial:
-            partial += data
-            if len(partial) < self._needed:
+        came: bytes | memoryview = data
+        if self._partial:
+            self._partial += data
+            if len(self._partial) < self._needed:
                 self._count()
                 self._show_life()
                 return
-            came = partial
-            partial = self._partial = bytearray()
-        payloads: list[bytes] = []
-        size = len(came)
-        if size > _LENGTH_BYTES and LENGTH.unpack_from(came)[0] == size - _LENGTH_BYTES <= self._payload_bytes_max:
+            came, self._partial = memoryview(self._partial), bytearray()
+        length = len(came) - _LENGTH_BYTES
+        if length > 0 and LENGTH.unpack_from(came)[0] == length <= self._payload_bytes_max:
             # The common case is exactly one complete frame. A large one is copied only once.
-            payloads.append(data[_LENGTH_BYTES:] if came is data else bytes(memoryview(came)[_LENGTH_BYTES:]))
+            payloads = [bytes(came[_PAYLOAD])]
+            if self._counted_bytes:
+                self._count()
         else:
-            data = bytes(came)
+            payloads = []
             try:
-                rest = self._split(data, payloads)
+                rest = self._split(bytes(came), payloads)
+                self._partial += memoryview(came)[rest:]
             except (MalformedMessage, Goodbye) as error:
                 self._error = error
-                rest = size
-            if rest < size:
-                partial += memoryview(data)[rest:]
-        if partial or self._counted_bytes:
             self._count()
         if payloads:
             try:
@@ -256,9 +253,11 @@ class FramedConnection(asyncio.Protocol):
             except Exception as error:
                 logger.exception("internal error; closed a connection")
                 self._error = error
+        if self._error is None:
+            return
         if isinstance(self._error, MalformedMessage):
             self.close(INVALID_ARGUMENT, f"MalformedMessage: {self._error}")
-        elif self._error is not None and self._transport is not None:
+        elif self._transport is not None:
             self._transport.abort()
 
     def _go_on_later(self) -> None:

@@ -20,9 +20,8 @@ from replog.rpc.methods import PEER_PROTOCOL
 from replog.security.audit import AuditLog
 from replog.security.callers import Caller
 from replog.text.loggers import named_logger
-from replog.transport.counters import Counters
 from replog.transport.handshake import describe
-from replog.transport.interface import DecodeFrames, Handshake, Receive
+from replog.transport.interface import Counters, DecodeFrames, Handshake, Receive
 from replog.transport.limits import CONNECTIONS_INBOUND_MAX, WireLimits
 from replog.transport.messages import Gateway, parse_envelope
 from replog.types import NodeId
@@ -177,12 +176,30 @@ class _Inbound:
 
     def _deliver(self, payloads: list[bytes]) -> None:
         """Handle a batch of payloads. Those before a malformed one are delivered."""
+        inbounds = self._all
         try:
             if self._source is None:
-                self._greet(payloads[0])
-                payloads = payloads[1:]
-            if self._gateway is not None:
-                self._take(self._gateway, payloads)
+                self._greet(payloads.pop(0))
+            gateway, receive = self._gateway, inbounds.receive
+            if gateway is None or receive is None:
+                return
+            if (
+                gateway.source not in inbounds.members
+                and inbounds.identity.expected_incarnation(gateway.source) is None
+            ):
+                reason = "no longer a member of the cluster"
+                inbounds.tell_refused(gateway.source, self._where, self._caller, reason)
+                self.close(streams.PERMISSION_DENIED, reason)
+                return
+            messages: list[Message] = []
+            try:
+                for data in payloads:
+                    messages += gateway.decode(data)
+                    inbounds.counters.bytes_received += len(data)
+            finally:
+                if messages:
+                    inbounds.counters.messages_received += len(messages)
+                    receive(messages)
         except MalformedMessage as error:
             self._all.tell_malformed(self._where, self._caller, error)
             self.close(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}")
@@ -207,22 +224,3 @@ class _Inbound:
         self._gateway = Gateway(hello.source, identity.node_id, inbounds.limits, inbounds.decode_frames, identity.reach)
         self.frames.write((pb.Notice(accepted=identity.accepted(hello.source)).SerializeToString(),))
         inbounds.accept(hello.source, hello.address, self)
-
-    def _take(self, gateway: Gateway, envelopes: list[bytes]) -> None:
-        counters, receive = self._all.counters, self._all.receive
-        if receive is None:
-            return
-        if gateway.source not in self._all.members and self._all.identity.expected_incarnation(gateway.source) is None:
-            reason = "no longer a member of the cluster"
-            self._all.tell_refused(gateway.source, self._where, self._caller, reason)
-            self.close(streams.PERMISSION_DENIED, reason)
-            return
-        messages: list[Message] = []
-        try:
-            for data in envelopes:
-                messages += gateway.decode(data)
-                counters.bytes_received += len(data)
-        finally:  # deliver the messages before a malformed one
-            counters.messages_received += len(messages)
-            if messages:
-                receive(messages)

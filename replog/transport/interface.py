@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 from replog.replica.messages import Message
@@ -22,6 +23,20 @@ DecodeFrames = Callable[[bytes, Index], EntryFrames]
 
 It is injected because the transport does not know the log format.
 """
+
+
+@dataclass(slots=True)
+class Counters:
+    """Totals over all peers since the start, for the metrics."""
+
+    bytes_received: int = 0
+    bytes_sent: int = 0
+    connects: int = 0
+    malformed: int = 0
+    messages_dropped: int = 0
+    messages_received: int = 0
+    messages_sent: int = 0
+    refused: int = 0
 
 
 class Handshake(Protocol):

@@ -34,9 +34,8 @@ from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential, Trust
 from replog.text.loggers import named_logger
-from replog.transport.counters import Counters
 from replog.transport.handshake import describe
-from replog.transport.interface import Handshake
+from replog.transport.interface import Counters, Handshake
 from replog.transport.limits import (
     ENVELOPE_BYTES_TARGET,
     OUTBOX_UNCONNECTED_BYTES_MAX,
@@ -154,7 +153,7 @@ class Peer:
         frames.write(pieces)
         counters = self._counters
         counters.messages_sent += 1
-        counters.bytes_sent += len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
+        counters.bytes_sent += sum(map(len, pieces))
         return True
 
     def put(self, message: Message) -> None:

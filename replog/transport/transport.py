@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 
 from replog.net.certificates import Certificates
 from replog.net.http1 import Request, Response
 from replog.replica.messages import Message
 from replog.security.audit import AuditLog
-from replog.transport.counters import Counters
 from replog.transport.inbound import InboundConnections
-from replog.transport.interface import DecodeFrames, Handshake, PeerDown, PeerLost, Receive
+from replog.transport.interface import Counters, DecodeFrames, Handshake, PeerDown, PeerLost, Receive
 from replog.transport.limits import WireLimits
 from replog.transport.peer import BACKOFF_SECONDS_MAX, Peer
 from replog.types import NodeId
+
+_target_of = attrgetter("target")
 
 
 class PeerTransport:
@@ -74,27 +76,17 @@ class PeerTransport:
 
     def send(self, messages: Sequence[Message]) -> None:
         """Queue each message for its `target`, or drop it if the address is unknown."""
-        by_node = self._peers
-        if len(messages) == 1:
-            peer = by_node.get(messages[0].target)
-            if peer is not None and peer.write_at_once(messages[0]):
-                return
-        elif len({message.target for message in messages}) == len(messages):
-            messages = [
-                each for each in messages if each.target not in by_node or not by_node[each.target].write_at_once(each)
-            ]
-        touched: dict[NodeId, Peer] = {}
+        # Several messages for one peer share an envelope. Only those need its outbox.
+        are_single = len(messages) == 1 or len({*map(_target_of, messages)}) == len(messages)
+        queued: dict[Peer, None] = {}
         for message in messages:
-            target = message.target
-            peer = touched.get(target)
+            peer = self._peers.get(message.target) or self._answer_to(message.target)
             if peer is None:
-                peer = by_node.get(target) or self._answer_to(target)
-                if peer is None:
-                    self.counters.messages_dropped += 1
-                    continue
-                touched[target] = peer
-            peer.put(message)
-        for peer in touched.values():
+                self.counters.messages_dropped += 1
+            elif not (are_single and peer.write_at_once(message)):
+                peer.put(message)
+                queued[peer] = None
+        for peer in queued:
             peer.flush()
 
     def set_peers(self, addresses: Mapping[NodeId, str]) -> None:
