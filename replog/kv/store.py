@@ -15,7 +15,7 @@ abandoned and the digest is poisoned, so that the other nodes notice.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import islice
 from struct import Struct
 from threading import Lock
@@ -34,8 +34,6 @@ from replog.kv.commands import (
     GET,
     OTHER,
     PAGE_BYTES_MAX,
-    PUT,
-    PUT_HEAD_BYTES,
     Adopt,
     Alarm,
     Answer,
@@ -75,7 +73,6 @@ from replog.kv.versions import (
     Cursor,
     History,
     KeySpace,
-    Version,
     Versions,
     written_to_in_steps,
 )
@@ -87,14 +84,12 @@ from replog.wal.format.checksum import crc32
 _T = TypeVar("_T")
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
-_TOMBSTONE_BYTES: Final = 128
 IDLE_WRITES: Final = 2048
 """While the store is idle, `advance` frees as much memory as a batch of this many writes."""
 _AHEAD_MAX: Final = 256
 """Lookahead of the put fast path after another command. Copying the rest would be quadratic."""
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
-_KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
 _SCRUBBED: Final = 256
 _SCRUBBED_IDLE: Final = 8192
 """The versions that each digest verifies, with and without writes since the last one."""
@@ -211,7 +206,9 @@ class KeyValueStore(BuiltInStateMachine):
         rest = () if versions.removals or steps else payloads  # `newest` is unreliable during a removal
         while len(results) < len(payloads):
             if rest:
-                results += self._put_plainly(rest)
+                revisions = versions.put_encoded(self.revision, rest, is_over)
+                self.revision += len(revisions)
+                results += map(_pack_revision, revisions)
             if len(results) < len(payloads):
                 try:
                     steps = steps or self._apply(payloads[len(results)])
@@ -237,38 +234,6 @@ class KeyValueStore(BuiltInStateMachine):
         if self.revision != first_revision:
             self.on_written()
         return results, are_bytes
-
-    def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
-        """Apply the leading plain puts. This is the hot path, so they are decoded inline."""
-        versions: Versions = self.versions  # type: ignore[assignment]  # another engine overrides this
-        newest, log, revision = versions.newest, versions.log, self.revision
-        revisions: list[int] = []
-        for payload in payloads:
-            try:
-                size = payload[1]
-            except IndexError:
-                break
-            key = payload[_KEY_PLACES[size]]
-            if payload[0] != PUT or len(key) != size or size == 0:
-                break
-            revision += 1
-            found = newest.get(key)
-            if found is not None and found.version != 0:
-                if found.lease != 0:
-                    self.leases.detach((found,))
-                key = found.key  # the same object, so the dict lookup needs no comparison
-                made = Version(key, payload, revision, found.created, found.version + 1, found)
-            else:
-                versions.fresh.append(key)
-                made = Version(key, payload, revision, revision, 1, found)
-            newest[key] = made
-            log.append(made)
-            revisions.append(revision)
-        self.revision = revision
-        count = len(revisions)
-        versions.size_bytes += VERSION_BYTES * count + sum(map(len, islice(payloads, count)))
-        versions.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
-        return map(_pack_revision, revisions)
 
     def _apply(self, payload: bytes) -> Generator[None, None, bytes]:
         """Only the last step changes the state."""
@@ -318,12 +283,11 @@ class KeyValueStore(BuiltInStateMachine):
         return encode_answer(Answer(self.revision, result))
 
     def __apply_bulk(self, transaction: Transaction) -> bytes | None:
-        """Apply a bulk load in memory. It needs no plan, which would take most of the time."""
-        versions = self.versions
-        if not isinstance(versions, Versions) or versions.removals or not (values := plain_puts(transaction)):
+        """Apply a bulk load. It needs no plan, which would take most of the time."""
+        if not self.versions.can_put_all or not (values := plain_puts(transaction)):
             return None
         self.revision += 1
-        self.leases.detach(versions.put_all(self.revision, values))
+        self.versions.put_all(self.revision, values)
         return encode_answer(Answer(self.revision, Decided(succeeded=True, results=[Written()] * len(values))))
 
     def _apply_format_1(self, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
@@ -417,9 +381,7 @@ class KeyValueStore(BuiltInStateMachine):
         return screening.frees_space(command)
 
     def _replog_memory_needed(self) -> int:
-        """Snapshots are streamed, but a deletion adds a version per key until it is compacted."""
-        versions = self.versions
-        return _TOMBSTONE_BYTES * versions.keys_without_tombstone if isinstance(versions, Versions) else 0
+        return self.versions.memory_needed()
 
     def _shed(self) -> bool:
         with self.changing:

@@ -433,7 +433,7 @@ class Transactions:
         """The size of the values that the last command rewrote without carrying them."""
         self._prepared: tuple[int, int, Any] | None = None
         """The cached result of `_prepare_revoke`: lease, revision and what the engine prepared."""
-        versions.on_deleted = leases.detach
+        versions.on_superseded = leases.detach
 
     def check_revision(self, revision: int, newest: int) -> None:
         """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` is readable."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from threading import Event
 from typing import BinaryIO, Final
 
@@ -10,7 +10,6 @@ import msgspec
 
 from replog.config import check_whole
 from replog.errors import DiskFull, SnapshotDamaged
-from replog.kv.commands import PUT, PUT_HEAD_BYTES
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk import versions as engine
 from replog.kv.disk.database import Database, load_rocksdb
@@ -53,8 +52,6 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         """Clear while a flush runs."""
         self._flushed.set()
         self._index_at_tick: Index | None = None
-        self._is_over: Callable[[], bool] = bool
-        """Whether the time for the batch that is being applied has run out."""
 
     def _opened(self) -> tuple[DiskVersions, Generations]:
         assert self._disk is not None, "the node opens the store"
@@ -152,27 +149,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     ) -> list[bytes | CommandError]:
         if not self._flushed.is_set() and self._opened()[0].buffered_bytes > 2 * engine.BUFFER_BYTES:
             self._flushed.wait(_FLUSH_WAIT_SECONDS)
-        self._is_over = is_over
-        try:
-            return super()._apply_some(first_index, term, time, payloads, is_over)
-        finally:
-            self._is_over = bool
-
-    def _put_plainly(self, payloads: Sequence[bytes]) -> Iterable[bytes]:
-        """At most one step of puts, and fewer if time runs out."""
-        versions, results = self._opened()[0], []
-        for payload in payloads[: engine.STEP]:
-            size = payload[1] if len(payload) > 1 and payload[0] == PUT else 0
-            key = payload[PUT_HEAD_BYTES : PUT_HEAD_BYTES + size]
-            if not size or len(key) != size:
-                break
-            if lease := versions.append(key, payload, self.revision + 1):
-                self.leases.by_id[lease].keys.discard(key)
-            self.revision += 1
-            results.append(self.revision.to_bytes(8, "little"))
-            if self._is_over():
-                break
-        return results
+        return super()._apply_some(first_index, term, time, payloads, is_over)
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception | Generator[None, None, bytes]]:
         is_over = self.versions.step_timer()

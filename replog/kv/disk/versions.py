@@ -16,7 +16,7 @@ from typing import Final
 
 from replog.config import MIB
 from replog.errors import DiskFull
-from replog.kv.commands import TO_THE_END, Item, encode_put
+from replog.kv.commands import PUT, PUT_HEAD_BYTES, TO_THE_END, Item, encode_put
 from replog.kv.disk.counts import Counts
 from replog.kv.disk.database import DELETED, Database
 from replog.kv.disk.rows import (
@@ -154,13 +154,28 @@ class DiskVersions(KeySpace):
     def put(self, revision: int, key: bytes, value: bytes, lease: int = 0) -> None:
         self.append(key, encode_put(key, value), revision, lease)
 
+    def put_encoded(self, revision: int, payloads: Sequence[bytes], is_over: Callable[[], bool], /) -> list[int]:
+        """At most one step of puts, and fewer if time runs out."""
+        revisions = []
+        for number, payload in enumerate(payloads[:STEP], revision + 1):
+            size = payload[1] if len(payload) > 1 and payload[0] == PUT else 0
+            key = payload[PUT_HEAD_BYTES : PUT_HEAD_BYTES + size]
+            if not size or len(key) != size:
+                break
+            if lease := self.append(key, payload, number):  # the key and lease suffice, which saves a read
+                self.on_superseded((Version(key, b"", 0, 0, 0, None, lease),))
+            revisions.append(number)
+            if is_over():
+                break
+        return revisions
+
     def adopt(self, item: Item) -> None:
         self.append(item.key, written_by(item), item.revision, item.lease, item)
 
     def remove(self, revision: int, found: Sequence[Version]) -> None:
         for version in found:
             self.append(version.key, b"", revision)
-        self.on_deleted(found)
+        self.on_superseded(found)
 
     def remove_in_steps(
         self, revision: int, steps: Iterable[list[Version]], has_single_mark: Callable[[int], bool]

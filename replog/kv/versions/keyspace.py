@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
@@ -90,8 +90,8 @@ class KeySpace(ABC):
         """The sum of the marks of all writes ever made."""
         self.size_bytes = 0
         """Invariant: `size_of` all versions that are not freed yet. It counts against the quota."""
-        self.on_deleted: Callable[[Iterable[Version]], None] = _ignore
-        """Called with the last versions of deleted keys; incrementally for a `Removal`."""
+        self.on_superseded: Callable[[Iterable[Version]], None] = _ignore
+        """Detaches deleted or overwritten versions from their leases, except those of `put`."""
         self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
         """A cache for `replog.kv.versions.scans.count_at`."""
         self._pins = Counter[int]()
@@ -112,6 +112,26 @@ class KeySpace(ABC):
     @abstractmethod
     def put(self, revision: int, key: bytes, value: bytes, lease: int = 0) -> None:
         """Append a new version of `key`."""
+
+    @abstractmethod
+    def put_encoded(self, revision: int, payloads: Sequence[bytes], is_over: Callable[[], bool], /) -> list[int]:
+        """Apply leading commands that are plain puts, at the revisions after `revision`.
+
+        Returns those revisions. An engine may stop early. No removal may be pending.
+        """
+
+    @property
+    def can_put_all(self) -> bool:
+        """Whether a bulk load may skip planning, and call `put_all` in one step."""
+        return False
+
+    def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> None:
+        """`put` for many keys without leases."""
+        raise NotImplementedError
+
+    def memory_needed(self) -> int:
+        """The memory that it would take to delete all keys. Snapshots are streamed."""
+        return 0
 
     def scrub(self, count: int) -> int:  # noqa: ARG002 - files have their own checksums
         """Verify the next `count` versions against their marks. Returns 0 if they match."""

@@ -10,7 +10,7 @@ from operator import attrgetter, is_not
 from typing import Final
 from weakref import ref
 
-from replog.kv.commands import Item, encode_put
+from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, encode_put
 from replog.kv.versions.freeing import copy_kept, drop_chains, steps, supersede
 from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.keyspace import KeySpace, removal_mark
@@ -26,6 +26,8 @@ _FRESH_MAX: Final = 4096
 """The most new keys left unsorted. Sorting a million in one step would take 100 ms."""
 _RESTORED_AT_ONCE: Final = 512
 """Few enough to stay in the CPU cache between the passes over them."""
+_TOMBSTONE_BYTES: Final = 128
+_KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
 _revision_of = attrgetter("revision")
 _key_of = attrgetter("key")
 
@@ -78,8 +80,41 @@ class Versions(KeySpace):
         self.size_bytes += VERSION_BYTES + len(written)
         self.mark((crc32(written, revision & MARK_MASK),))
 
-    def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> list[Version]:
-        """`put` without leases, while no removal is pending. Returns the superseded versions."""
+    def put_encoded(self, revision: int, payloads: Sequence[bytes], _is_over: Callable[[], bool], /) -> list[int]:
+        """This is the hot path, so the commands are decoded inline."""
+        newest, log = self.newest, self.log
+        revisions: list[int] = []
+        for payload in payloads:
+            try:
+                size = payload[1]
+            except IndexError:
+                break
+            key = payload[_KEY_PLACES[size]]
+            if payload[0] != PUT or len(key) != size or size == 0:
+                break
+            revision += 1
+            found = newest.get(key)
+            if found is not None and found.version != 0:
+                if found.lease != 0:
+                    self.on_superseded((found,))
+                key = found.key  # the same object, so the dict lookup needs no comparison
+                made = Version(key, payload, revision, found.created, found.version + 1, found)
+            else:
+                self.fresh.append(key)
+                made = Version(key, payload, revision, revision, 1, found)
+            newest[key] = made
+            log.append(made)
+            revisions.append(revision)
+        count = len(revisions)
+        self.size_bytes += VERSION_BYTES * count + sum(map(len, islice(payloads, count)))
+        self.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
+        return revisions
+
+    @property
+    def can_put_all(self) -> bool:
+        return not self.removals
+
+    def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> None:
         newest, log, superseded = self.newest, self.log, []
         puts = [*map(encode_put, values, values.values())]
         for key, written in zip(values, puts, strict=True):
@@ -94,7 +129,7 @@ class Versions(KeySpace):
             log.append(made)
         self.size_bytes += VERSION_BYTES * len(puts) + sum(map(len, puts))
         self.mark(map(crc32, puts, repeat(revision & MARK_MASK)))
-        return superseded
+        self.on_superseded(superseded)
 
     def remove(self, revision: int, found: Sequence[Version]) -> None:
         keys = [version.key for version in found]
@@ -138,7 +173,7 @@ class Versions(KeySpace):
         found = [*map(self.newest.__getitem__, keys)]
         deletions = [version.deletion(revision) for version in found]
         self.newest.update(zip(keys, deletions, strict=True))
-        self.on_deleted(found)
+        self.on_superseded(found)
         return deletions
 
     def _settle(self, key: bytes) -> None:
@@ -210,10 +245,9 @@ class Versions(KeySpace):
     def __len__(self) -> int:
         return len(self._ordered())
 
-    @property
-    def keys_without_tombstone(self) -> int:
-        """An upper bound that, unlike `len`, sorts nothing."""
-        return len(self.newest) if self.removals else len(self._order) + len(self.fresh)
+    def memory_needed(self) -> int:
+        """A deletion adds a version per key until it is compacted. `len` would sort the keys."""
+        return _TOMBSTONE_BYTES * (len(self.newest) if self.removals else len(self._order) + len(self.fresh))
 
     @property
     def last_written(self) -> int:
