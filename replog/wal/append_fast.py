@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from replog.filesystem import Bytes, File, raw_pwrite
 from replog.wal.fair_lock import FairLock
@@ -31,18 +31,23 @@ class AppendPosition:
     """
 
     __slots__ = (
-        "_variables",
         "after",
         "append",
         "append_other",
         "attend",
+        "attend_from",
+        "attention",
         "codec",
+        "enter",
         "fail",
         "file",
         "finish_write",
         "interrupted",
+        "move",
         "place",
     )
+    file: File
+    codec: Codec
 
     def __init__(
         self,
@@ -67,25 +72,83 @@ class AppendPosition:
         """Called when an append was interrupted, before or after its write."""
         self.after: Final = after
         """Called without the lock if there are `waiters`, with next sequence, size and era."""
-        self._variables = _close_over(self, lock)
-        self.append: Final = self._variables.append
-        self.place: Final = self._variables.place
-        """`place()` returns (next sequence, end offset).
+        tokens = lock.tokens
+        end_offset, next_sequence, attention = HEADER_BYTES, 0, 0
+        packers: dict[int, Packer]
+        crc: Callable[..., int]
+        pwrite: Callable[[Any, Bytes, int], int]
+        handle: Any
 
-        The sequence is read first and written last, so a lock-free reader never sees a sequence
-        whose entry lies beyond the offset.
-        """
+        def append(data: Bytes) -> int:
+            """Append one entry, and return its sequence number once the sync policy is satisfied.
 
-    def enter(self, file: File, codec: Codec, end_offset: int, next_sequence: int) -> None:
-        """Switch to writing `file`."""
-        self.file = file
-        self.codec = codec
-        self._variables.write_to(codec, *raw_pwrite(file))
-        self.move(next_sequence, end_offset)
+            Raises `WalEntryTooLarge`.
+            """
+            nonlocal end_offset, next_sequence
+            try:
+                era = tokens.pop()
+            except IndexError:
+                era = lock.acquire()
+            except BaseException:  # interrupted after the pop, so the lock is held
+                lock.release()
+                raise
+            try:
+                if end_offset >= attention:
+                    self.attend()
+                pack, number, seed, size = packers[len(data)]
+                if pwrite(handle, pack(number, data, crc(data, seed)), end_offset) != size:
+                    self.finish_write(self.codec.encode_frame(data), end_offset)
+                end_offset += size
+                sequence = next_sequence
+                next_sequence = sequence + 1
+            except (KeyError, struct.error):
+                # A new length, a long entry, or a memoryview. Nothing was written yet.
+                lock.release()
+                return self.append_other(data)
+            except OSError as error:
+                failure = self.fail(error, "append")
+                lock.release()
+                raise failure from error
+            except BaseException:
+                self.interrupted()
+                lock.release()
+                raise
+            tokens.append(era)
+            if lock.waiters:
+                self.after(sequence + 1, len(data), era)
+            return sequence
 
-    def move(self, next_sequence: int, end_offset: int) -> None:
-        """Update the position after a write or a truncation."""
-        self._variables.move(next_sequence, end_offset)
+        def place() -> tuple[int, int]:
+            """The next sequence and the end offset.
+
+            The sequence is read first and written last, so a lock-free reader never sees a sequence
+            whose entry lies beyond the offset.
+            """
+            return next_sequence, end_offset
+
+        def move(to_sequence: int, to_offset: int) -> None:
+            """Update the position after a write or a truncation."""
+            nonlocal end_offset, next_sequence
+            end_offset = to_offset
+            next_sequence = to_sequence
+
+        def enter(file: File, codec: Codec, offset: int, sequence: int) -> None:
+            """Switch to writing `file`."""
+            nonlocal packers, crc, pwrite, handle
+            self.file, self.codec = file, codec
+            packers, crc, (pwrite, handle) = codec.packers, codec.crc, raw_pwrite(file)
+            move(sequence, offset)
+
+        def attend_from(offset: int) -> None:
+            """Set `attention`, the offset from which appends take the slow path; -1 means always.
+
+            The slow path rolls over, adds an index point or raises a pending error.
+            """
+            nonlocal attention
+            attention = offset
+
+        self.append, self.place, self.move, self.enter, self.attend_from = append, place, move, enter, attend_from
+        self.attention = lambda: attention
 
     @property
     def next_sequence(self) -> int:
@@ -95,95 +158,3 @@ class AppendPosition:
     def end_offset(self) -> int:
         """The offset after the last entry in the last segment."""
         return self.place()[1]
-
-    @property
-    def attention(self) -> int:
-        """The offset from which an append takes the slow path; -1 means always.
-
-        The slow path rolls over, adds an index point or raises a pending error.
-        """
-        return self._variables.attention()
-
-    @attention.setter
-    def attention(self, offset: int) -> None:
-        self._variables.want_attention(offset)
-
-
-class _Variables(NamedTuple):
-    """`append`, and accessors for its closure variables."""
-
-    append: Callable[[Bytes], int]
-    place: Callable[[], tuple[int, int]]
-    attention: Callable[[], int]
-    move: Callable[[int, int], None]
-    want_attention: Callable[[int], None]
-    write_to: Callable[[Codec, Callable[[Any, Bytes, int], int], Any], None]
-
-
-def _close_over(append_position: AppendPosition, lock: FairLock) -> _Variables:
-    tokens = lock.tokens
-    end_offset, next_sequence, attention = HEADER_BYTES, 0, 0
-    packers: dict[int, Packer]
-    crc: Callable[..., int]
-    pwrite: Callable[[Any, Bytes, int], int]
-    handle: Any
-
-    def append(data: Bytes) -> int:
-        """Append one entry, and return its sequence number once the sync policy is satisfied.
-
-        Raises `WalEntryTooLarge`.
-        """
-        nonlocal end_offset, next_sequence
-        try:
-            era = tokens.pop()
-        except IndexError:
-            era = lock.acquire()
-        except BaseException:  # interrupted after the pop, so the lock is held
-            lock.release()
-            raise
-        try:
-            if end_offset >= attention:
-                append_position.attend()
-            pack, number, seed, size = packers[len(data)]
-            if pwrite(handle, pack(number, data, crc(data, seed)), end_offset) != size:
-                append_position.finish_write(append_position.codec.encode_frame(data), end_offset)
-            end_offset += size
-            sequence = next_sequence
-            next_sequence = sequence + 1
-        except (KeyError, struct.error):
-            # A new length, a long entry, or a memoryview. Nothing was written yet.
-            lock.release()
-            return append_position.append_other(data)
-        except OSError as error:
-            failure = append_position.fail(error, "append")
-            lock.release()
-            raise failure from error
-        except BaseException:
-            append_position.interrupted()
-            lock.release()
-            raise
-        tokens.append(era)
-        if lock.waiters:
-            append_position.after(sequence + 1, len(data), era)
-        return sequence
-
-    def place() -> tuple[int, int]:
-        return next_sequence, end_offset
-
-    def get_attention() -> int:
-        return attention
-
-    def move(to_sequence: int, to_offset: int) -> None:
-        nonlocal end_offset, next_sequence
-        end_offset = to_offset
-        next_sequence = to_sequence
-
-    def want_attention(offset: int) -> None:
-        nonlocal attention
-        attention = offset
-
-    def write_to(codec: Codec, its_pwrite: Callable[[Any, Bytes, int], int], its_handle: Any) -> None:
-        nonlocal packers, crc, pwrite, handle
-        packers, crc, pwrite, handle = codec.packers, codec.crc, its_pwrite, its_handle
-
-    return _Variables(append, place, get_attention, move, want_attention, write_to)

@@ -80,6 +80,13 @@ def disk_error(error: OSError, doing: str) -> StorageError:
     return DiskFull(f"{doing}: no space left") if full else WalFailed(f"{doing}: {error}")
 
 
+def _next_piece(buffer: Bytes, ends: Sequence[int], first: int, bytes_max: int) -> tuple[Bytes, Sequence[int]]:
+    """The frames from number `first` up to the one that reaches `bytes_max`, and their ends."""
+    base = ends[first - 1] if first else 0
+    taken = ends[first : bisect_left(ends, base + bytes_max, first) + 1]
+    return memoryview(buffer)[base : taken[-1]], array("Q", [end - base for end in taken])
+
+
 class SegmentInfo(NamedTuple):
     """A segment, as reported by `Log.segments`."""
 
@@ -214,7 +221,7 @@ class Log:
     @property
     def last_sequence(self) -> int:
         """The sequence number of the newest entry; `first_sequence - 1` if the log is empty."""
-        return self._append_position.next_sequence - 1
+        return self._append_position.place()[0] - 1
 
     @property
     def next_sequence(self) -> int:
@@ -296,7 +303,7 @@ class Log:
             self._failure = disk_error(error, f"{self._active.path}: {doing}")
             if self._metrics is not None:
                 self._metrics.failed()
-        self._append_position.attention = -1
+        self._append_position.attend_from(-1)
         return self._failure
 
     @contextmanager
@@ -330,9 +337,9 @@ class Log:
         This cannot miss a concurrent failure: `_fail` records the failure before it sets
         `attention`, and this method sets `attention` before it checks for one.
         """
-        self._append_position.attention = min(self._roll_at, self._active.index.next_point)
+        self._append_position.attend_from(min(self._roll_at, self._active.index.next_point))
         if self._failure is not None or self._interrupted:
-            self._append_position.attention = -1
+            self._append_position.attend_from(-1)
 
     def append_many(self, datas: Sequence[Bytes]) -> int:
         """Append a batch of entries, and return the sequence number of the first.
@@ -353,7 +360,7 @@ class Log:
         """
         with self._append_lock:
             era = self._append_lock.era
-            if self._append_position.end_offset >= self._append_position.attention:
+            if self._append_position.end_offset >= self._append_position.attention():
                 self._attend()
             first, codec = self._append_position.next_sequence, self._active.codec
             if codec is not self.codec:
@@ -429,43 +436,38 @@ class Log:
         Returns the number written, which is short only if the next segment has another codec.
         """
         append_position, codec, count = self._append_position, self._active.codec, len(ends)
-        base = done = 0
+        done = 0
         while done < count:
             next_sequence, offset = append_position.place()
-            if offset >= append_position.attention:
+            if offset >= append_position.attention():
                 self._attend()
                 if self._active.codec is not codec:
                     return done
                 next_sequence, offset = append_position.place()
-            last = count - 1
-            room = min(self._roll_at - offset, _WRITE_BYTES_MAX)
-            if count - done > 1 and ends[last - 1] - base >= room:
-                # The first entry that reaches the limit is the last one of this write.
-                last = bisect_left(ends, base + room, done)
-            whole = not base and last == count - 1
-            piece = buffer if whole else memoryview(buffer)[base : ends[last]]
-            piece_ends = ends if whole else array("Q", [end - base for end in ends[done : last + 1]])
+            piece, piece_ends, end = buffer, ends, offset + len(buffer)
+            if done or end > self._roll_at or end - offset > _WRITE_BYTES_MAX:
+                piece, piece_ends = _next_piece(buffer, ends, done, min(self._roll_at - offset, _WRITE_BYTES_MAX))
+                end = offset + len(piece)
             try:
-                if append_position.file.pwrite(piece, offset) != len(piece):
+                if append_position.file.pwrite(piece, offset) != end - offset:
                     self._finish_write(piece, offset)
-                append_position.move(next_sequence + last + 1 - done, offset + len(piece))
+                append_position.move(next_sequence + len(piece_ends), end)
             except OSError as error:
                 raise self._fail(error, "append") from error
             except BaseException:
                 self._interrupt()
                 raise
-            index = self._active.index
-            if offset + len(piece) > index.next_point:
-                index.add(next_sequence - self._active.first_sequence, offset, piece_ends)
+            if end > self._active.index.next_point:
+                self._active.index.add(next_sequence - self._active.first_sequence, offset, piece_ends)
                 self._watch()
-            base, done = ends[last], last + 1
+            done += len(piece_ends)
         return done
 
     def _append_other(self, data: Bytes) -> int:
         """Append an entry whose length has no cached packer, and cache one if it is short."""
         with self._append_lock:
             era = self._append_lock.era
-            if self._append_position.end_offset >= self._append_position.attention:
+            if self._append_position.end_offset >= self._append_position.attention():
                 self._attend()
             first, codec = self._append_position.next_sequence, self._active.codec
             codec.packer(len(data))
@@ -497,7 +499,7 @@ class Log:
             raise WalAppendDiscarded(next_sequence - 1, self._append_position.next_sequence)
 
     def _attend(self) -> None:
-        """The slow path before a write; see `AppendPosition.attention`."""
+        """The slow path before a write; see `AppendPosition.attend_from`."""
         self.check_usable()
         if self._interrupted:
             self._clear_interrupted()
@@ -515,7 +517,7 @@ class Log:
     def _interrupt(self) -> None:
         """An append was interrupted; its thread still holds the append lock."""
         self._interrupted = True
-        self._append_position.attention = -1
+        self._append_position.attend_from(-1)
 
     def _clear_interrupted(self) -> None:
         """Remove the bytes that an interrupted append left after the append position."""
@@ -751,7 +753,7 @@ class Log:
                 if self._closed:
                     return
                 self._closed = True
-                self._append_position.attention = -1
+                self._append_position.attend_from(-1)
             try:
                 if self._failure is None:
                     self.sync_written()

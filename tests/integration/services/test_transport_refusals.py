@@ -9,7 +9,7 @@ from replog.config import ClusterConfig
 from replog.security.callers import STRANGER
 from replog.testing.shell import VirtualCluster, run
 from replog.transport import inbound
-from replog.transport.counters import Counters
+from replog.transport.interface import Counters
 from tests.integration.services.transport_nodes import (
     CODEC,
     LIMITS,
