@@ -1,6 +1,6 @@
-"""The program `replog`, from its first moment: ctrl-C ends it silently, also while it imports.
+"""The entry point of `replog`. Ctrl-C exits without a traceback, even during imports.
 
-It stands beside the package, as any module in it would first import all of `replog`.
+It is outside the package, because importing a module of the package imports `replog` first.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ _INTERRUPTED: Final = 130
 
 def main() -> NoReturn:
     """Run the command line of this process."""
-    # Who has ctrl-C ignored, as nohup does, keeps that.
+    # Leave SIGINT alone if it is ignored, as in a shell's background job.
     is_ours = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if is_ours:
-        # An exception could come out of any import, and some libraries would take it for theirs.
+        # KeyboardInterrupt could arise in any import, where some libraries would swallow it.
         signal.signal(signal.SIGINT, lambda *_: os._exit(_INTERRUPTED))
     if sys.platform != "win32" and sys.argv[1:2] == ["serve"]:
         # An early reload request stays pending until the node has installed its handler.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
-    # What is imported stays. To look for garbage in it, again and again, takes a fifth of the time.
+    # Imports create little garbage, yet collections would take a fifth of the startup time.
     gc.disable()
     from replog.cli.main import run
 

@@ -1,6 +1,6 @@
-"""Gives tests the fixture `replog_cluster`. pytest finds it by itself where replog is installed.
+"""The pytest plugin that provides the fixture `replog_cluster`.
 
-It stands beside the package, as any module in it would import all of `replog` for each test run.
+It is outside the package, so that unrelated test runs do not import `replog`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def replog_cluster() -> Iterator[Callable[..., Cluster]]:
-    """Makes a cluster that ends with the test: ``cluster = replog_cluster(Flags)``.
+    """A factory of clusters that stop with the test: ``cluster = replog_cluster(Flags)``.
 
     The arguments are those of `replog.testing.cluster`.
     """

@@ -136,7 +136,7 @@ class Demo:
     def _note(self, **fields: Any) -> None:
         self._report = replace(self._report, **fields)
 
-    # --- The stations
+    # --- Phases
 
     async def _tour(self, writers: Writers) -> None:
         cluster = self._cluster
@@ -216,7 +216,7 @@ class Demo:
             self._note(repaired_nodes=(*self._report.repaired_nodes, node_id))
             self._say(f"{node_id} {_repair_of(status)}")
 
-    # --- The reckoning
+    # --- Results
 
     async def _read_back(self, record: Record) -> None:
         """Compare every node with the acknowledged writes, and the nodes with each other."""

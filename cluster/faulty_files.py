@@ -43,9 +43,9 @@ class Fault:
     error: int = errno.EIO
     """The errno."""
     short_bytes: int | None = None
-    """For pwrite: write only so many bytes and return that number. The next write then fails.
+    """For pwrite: write only this many bytes and return that number. The next write then fails.
 
-    None: write nothing, and raise at once.
+    None: write nothing, and raise immediately.
     """
     happens: bool = False
     """Whether the call takes effect before it raises, which leaves its outcome unknown."""

@@ -36,7 +36,7 @@ async def _write(client: ReplogClient) -> None:
         try:
             await client.propose(b"x" * 100, timeout=5.0)
         except ReplogError:
-            continue  # while nobody leads
+            continue  # there is no leader
         await asyncio.sleep(0.006 + 0.004 * math.sin(time.monotonic() * 2 * math.pi / _WAVE_SECONDS))
 
 

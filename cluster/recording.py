@@ -4,9 +4,9 @@
 
     python -m cluster.recording docs/images/demo.svg
 
-Every line is what the demo printed in this run, and the lines appear in its rhythm. Only pauses
+Every line is what the demo printed in this run, and appears with its original timing. Only pauses
 longer than `PAUSE_SECONDS_MAX` are shortened. Where animations are turned off, or cannot be shown,
-all lines are there at once.
+all lines are visible from the start.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def record(command: list[str]) -> list[Line]:
 def _read(terminal: int) -> bytes:
     try:
         return os.read(terminal, 65536)
-    except OSError:  # how Linux says that the program has closed its end
+    except OSError:  # on Linux, the child has closed the terminal
         return b""
 
 

@@ -78,7 +78,7 @@ class Presence(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timeline:
-    """Who wrote which part of a log. Unlike the log, it is not shortened by compaction."""
+    """Which leader wrote each part of a log. Unlike the log, it is not shortened by compaction."""
 
     starts: Annotated[tuple[Stamp, ...], Meta(max_length=STARTS_MAX)] = ()
     """The first entry of each term, ascending. The oldest may be a later entry of its term."""

@@ -100,12 +100,12 @@ def run_chaos(
 
     if not isinstance(report, ChaosReport):
         say("interrupted; every node was stopped and every namespace removed")
-        _tidy(where, keep=directory is not None)
+        _clean_up(where, keep=directory is not None)
         for number in _STOPPING:
             signal.signal(number, signal.SIG_IGN)  # a second signal must not change the exit code
         return EXIT_INTERRUPTED
     keep = directory is not None or not report.ok
-    _tidy(where, keep=keep)
+    _clean_up(where, keep=keep)
     report = dataclasses.replace(report, directory=where if keep else "")
     if report_path is not None:
         temporary = Path(report_path + ".tmp")
@@ -118,6 +118,6 @@ def run_chaos(
     return 0 if report.ok else 1
 
 
-def _tidy(directory: str, *, keep: bool) -> None:
+def _clean_up(directory: str, *, keep: bool) -> None:
     if not keep:
         shutil.rmtree(directory, ignore_errors=True)

@@ -1,11 +1,10 @@
-"""A disk with switches: it is full, slow or failing while a file says so.
+"""A disk that a control file can make full, slow or failing.
 
-The file lies beside the data directory. The node's process reads it at each call to its disk, so
-`python -m cluster chaos` can turn the switches while the node runs. The data is really on the disk
-and really synced. Only the faults are made here.
+The file is next to the data directory. The node reads it before each disk operation, so
+`python -m cluster chaos` can change the faults while the node runs. Writes and syncs are real.
 
 - ``full``: no file may be created or grow, which raises ENOSPC. What was allocated can be written.
-- ``sync_seconds``: every data sync takes so much longer.
+- ``sync_seconds``: every data sync is delayed by this long.
 - ``failing``: every data sync fails with EIO.
 """
 
@@ -89,7 +88,7 @@ class SwitchedFileSystem(FaultyFileSystem):
         try:
             found = json.loads(Path(self._switches).read_text(encoding="utf-8"))
         except FileNotFoundError:
-            return  # turned off this moment: the next call sees it
+            return  # just removed; the next call notices
         self._seen = seen
         self._set(found)
 

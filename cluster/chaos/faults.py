@@ -79,7 +79,7 @@ class Injector:
 
     async def inject(self, episode: Episode) -> None:
         """Run one episode. Raises only for a bug in the harness."""
-        chance = Random(episode.draw)
+        chance = Random(episode.seed)
         try:
             if episode.kind in NETWORK_KINDS:
                 async with self._alone(self._network_lock):
@@ -148,13 +148,13 @@ class Injector:
         await self._kill_these(episode, self._running())
 
     async def _kill_these(self, episode: Episode, victims: list[NodeId]) -> None:
-        # Half of the killed nodes come back at once. An election in which the old leader is back is
-        # another test than one without it.
-        gone_seconds = episode.seconds if episode.draw % 2 else 0.0
+        # Half of the killed nodes restart immediately, so that elections run both with and
+        # without the old leader.
+        gone_seconds = episode.seconds if episode.seed % 2 else 0.0
         with self._reported(
             episode,
             f"{', '.join(map(self._name, victims))}, back"
-            f" {f'after {gone_seconds:.1f} s' if gone_seconds else 'at once'}",
+            f" {f'after {gone_seconds:.1f} s' if gone_seconds else 'immediately'}",
         ):
             try:
                 self.kills += sum(self.nodes.is_watched_running(node_id) for node_id in victims)
@@ -328,10 +328,10 @@ class Injector:
                     added = added and await self._until_voter(newcomer)
                     await asyncio.sleep(episode.seconds / 2)
                 finally:
-                    leaving = newcomer if not added else self._who_leaves(newcomer, chance)
+                    leaving = newcomer if not added else self._pick_removal(newcomer, chance)
                     await self.remove(leaving)
 
-    def _who_leaves(self, newcomer: NodeId, chance: Random) -> NodeId:
+    def _pick_removal(self, newcomer: NodeId, chance: Random) -> NodeId:
         draw = chance.random()
         others = [node_id for node_id in self.nodes.ids if node_id != newcomer]
         if draw < 0.4:
@@ -343,7 +343,7 @@ class Injector:
             victim = await self._pick_node(chance)
             if self.wiped or not self.nodes.may_start(victim):
                 raise Skipped("a wiped node is not readmitted yet, or the disk is broken")
-            # Before the leader has recorded a node's directory, nobody can notice that the node
+            # Before the leader has recorded a node's directory, no peer can notice that the node
             # lost it. That would be an operator's mistake, not a fault.
             member = self.nodes.membership_of(await self._leader())["members"].get(victim)
             if not member or not member["incarnation"]:

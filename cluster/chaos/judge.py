@@ -1,11 +1,11 @@
-"""What is checked of a chaos run: histories while it goes on, states when it is over.
+"""The checks of a chaos run: histories during the run, and final states after it.
 
-- The history of each segment is linearizable. ``replog.testing check`` judges one at a time, in a
+- The history of each segment is linearizable. ``replog.testing check`` checks one at a time, in a
   process of its own, to leave the CPU to the nodes and clients.
 - The revisions of writes are unique and follow real time, over all keys of a segment
   (`replog.testing.histories.index_check`).
-- Each node holds every acknowledged write to an own key, with its revision, and nothing that nobody
-  wrote. Of each shared key it holds nothing older than the newest acknowledged write.
+- Each node holds every acknowledged write to an own key, with its revision, and no value that was
+  never written. Of each shared key it holds nothing older than the newest acknowledged write.
 - All nodes hold the same at the same revision.
 """
 

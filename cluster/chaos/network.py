@@ -13,12 +13,12 @@ Nothing changes in the machine's own network, and nothing leads out of this one.
 for tests of network devices (RFC 2544), and there is no default route. The run's process enters the
 hub before it opens a connection.
 
-- A **cut** from A to B gives A a wrong hardware address for B. So what A sends reaches nobody, and
-  nobody is told, as with a broken switch. The other direction still works.
+- A **cut** from A to B gives A a wrong hardware address for B. A's packets are then dropped
+  silently, as by a broken switch. The other direction still works.
 - **Delay and loss** come from ``tc netem``, on what a node sends. If the kernel has no netem, the
   node's packets go through `cluster.chaos.wire`.
 
-The name of a namespace has the process that made it, and that one's start time. So the next run can
+A namespace's name includes the pid and start time of its creator, so that the next run can
 remove what a killed run has left behind.
 """
 

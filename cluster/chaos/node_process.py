@@ -23,7 +23,7 @@ from replog.text.loggers import named_logger
 logger = named_logger("replog.cluster.faults")
 
 FAULTS: Final = ("ack-before-sync", "drop-entry", "drop-once")
-"""What can be planted. `cluster.chaos.planted` says what each one does."""
+"""The injectable bugs, which `cluster.chaos.planted` describes."""
 
 
 def command(plant: str = "", *, switched_disk: bool = False) -> tuple[str, ...]:

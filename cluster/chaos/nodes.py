@@ -57,7 +57,7 @@ States are compared about every second.
 
 
 @dataclass(slots=True)
-class Sighting:
+class Observation:
     """A node's last reported status."""
 
     at: float
@@ -97,7 +97,7 @@ class ChaosNodes:
         """How many data directories were wiped."""
         self._directory = str(Path(directory).resolve())
         self.count = count
-        self._sightings: dict[NodeId, Sighting] = {}
+        self._sightings: dict[NodeId, Observation] = {}
         self._killed: set[subprocess.Popen[bytes]] = set()
         """Processes that were sent SIGKILL or SIGTERM."""
         self._sigkilled: set[subprocess.Popen[bytes]] = set()
@@ -176,7 +176,7 @@ class ChaosNodes:
             if (
                 process not in self._killed
                 and process not in self._reported
-                and self._excuse_of(node_id, process) is None
+                and self._disk_fault_of(node_id, process) is None
             ):
                 self._reported.add(process)
                 self.crashes += 1
@@ -213,7 +213,7 @@ class ChaosNodes:
         expected = [0] if served else [0, -signal.SIGTERM]  # it may not have its handlers yet
         if process in self._sigkilled:
             expected.append(-signal.SIGKILL)
-        if codes[node_id] not in expected and self._excuse_of(node_id, process) is None:
+        if codes[node_id] not in expected and self._disk_fault_of(node_id, process) is None:
             self.fail(
                 f"{node_id} exited with code {codes[node_id]} after SIGTERM: {self.cluster.last_log_line(node_id)}"
             )
@@ -271,7 +271,7 @@ class ChaosNodes:
             self.network.remove(node_id)
 
     async def close(self) -> None:
-        """Kill what still runs, and stop watching."""
+        """Kill the remaining processes, and stop watching."""
         for watcher in self._watchers.values():
             watcher.cancel()
         await asyncio.gather(*self._watchers.values(), return_exceptions=True)
@@ -320,7 +320,7 @@ class ChaosNodes:
         asked = 0.0
         try:
             while True:
-                await self._look_at(node_id)
+                await self._observe(node_id)
                 now = time.monotonic()
                 if self.cluster.is_running(node_id) and now - asked >= _ASK_SECONDS:
                     asked = now
@@ -333,21 +333,21 @@ class ChaosNodes:
                 await client.close()
 
     def _saw(self, node_id: NodeId, status: dict[str, Any]) -> None:
-        self._sightings[node_id] = Sighting(time.monotonic(), status)
+        self._sightings[node_id] = Observation(time.monotonic(), status)
         self.term_max = max(self.term_max, status["term"])
         if status["role"] == "leader":
             known = self.leaders.setdefault(status["term"], node_id)
             if known != node_id:
                 self.fail(f"two leaders in term {status['term']}: {known} and {node_id}")
 
-    async def _look_at(self, node_id: NodeId) -> None:
+    async def _observe(self, node_id: NodeId) -> None:
         """Handle an unexpected exit."""
         process = self.cluster.process(node_id)
         code = process.poll()
         if code is None or process in self._killed or process in self._reported:
             return
         self._reported.add(process)
-        excuse = self._excuse_of(node_id, process)
+        excuse = self._disk_fault_of(node_id, process)
         line = self.cluster.last_log_line(node_id)
         if excuse is not None:
             self.disk_ends[excuse] += 1
@@ -362,6 +362,6 @@ class ChaosNodes:
         """Whether its disk lets the node run."""
         return node_id not in self._broken
 
-    def _excuse_of(self, node_id: NodeId, process: subprocess.Popen[bytes]) -> str | None:
+    def _disk_fault_of(self, node_id: NodeId, process: subprocess.Popen[bytes]) -> str | None:
         """How the disk of this process was broken. A new process meets a disk that still is."""
         return self._excused.get(process) or self._broken.get(node_id)

@@ -1,12 +1,12 @@
 """Planted faults, to see that the demo and the checks notice them (`--plant`).
 
-- ``ack-before-sync``: the disk says "synced" while the data is still in the process's memory. It is
+- ``ack-before-sync``: a sync returns while the data is still in the process's memory. It is
   written at a sync three seconds later. So a killed process loses what it had acknowledged. (The
   kernel's cache would survive the process, and hide that.)
 - ``drop-entry``: the store does something else in place of one command in 97.
 - ``drop-once``: the same, but only once in a process, like a flipped bit.
 
-``@NODE`` behind the name plants it in that node alone: ``drop-entry@n3``.
+``@NODE`` after the name plants it in that node alone: ``drop-entry@n3``.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class BorrowedFile:
         raise io.UnsupportedOperation(f"{self.path}: allocate {size} in a file opened for reading")
 
     def drop_cache(self) -> None:
-        """What is held back is in this process's own memory."""
+        """Withheld writes are in this process's memory."""
 
     def close(self) -> None:
         """The first handle stays open."""

@@ -86,7 +86,7 @@ class ChaosReport:
 
 
 def print_report(report: ChaosReport) -> None:
-    """What was injected, what was seen, and the verdict."""
+    """Print the injected faults, the observations and the verdict."""
     console = TextConsole()
     console = console if console.is_terminal else TextConsole(width=_PIPE_WIDTH)
     faults = Table(

@@ -1,16 +1,16 @@
-"""``python -m cluster chaos``: real processes under faults, and the proof that the promises held.
+"""``python -m cluster chaos``: checks the guarantees on real processes under faults.
 
-Clients read and write all the while. Faults come and go as the seed has drawn them. Then everything
-is healed, the cluster must make progress in a limited time, and the clients stop. At last the
-states of the nodes and the histories of the clients are judged. The promises held only if
+Clients read and write throughout, while faults follow a seeded schedule. Then everything
+is healed, the cluster must make progress in a limited time, and the clients stop. Finally the
+states of the nodes and the histories of the clients are checked. The run passes only if
 
 1. every history is linearizable, those with transactions, leases and watches too, and no write's
    log index contradicts real time;
-2. every node has every acknowledged write, nothing that nobody wrote, and the same state as the
+2. every node has every acknowledged write, no phantom value, and the same state as the
    others at the same revision;
 3. no process ended by itself, failed to start, or logged an error that no fault explains, and no
    term had two leaders;
-4. after the healing every node was in step and clients were served, within `PROGRESS_SECONDS_MAX`.
+4. after healing, every node caught up and clients were served, within `PROGRESS_SECONDS_MAX`.
 
 Without root or iproute2 the nodes run on the loopback, and the faults of the network are left out.
 """
@@ -32,7 +32,7 @@ from cluster.chaos.judge import HistoryChecker, State, judge_states, read_state
 from cluster.chaos.network import Network
 from cluster.chaos.nodes import ChaosNodes
 from cluster.chaos.report import ChaosReport
-from cluster.chaos.schedule import KINDS, Episode, draw_schedule
+from cluster.chaos.schedule import KINDS, Episode, generate_schedule
 from cluster.chaos.users.clients import Workload
 from cluster.chaos.users.store import StoreUsers
 from replog.errors import OperatorError, ReplogError
@@ -43,8 +43,8 @@ PROGRESS_SECONDS_MAX: Final = 30.0
 PROGRESS_ANSWERS: Final = 50
 QUIET_SECONDS: Final = 2.0
 """How long to watch for elections after healing. There should be none."""
-BREATH_ANSWERS: Final = 30
-BREATH_SECONDS_MAX: Final = 15.0
+RECOVERY_RESPONSES: Final = 30
+RECOVERY_SECONDS_MAX: Final = 15.0
 """How many responses to wait for before a non-overlapping episode, and for how long.
 
 Otherwise a slow machine would get the next fault before it has recovered, and a cluster that never
@@ -56,7 +56,7 @@ _ALARMS: Final = re.compile(
     r"Traceback \(most recent call last\)| CRITICAL |AssertionError|[Dd]iverge"
     r"| ERROR (?!\S+: (?:this node has failed, and |cannot repair .*no answer from ))"
 )
-"""What no node should ever log, whatever happens around it. A failing disk may stop a node."""
+"""Log messages that no injected fault justifies. A failing disk may stop a node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,14 +113,14 @@ class Chaos:
             directory=self._histories,
             on_history=self._checker.take,
         )
-        self._episodes = draw_schedule(
+        self._episodes = generate_schedule(
             options.seed, options.seconds, [kind for kind in options.kinds if kind not in options.left_out]
         )
         self._states: dict[NodeId, State] = {}
         self._progress_seconds: float | None = None
         self._quiet_elections = 0
         self._recoveries: list[float] = []
-        """Seconds from the end of each episode to `BREATH_ANSWERS` answers."""
+        """Seconds from the end of each episode to `RECOVERY_RESPONSES` answers."""
         self._fault_seconds = 0.0
 
     async def run(self) -> ChaosReport:
@@ -138,7 +138,7 @@ class Chaos:
             )
             self._workload.start()
             self._store_users.start()
-            await self._under_fire()
+            await self._inject_faults()
             await self._heal()
             await self._demand_progress()
             await self._watch_quiet()
@@ -160,9 +160,9 @@ class Chaos:
     def _say(self, line: str) -> None:
         self._say_to(f"{time.monotonic() - self._started:7.2f} s  {line}")
 
-    # --- The stations
+    # --- Phases
 
-    async def _under_fire(self) -> None:
+    async def _inject_faults(self) -> None:
         began = time.monotonic()
         news = asyncio.create_task(self._report_news())
         tasks: list[asyncio.Task[None]] = []
@@ -173,7 +173,7 @@ class Chaos:
                 await asyncio.sleep(max(0.0, began + late + episode.at - time.monotonic()))
                 tasks = _still_running(tasks)
                 if not episode.overlaps:
-                    late += await self._breath(tasks)
+                    late += await self._wait_recovered(tasks)
                     tasks = []
                 is_late = time.monotonic() + episode.seconds > began + self._options.seconds
                 if is_late and self._injector.injected:  # a run without any fault would show nothing
@@ -188,7 +188,7 @@ class Chaos:
             await asyncio.gather(news, *tasks, return_exceptions=True)
             self._fault_seconds = time.monotonic() - began
 
-    async def _breath(self, tasks: Sequence[asyncio.Task[None]]) -> float:
+    async def _wait_recovered(self, tasks: Sequence[asyncio.Task[None]]) -> float:
         """Wait until all faults are healed, killed nodes run, and clients are served again.
 
         Returns how many seconds that took.
@@ -196,9 +196,9 @@ class Chaos:
         began = time.monotonic()
         await asyncio.gather(*tasks)
         try:
-            self._recoveries.append(await self._workload.wait_answered(BREATH_ANSWERS, BREATH_SECONDS_MAX))
+            self._recoveries.append(await self._workload.wait_answered(RECOVERY_RESPONSES, RECOVERY_SECONDS_MAX))
         except TimeoutError:
-            self._injector.notes[f"clients were not served within {BREATH_SECONDS_MAX:.0f} s between two faults"] += 1
+            self._injector.notes[f"clients were not served within {RECOVERY_SECONDS_MAX:.0f} s between two faults"] += 1
         return time.monotonic() - began
 
     async def _report_news(self) -> None:
@@ -276,7 +276,7 @@ class Chaos:
             await asyncio.sleep(0.05)
         raise OperatorError(f"{', '.join(behind)} did not apply up to index {index} within {seconds:.0f} s")
 
-    # --- The reckoning
+    # --- Results
 
     def _read_logs(self) -> None:
         """Unexpected errors in the logs of all nodes, including removed ones."""

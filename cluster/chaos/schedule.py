@@ -52,7 +52,7 @@ MEANING: Final = {
 class Episode:
     """One fault, with its start (seconds into the run) and duration.
 
-    `draw` is the seed for its details.
+    `seed` determines its details.
     """
 
     at: float
@@ -63,11 +63,11 @@ class Episode:
 
     Otherwise it waits until all others are healed and clients are served.
     """
-    draw: int
+    seed: int
 
 
-def draw_schedule(seed: int, seconds: float, kinds: Sequence[str] = KINDS) -> list[Episode]:
-    """Episodes for a run of `seconds`, by their begin.
+def generate_schedule(seed: int, seconds: float, kinds: Sequence[str] = KINDS) -> list[Episode]:
+    """Episodes for a run of `seconds`, ordered by start time.
 
     Each kind comes once before any comes again.
     """
@@ -84,7 +84,7 @@ def draw_schedule(seed: int, seconds: float, kinds: Sequence[str] = KINDS) -> li
             kind=bag.pop(),
             seconds=round(chance.uniform(_SECONDS_MIN, _SECONDS_MAX), 3),
             overlaps=overlaps,
-            draw=chance.getrandbits(32),
+            seed=chance.getrandbits(32),
         )
         if episode.at + episode.seconds > seconds:
             return episodes

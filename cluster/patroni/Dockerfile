@@ -1,4 +1,4 @@
-# PostgreSQL, and the Patroni that keeps it available. It asks the nodes of replog who is in charge.
+# PostgreSQL, and the Patroni that keeps it available. It elects the primary through replog.
 #
 # BASE_IMAGE: Debian 12 or newer. Where Patroni and PostgreSQL are installed in it, nothing is downloaded.
 ARG BASE_IMAGE=debian:bookworm-slim

@@ -25,12 +25,12 @@ bootstrap:
     ttl: 20
     loop_wait: 2
     retry_timeout: 5
-    # A transaction is answered when two servers have it. So none is lost when the primary dies.
+    # A transaction commits when two servers have it, so none is lost when the primary dies.
     synchronous_mode: true
-    # Another server takes over at once, and not after the primary has had 300 s to come back.
+    # Fail over immediately, instead of giving the primary 300 s to restart.
     primary_start_timeout: 0
     master_start_timeout: 0
-    # While no node of replog answers, the primary goes on if it reaches all other servers.
+    # While replog is unavailable, the primary continues if it reaches all other servers.
     failsafe_mode: true
     postgresql:
       use_pg_rewind: true
@@ -43,7 +43,7 @@ postgresql:
   data_dir: /var/lib/patroni/data
   bin_dir: /opt/postgresql
   pgpass: /tmp/pgpass
-  # People and programs get in with a certificate in the name of their database user. Servers are `postgres` here.
+  # Clients authenticate with a certificate in the name of their database user. Servers are `postgres` here.
   pg_hba:
     - local all all trust
     - hostssl replication postgres all cert map=servers

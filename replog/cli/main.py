@@ -126,7 +126,7 @@ def say_usage_error(error: Exception) -> int:
         for line in message.splitlines():
             say(line, stderr=True)
         return EXIT_USAGE
-    message = message.replace(" Value error, ", " ")  # pydantic's own words, which typer shows
+    message = message.replace(" Value error, ", " ")  # pydantic's prefix, which typer passes on
     path = getattr(context, "command_path", "replog") if context is not None else "replog"
     return _say(f"{' '.join(message.split())} (see {path} --help)", EXIT_USAGE)
 

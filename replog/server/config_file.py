@@ -19,7 +19,7 @@
     [process]                          # this program: every field of ProcessConfig
     app = "kv"                         # or "module:Class", a state machine of yours
 
-    [etcd]                             # what etcd's clients may do: every field of EtcdOptions
+    [etcd]                             # the etcd API: every field of EtcdOptions
     quota_bytes = 8_589_934_592
 
 A variable ``REPLOG_`` with the field's name in capitals overrides the file (``REPLOG_NODE_ID=n2``,
@@ -161,7 +161,7 @@ def _app(source: str, value: object) -> str:
 
 
 def _keyword(source: str, value: object) -> str:
-    """One of a few words, which the section checks."""
+    """An enumerated value, which its section validates."""
     return re.sub("[-_]", "", parsing.string(source, value).lower())
 
 
@@ -232,7 +232,7 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     listed = cluster.initial_members.get(node.node_id)
     is_bound = "bind_address" in document.get("node", {}) or PREFIX + "BIND_ADDRESS" in environment
     if listed is not None and not is_bound:
-        node = replace(node, bind_address=listed)  # where the others will look for it
+        node = replace(node, bind_address=listed)  # the address that its peers dial
     if (
         "memory_limit_from_cgroup" not in document.get("node", {})
         and PREFIX + "MEMORY_LIMIT_FROM_CGROUP" not in environment
@@ -382,7 +382,7 @@ def _check_required(
     *,
     is_plain_text: bool,
 ) -> None:
-    """Raise `ConfigError` with all that a node lacks, and not only the first of it."""
+    """Raise `ConfigError` that names all missing required settings."""
     missing = [
         field.name
         for field in fields(section_type)

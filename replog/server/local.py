@@ -51,14 +51,14 @@ class LocalCluster:
         self.cluster_id = cluster_id
         self.nodes: dict[NodeId, LocalNode] = {node.node_id: node for node in nodes}
         self.command: tuple[str, ...] = SERVE
-        """What starts a node; ``--config FILE`` is added."""
+        """The command that starts a node; ``--config FILE`` is added."""
         self.stdout = subprocess.DEVNULL
         """Where a node's standard output goes. With `subprocess.PIPE`, read it from `process`."""
         self.command_prefixes: dict[NodeId, tuple[str, ...]] = {}
         """Per-node command prefix, such as ``ip netns exec NAME``. It must exec the command."""
         self._processes: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._unstarted: dict[NodeId, str] = {}
-        """Why a process could not be made."""
+        """Why a process could not be spawned."""
         self._poller = StatusPoller(lambda: self.certificate_files or "")
 
     # -- making and finding -----------------------------------------------------------------------
@@ -78,8 +78,7 @@ class LocalCluster:
     ) -> LocalCluster:
         """Write the files of a new cluster; see `write_cluster`. Nothing is started.
 
-        `secure`: make certificates, too. Without them the nodes speak plain text, on this machine
-        alone.
+        `secure`: also create certificates. Without them the nodes use plaintext on loopback.
         """
         nodes = plan_nodes(directory, count, port)
         if secure:
@@ -103,7 +102,7 @@ class LocalCluster:
     # -- processes --------------------------------------------------------------------------------
 
     def start(self, node_id: NodeId) -> None:
-        """Start the process of `node_id`; returns at once (`wait_serving` waits)."""
+        """Start the process of `node_id` without waiting; see `wait_serving`."""
         local = self.node(node_id)
         assert not self.is_running(node_id), f"{node_id} runs already"
         self._unstarted.pop(node_id, None)
@@ -185,7 +184,7 @@ class LocalCluster:
         return self.stop(*(node_id for node_id in self.nodes if self.is_running(node_id)))
 
     def close(self) -> None:
-        """Kill what still runs."""
+        """Kill the remaining processes."""
         self.kill(*(node_id for node_id in self.nodes if self.is_running(node_id)))
         for node_id in self._processes:
             self._reap(node_id)
@@ -275,7 +274,7 @@ class LocalCluster:
     async def wait_leader(
         self, seconds: float = 30.0, *, among: Iterable[NodeId] | None = None, other_than: NodeId | None = None
     ) -> NodeId:
-        """Wait for a node that says that it leads; of several, the one with the highest term.
+        """Wait for a leader. If several nodes claim to lead, return that of the highest term.
 
         Raises `OperatorError` after `seconds`.
         """

@@ -3,7 +3,7 @@
 ::
 
     data/
-      cluster.json      who the nodes are; what `replog` looks for when it gets no addresses
+      cluster.json      the list of nodes, which commands use without `--endpoints`
       lock              held by `replog up` while it runs
       n1/node.toml      configuration of node n1
       n1/node.json      written by the node when it serves: process id and addresses
@@ -72,7 +72,7 @@ class LocalNode:
 
     @property
     def has_certificates(self) -> bool:
-        """If not, the node speaks plain text."""
+        """If not, the node uses plaintext."""
         return Path(CertificateFiles.in_directory(self.certificates).certificate).exists()
 
 
@@ -127,7 +127,7 @@ def write_node(
 ) -> None:
     """Write the configuration file of one node. Raises `ConfigError` when it is not valid.
 
-    It speaks TLS if it has certificates, and else plain text.
+    The node uses TLS if it has certificates, and plaintext otherwise.
     """
     if local.has_certificates:
         node = {"certificates": local.certificates, **node}
@@ -170,7 +170,7 @@ def read_cluster(directory: str) -> tuple[str, str, list[LocalNode]]:
         # Other keys are ignored: the first release also listed an `http_address`.
         written = [LocalNode(**{each.name: node[each.name] for each in fields(LocalNode)}) for node in content["nodes"]]
         root = path.parent.resolve()
-        nodes = [_at_home(local, root) for local in written]
+        nodes = [_relocated(local, root) for local in written]
         if nodes != written:
             _write_list(root, content["cluster_id"], nodes)
         return str(root), content["cluster_id"], nodes
@@ -224,10 +224,10 @@ def _reserve(probe: socket.socket) -> None:
             probe.accept()[0].close()  # the side that closes first is the one that waits
 
 
-def _at_home(local: LocalNode, root: Path) -> LocalNode:
+def _relocated(local: LocalNode, root: Path) -> LocalNode:
     """`local` in the cluster's directory `root`.
 
-    A cluster that was moved or copied must not work on the files of the former place.
+    A cluster that was moved or copied must not work on the files at its former path.
     """
     home = str(root / local.node_id)
     if local.directory == home:
@@ -252,7 +252,7 @@ def _write_list(root: Path, cluster_id: str, nodes: list[LocalNode]) -> None:
 
 
 def write_atomically(path: str, text: str) -> None:
-    """Written under another name and renamed, so that nobody ever reads half of it."""
+    """Write a temporary file and rename it, so that readers never see a partial one."""
     with open(path + ".tmp", "w", encoding="utf-8", opener=private) as file:
         inherit(file.fileno(), path)
         file.write(text)

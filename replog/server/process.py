@@ -75,13 +75,13 @@ _RANDOM_PORT: Final = (
 logger = named_logger("replog.server")
 
 Control = Callable[[Node, str], Awaitable[None]]
-"""What to do with a line that a launcher writes to the node's standard input."""
+"""Handles a line that a launcher writes to the node's standard input."""
 
 Load = Callable[[], Configuration]
 """Reads the configuration again. Raises `ConfigError`."""
 
 MakeNode = Callable[[Configuration], Node]
-"""Makes the node that the process runs. What it raises is a refusal to start."""
+"""Creates the node that the process runs. An exception is reported as a startup failure."""
 
 
 def configured_machine(process: ProcessConfig) -> StateMachine:
@@ -107,7 +107,7 @@ def make_node(configuration: Configuration) -> Node:
     etcd = partial(EtcdApi, options=configuration.etcd, on_lone_read=polling.on_call)
     services = etcd if isinstance(machine, KeyValueStore) else None
     registry = CollectorRegistry()
-    ProcessCollector(registry=registry)  # memory, descriptors and CPU, by the names that all dashboards know
+    ProcessCollector(registry=registry)  # memory, descriptors and CPU, under their standard names
     return Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)
 
 
@@ -251,7 +251,7 @@ def quieten_garbage_collection() -> None:
 def _has_launcher() -> bool:
     """Whether standard input comes from a program.
 
-    The end of a terminal, a file or ``/dev/null`` says nothing. And to read a terminal in the
+    EOF on a terminal, a file or ``/dev/null`` is no stop request, and reading a terminal in the
     background would stop the process.
     """
     if sys.stdin is None:

@@ -54,7 +54,7 @@ class HistorySegment:
 
 @dataclass(slots=True)
 class Kept:
-    """What must be left of a shared key in the end."""
+    """The constraints on a shared key's final state."""
 
     index: int = 0
     """Revision of the newest acknowledged write."""
@@ -155,7 +155,7 @@ class Workload:
             ):
                 for step in range(_CLIENT_LIFE_OPERATIONS):
                     if self._stopping.is_set() or set(addresses) != set(self._addresses()):
-                        break  # members come and go; an application is told, or looks again
+                        break  # the membership may have changed
                     await asyncio.sleep(chance.uniform(0, 2 * self._think_seconds))
                     if chance.random() < 0.2:
                         outcome = await self._put_own(writer, b"%b%d/%06d.%03d" % (_OWN, number, connections, step))
@@ -166,7 +166,7 @@ class Workload:
                     if outcome != "ok":
                         await asyncio.sleep(_REFUSED_PAUSE_SECONDS)
                         if chance.random() < 0.3:
-                            break  # as an application that loses patience: another connection, perhaps another node
+                            break  # reconnect, possibly to another node
 
     async def _put_own(self, writer: KeyValueClient, key: bytes) -> Outcome:
         value = b"value of " + key

@@ -124,7 +124,7 @@ class StoreUsers:
                     await keys.use(store, user, OPERATION_SECONDS_MAX)
                     await asyncio.sleep(self._chance.uniform(0, 2 * _THINK_SECONDS))
                     if self._is_over(keys) or self._addresses() != members:
-                        break  # an application is told, or looks again
+                        break  # the membership may have changed
             except ReplogError as error:
                 self._complain(f"{user} of the store got {error!r}")
             finally:

@@ -109,7 +109,7 @@ def _report(directory: str, as_json: bool, *, whole: bool) -> None:
 
 def _inspect(path: str, name: str, *, whole: bool) -> Json:
     if name.endswith(DAMAGED_SUFFIX):
-        return {"file": name, "damage": "put aside by a node that found it damaged"}
+        return {"file": name, "damage": "set aside as corrupt"}
     try:
         header = verify_file(_FS, path) if whole else _header(path)
     except (SnapshotDamaged, StorageFailed, OSError) as error:

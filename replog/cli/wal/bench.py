@@ -175,7 +175,7 @@ def measure(directory: str, rounds: int, open_bytes: int) -> list[Figure]:
     found: list[Values] = []
     columns = (TextColumn("measuring"), BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}"))
     with (
-        wal_measure.bench_place(directory, open_bytes) as place,
+        wal_measure.bench_directory(directory, open_bytes) as place,
         Progress(*columns, console=console(stderr=True), transient=True, disable=not sys.stderr.isatty()) as bar,
     ):
         task = bar.add_task("", total=rounds * len(works) + 1)

@@ -268,7 +268,7 @@ def _finish(form: Form, report: wal_report.LogReport) -> None:
         wal_render.print_report(report)
     else:
         emit_one(form, report.as_json())
-    if not report.is_well:
+    if not report.is_intact:
         raise typer.Exit(EXIT_DAMAGE)
 
 

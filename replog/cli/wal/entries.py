@@ -41,7 +41,7 @@ class Walk:
         self.firsts = segment_firsts(fs, directory)
         self.is_whole = False
         self.next_sequence = self.firsts[0]
-        """The number after that of the last entry given."""
+        """The sequence number after the last yielded entry."""
 
     def batches(self, first: int = 0, last: int | None = None) -> Iterator[Batch]:
         """The entries `first` to `last` (included; None: all), in order."""
@@ -69,7 +69,7 @@ class Walk:
     ) -> Generator[Batch, None, bool]:
         """The entries of one segment.
 
-        Returns whether it ends as it should, or `last` came before.
+        Returns whether it reached `last` or a clean end.
         """
         header = decode_header(file.pread(HEADER_BYTES, 0))
         if not isinstance(header, Header) or header.first_sequence != sequence:

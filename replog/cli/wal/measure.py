@@ -53,15 +53,15 @@ for sequence, data in reader:
     pass
 print(peak() - before)
 """
-"""Prints how many KiB more memory it has had at once than before it read a log."""
+"""Prints by how many KiB reading a log raises the peak memory."""
 
 Values = dict[str, float]
-"""Name of a measurement -> seconds an operation, or bytes or entries a second."""
+"""Name of a measurement -> seconds per operation, or bytes or entries per second."""
 
 
 @dataclass(slots=True)
 class Bench:
-    """One place on disk to measure on."""
+    """The directory and parameters of a benchmark."""
 
     root: str
     open_bytes: int
@@ -98,7 +98,7 @@ class Bench:
 
 
 @contextmanager
-def bench_place(parent: str, open_bytes: int) -> Iterator[Bench]:
+def bench_directory(parent: str, open_bytes: int) -> Iterator[Bench]:
     """A temporary directory inside `parent`, which is removed afterwards."""
     platform.require_posix("replog wal bench")
     root = mkdtemp(prefix="replog-bench-", dir=parent)
@@ -111,7 +111,7 @@ def bench_place(parent: str, open_bytes: int) -> Iterator[Bench]:
 def measure_writes(bench: Bench) -> Values:
     """Appends without a sync, and the bare `os.write` of as many bytes.
 
-    They take turns, so that a slow moment of the machine hits all alike.
+    They alternate, so that noise affects all of them equally.
     """
     with ExitStack() as opened:
         works: dict[str, Callable[[], object]] = {}
@@ -170,7 +170,7 @@ def measure_reads(bench: Bench) -> Values:
 def measure_syncs(bench: Bench) -> Values:
     """Appends that a data sync makes durable, one at a time, and the bare write and data sync.
 
-    They take turns, as the speed of disks changes.
+    They alternate, because disk latency varies.
     """
     data = bytes(100)
     times: dict[str, list[float]] = {"write + data sync": [], "append immediate": [], "append grouped, lone": []}
@@ -194,7 +194,7 @@ def measure_syncs(bench: Bench) -> Values:
 
 
 def measure_in_flight(bench: Bench) -> Values:
-    """Entries a second with so many grouped appends at once: from one event loop, from threads."""
+    """Entries per second with concurrent grouped appends, from an event loop and from threads."""
     values: Values = {}
     for count in (16, 128, 1024):
         rounds = max(_IN_FLIGHT_ROUNDS_MIN, min(200, _IN_FLIGHT_APPENDS // count))
@@ -208,12 +208,12 @@ def measure_in_flight(bench: Bench) -> Values:
 
 
 def loop_name() -> str:
-    """The event loop that is measured with."""
+    """The name of the event loop in use."""
     return "asyncio" if find_spec("uvloop") is None else f"uvloop {version('uvloop')}"
 
 
 def run_loop(work: Coroutine[Any, Any, float]) -> float:
-    """Run a coroutine in the fastest loop there is."""
+    """Run a coroutine on uvloop if it is installed."""
     factory: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop
     if find_spec("uvloop") is not None:
         factory = import_module("uvloop").new_event_loop
@@ -229,7 +229,7 @@ async def _await_appends(log: Log, count: int, rounds: int) -> float:
         for _ in range(rounds):
             await append(data)
 
-    await append(data)  # the thread beside the loop is there
+    await append(data)  # start the sync thread
     began = perf_counter()
     await asyncio.gather(*(writer() for _ in range(count)))
     return perf_counter() - began
@@ -252,9 +252,9 @@ def _append_in_threads(log: Log, count: int, rounds: int) -> float:
 
 
 def measure_throughput(bench: Bench) -> Values:
-    """Bytes a second of durable 1 KiB entries, and of the same bytes in blocks of 1 MiB.
+    """Throughput of durable 1 KiB entries, and of the same bytes in blocks of 1 MiB.
 
-    They take turns, and each is first as often as the other, because a disk that was busy a moment
+    They alternate, and each is first as often as the other, because a disk that was busy a moment
     ago answers sooner. The results are medians, because single syncs of a shared disk may take a
     hundred times as long.
     """
@@ -281,7 +281,7 @@ def measure_throughput(bench: Bench) -> Values:
 
 
 def measure_open(bench: Bench, advance: Callable[[int], None] | None = None) -> Values:
-    """Bytes a second of opening, which verifies everything, and the memory that reading takes."""
+    """Throughput of opening, which verifies everything, and the memory that reading takes."""
     directory = bench.directory()
     block = os.urandom(_BLOCK_BYTES)
     datas = [block[start : start + 1024] for start in range(0, _BLOCK_BYTES, 1024)]

@@ -24,7 +24,7 @@ _PREVIEW_BYTES: Final = 24
 
 
 def number(value: int | None) -> str:
-    """A number with its thousands apart; a dash for what is not known."""
+    """A number with thousands separators, or a dash for None."""
     return "-" if value is None else f"{value:,}"
 
 
@@ -79,9 +79,9 @@ def _segment_table(segments: Iterable[SegmentReport]) -> Table:
 
 
 def _verdict(report: LogReport) -> Text:
-    if report.is_well and report.verified:
+    if report.is_intact and report.verified:
         return styled(f"ok: {number(report.entries)} entries read and verified", style="green")
-    if report.is_well:
+    if report.is_intact:
         return styled("only headers and the last segment were read; `replog wal verify` reads everything", style="dim")
     worst = [finding.severity for finding in report.findings]
     if "damage" in worst:
@@ -93,7 +93,7 @@ def _verdict(report: LogReport) -> Text:
 
 
 def print_batches(batches: Iterable[Batch], *, with_data: bool) -> None:
-    """`dump`: a line an entry, printed as they come."""
+    """`dump`: stream one line per entry."""
     write = sys.stdout.write
     write(f"{'sequence':>12}  {'segment':<24}  {'offset':>12}  {'length':>9}{'  data' if with_data else ''}\n")
     for batch in batches:
@@ -112,7 +112,7 @@ def _preview(data: bytes) -> str:
 
 
 def print_plan(plan: RepairPlan) -> None:
-    """`repair`: what would be done, or was."""
+    """`repair`: the planned or completed actions."""
     out = console()
     if not plan.steps:
         out.print(styled(f"{plan.directory}: nothing to repair", style="green"), soft_wrap=True)

@@ -1,4 +1,4 @@
-"""What `describe` and `verify` say about a log, as plain values."""
+"""The reports of `describe` and `verify`, as plain values."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class SegmentReport:
     segment: str
     first_sequence: int
     next_sequence: int | None
-    """Behind its last good entry; None: not known."""
+    """The sequence number after its last valid entry; None if unknown."""
     entries: int | None
     size_bytes: int
     used_bytes: int | None
@@ -48,11 +48,11 @@ class SegmentReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FindingReport:
-    """One thing that is not as it should be."""
+    """One anomaly."""
 
     severity: str
     """``damage`` (open refuses), ``torn`` (open cuts it), ``unfinished`` (open clears it away),
-    ``note`` (nothing of the log).
+    ``note`` (not part of the log).
     """
     error: str | None
     """The class of the error that open raises."""
@@ -69,29 +69,29 @@ class LogReport:
     directory: str
     first_sequence: int
     next_sequence: int | None
-    """Behind the last good entry that follows the first one without a gap."""
+    """The sequence number after the log's valid, contiguous prefix."""
     entries: int | None
     size_bytes: int
     used_bytes: int | None
     verified: bool
-    """Whether every entry was read, or only what says where they are."""
+    """Whether every entry was read, or only the headers and the last segment."""
     segments: tuple[SegmentReport, ...]
     findings: tuple[FindingReport, ...]
 
     @property
-    def is_well(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether nothing but notes was found."""
         return all(finding.severity == "note" for finding in self.findings)
 
     def as_json(self) -> Json:
-        """For programs."""
-        return {"ok": self.is_well, **asdict(self)}
+        """The output of `--json`."""
+        return {"ok": self.is_intact, **asdict(self)}
 
 
 def describe(fs: FileSystem, directory: str, options: WalOptions) -> LogReport:
     """The report from the headers and the last segment. Raises WalMissing, OSError.
 
-    It is quick for a log of any size, but does not see damage in sealed segments.
+    It is quick for a log of any size, but misses corruption in sealed segments.
     """
     firsts = segment_firsts(fs, directory)
     scans: list[SegmentScan] = []
@@ -131,7 +131,7 @@ def describe(fs: FileSystem, directory: str, options: WalOptions) -> LogReport:
             following = scan.segment.next_sequence
             state = _end_state(fs, join(directory, name), scan)
             if state != CLEAN:
-                detail = "bytes behind the last good entry are no entry; `replog wal verify` says what they are"
+                detail = "invalid bytes follow the last valid entry; run `replog wal verify` for details"
                 offset = scan.segment.end_offset
                 findings.append(
                     FindingReport(
@@ -146,7 +146,7 @@ def describe(fs: FileSystem, directory: str, options: WalOptions) -> LogReport:
 def verify(
     fs: FileSystem, directory: str, options: WalOptions, on_bytes: Callable[[int], None] | None = None
 ) -> LogReport:
-    """Read everything, and say what opening would say. Raises WalMissing, OSError."""
+    """Read the whole log, and report what opening it would find. Raises WalMissing, OSError."""
     return report_of(fs, inspect.inspect(fs, directory, options, on_bytes))
 
 

@@ -29,13 +29,13 @@ _DIGEST_BYTES: Final = 16
 class RewriteRefused(CallerError):
     """The source cannot be rewritten as it is, or the target is taken.
 
-    Nothing was changed; do what the message says.
+    Nothing was changed. The message has the remedy.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rewritten:
-    """What was done."""
+    """The result of a rewrite."""
 
     source: str
     target: str
@@ -48,7 +48,7 @@ class Rewritten:
     size_bytes_after: int
 
     def as_json(self) -> Json:
-        """For programs."""
+        """The output of `--json`."""
         return {name: getattr(self, name) for name in self.__slots__}
 
 
@@ -163,7 +163,7 @@ def _compare(fs: FileSystem, source: str, target: str, read_limit: int, on_bytes
 
 
 def _remove_log(fs: FileSystem, directory: str) -> None:
-    """Remove a log that never got its name."""
+    """Remove an unfinished copy."""
     try:
         names = fs.list(directory)
     except FileNotFoundError:
