@@ -45,7 +45,7 @@ def detect_corruption(directory: str) -> None:
     segment.write_bytes(good[:500] + bytes([good[500] ^ 1]) + good[501:])
     try:
         wal.open(directory)
-    except wal.WalDamaged as error:
+    except wal.WalCorrupt as error:
         name = type(error).__name__
         print(f"refused, and nothing changed: {name} at offset {error.offset}, sequence {error.sequence}")
     segment.write_bytes(good)

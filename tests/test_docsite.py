@@ -1,5 +1,6 @@
 """The generated reference is complete, and pages are adapted correctly. MkDocs is not needed."""
 
+import pkgutil
 import re
 from dataclasses import dataclass
 
@@ -50,7 +51,7 @@ def test_every_metric_is_described_with_its_type_and_labels():
 def test_every_error_is_described():
     text = page("errors")
 
-    names = [name.rpartition(".")[2] for name in released("python") if name.startswith("replog.errors.")]
+    names = [pkgutil.resolve_name(name).__name__ for name in released("python") if name.startswith("replog.errors.")]
 
     assert [name for name in [*names, "RevisionCompacted", "ReplogFault"] if f"### `{name}`\n" not in text] == []
     assert "| `InvalidCommand` | [`CallerError`](#callererror) |" in text  # not exported

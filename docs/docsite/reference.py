@@ -295,7 +295,7 @@ def api_page(package: str) -> str:
     directives, links = [], []
     for name, value in _exports(package):
         if _is_error(value):
-            links.append(f"[`{name}`](../errors.md#{name.lower()})")
+            links.append(f"[`{name}`](../errors.md#{value.__name__.lower()})")
         elif (name, id(value)) in homes:
             links.append(f"[`{name}`][{homes[name, id(value)]}.{name}]")
         elif not isinstance(value, ModuleType):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import BinaryIO
 
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.types import Entry
 
@@ -28,5 +28,5 @@ class CommandCounter(StateMachine):
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
         if len(body) != 8:
-            raise SnapshotDamaged(f"counter snapshot has {len(body)} bytes, expected 8")
+            raise SnapshotCorrupt(f"counter snapshot has {len(body)} bytes, expected 8")
         self.count = int.from_bytes(body, "little")

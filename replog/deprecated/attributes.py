@@ -20,7 +20,7 @@ from replog.deprecated.aliases import (
     current_names,
     warn,
 )
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _Class = TypeVar("_Class", bound=type[Any])
@@ -160,8 +160,8 @@ def of_log(cls: _Class) -> _Class:
     return cls
 
 
-def _corrupt_snapshots(store: Any) -> list[SnapshotDamaged]:
-    return [error for error in store.passed_over if isinstance(error, SnapshotDamaged)]
+def _corrupt_snapshots(store: Any) -> list[SnapshotCorrupt]:
+    return [error for error in store.passed_over if isinstance(error, SnapshotCorrupt)]
 
 
 def of_snapshot_store(cls: _Class) -> _Class:

@@ -9,7 +9,7 @@
       OperatorError     PortTaken, ApplicationOutdated, LocalFailure, StateCorrupt
         BackupError     BackupCorrupt, BackupKeyMismatch, BackupNotFound, BackupStoreFailed
         StorageError    DirectoryLocked, DiskFull, CommittedEntriesLost, ...
-          WalError      WalDamaged, WalFailed, ...
+          WalError      WalCorrupt, WalFailed, ...
       NodeStopped
 
 `TryElsewhere` and `TryLater` mean that the request had no effect, so a retry is safe. After
@@ -25,14 +25,14 @@ from replog.errors.operators import (
     DirectoryLocked,
     DiskFull,
     FormatUnknown,
-    HardStateDamaged,
+    HardStateCorrupt,
     IdentityMismatch,
     IncompatibleSchema,
     LocalFailure,
     OperatorError,
     PortTaken,
     ReplayDiverged,
-    SnapshotDamaged,
+    SnapshotCorrupt,
     StateCorrupt,
     StorageError,
     StorageFailed,
@@ -73,17 +73,17 @@ from replog.errors.root import ReplogError
 from replog.errors.wal import (
     WalAppendDiscarded,
     WalClosed,
-    WalDamaged,
+    WalCorrupt,
     WalDiscarded,
     WalEntriesLost,
-    WalEntryDamaged,
+    WalEntryCorrupt,
     WalError,
     WalExists,
     WalExposed,
     WalFailed,
     WalFormatUnknown,
-    WalHeaderDamaged,
-    WalLengthDamaged,
+    WalHeaderCorrupt,
+    WalLengthCorrupt,
     WalLocked,
     WalMissing,
     WalSegmentGap,
@@ -92,6 +92,14 @@ from replog.errors.wal import (
     WalSequenceUnknown,
     WalTrailingBytes,
 )
+
+# Deprecated names.
+HardStateDamaged = HardStateCorrupt
+SnapshotDamaged = SnapshotCorrupt
+WalDamaged = WalCorrupt
+WalEntryDamaged = WalEntryCorrupt
+WalHeaderDamaged = WalHeaderCorrupt
+WalLengthDamaged = WalLengthCorrupt
 
 __all__ = [
     "ApplicationOutdated",
@@ -112,6 +120,7 @@ __all__ = [
     "DirectoryLocked",
     "DiskFull",
     "FormatUnknown",
+    "HardStateCorrupt",
     "HardStateDamaged",
     "HistoryCompacted",
     "IdentityMismatch",
@@ -135,6 +144,7 @@ __all__ = [
     "ReplayDiverged",
     "ReplogError",
     "SessionExpired",
+    "SnapshotCorrupt",
     "SnapshotDamaged",
     "StateCorrupt",
     "StateMachineFailed",
@@ -148,9 +158,11 @@ __all__ = [
     "UpgradePending",
     "WalAppendDiscarded",
     "WalClosed",
+    "WalCorrupt",
     "WalDamaged",
     "WalDiscarded",
     "WalEntriesLost",
+    "WalEntryCorrupt",
     "WalEntryDamaged",
     "WalEntryTooLarge",
     "WalError",
@@ -158,7 +170,9 @@ __all__ = [
     "WalExposed",
     "WalFailed",
     "WalFormatUnknown",
+    "WalHeaderCorrupt",
     "WalHeaderDamaged",
+    "WalLengthCorrupt",
     "WalLengthDamaged",
     "WalLocked",
     "WalMissing",

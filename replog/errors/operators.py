@@ -116,7 +116,7 @@ class IdentityMismatch(StorageError):
         super().__init__(f"{path}: {field} is {found!r} in this directory, but the configuration says {expected!r}")
 
 
-class HardStateDamaged(StorageError):
+class HardStateCorrupt(StorageError):
     """The `hard_state` file (term and vote) is missing, corrupt or older than the log.
 
     Run `replog reset` on the data directory, and the node rejoins as a learner.
@@ -182,7 +182,7 @@ class StorageFailed(StorageError):
     """
 
 
-class SnapshotDamaged(StorageError):
+class SnapshotCorrupt(StorageError):
     """A snapshot is corrupt or missing.
 
     The node falls back to an older snapshot if it has one. Otherwise restore the file, or let the

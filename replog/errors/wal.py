@@ -31,7 +31,7 @@ class WalFailed(WalError, StorageFailed):
     """
 
 
-class WalDamaged(WalError):
+class WalCorrupt(WalError):
     """The log is corrupt in a way that a torn write cannot explain. Nothing was changed.
 
     `segment` is the file's path, `offset` the position in it, and `sequence` the first unreadable
@@ -44,11 +44,11 @@ class WalDamaged(WalError):
         super().__init__(f"{segment}: offset {offset}, sequence {sequence}: {reason}")
 
 
-class WalEntryDamaged(WalDamaged):
+class WalEntryCorrupt(WalCorrupt):
     """An entry has a checksum mismatch. Restore the log, or run `replog wal repair`."""
 
 
-class WalLengthDamaged(WalDamaged):
+class WalLengthCorrupt(WalCorrupt):
     """An entry's length field is corrupt or exceeds the limit.
 
     If the entry really is that large, raise `entry_bytes_max`. Otherwise restore the log, or run
@@ -56,46 +56,46 @@ class WalLengthDamaged(WalDamaged):
     """
 
 
-class WalSegmentShort(WalDamaged):
+class WalSegmentShort(WalCorrupt):
     """A sealed segment is truncated in the middle of an entry.
 
     Restore the log, or run `replog wal repair`.
     """
 
 
-class WalTrailingBytes(WalDamaged):
+class WalTrailingBytes(WalCorrupt):
     """A sealed segment has extra bytes after its last entry.
 
     Restore the log, or run `replog wal repair`.
     """
 
 
-class WalSegmentGap(WalDamaged):
+class WalSegmentGap(WalCorrupt):
     """Entries are missing between two segments. Restore them, or run `replog wal repair`."""
 
 
-class WalSegmentOverlap(WalDamaged):
+class WalSegmentOverlap(WalCorrupt):
     """Two segments contain the same sequence numbers.
 
     Remove the segment that does not belong, or run `replog wal repair`.
     """
 
 
-class WalHeaderDamaged(WalDamaged):
+class WalHeaderCorrupt(WalCorrupt):
     """A segment's header is missing, has the wrong magic number, or does not match the file name.
 
     Restore the log, or run `replog wal repair`.
     """
 
 
-class WalFormatUnknown(WalDamaged):
+class WalFormatUnknown(WalCorrupt):
     """A segment's header names an unknown version, length encoding or checksum type.
 
     If a newer release wrote it, upgrade. Otherwise restore the log.
     """
 
 
-class WalEntriesLost(WalDamaged):
+class WalEntriesLost(WalCorrupt):
     """The log is missing entries that were durable. Nothing was changed; restore the directory."""
 
 

@@ -16,7 +16,7 @@ from replog.backup.keys import IdentityArgument, load_identities
 from replog.backup.location import parse_location
 from replog.backup.manifest import format_time
 from replog.cluster_version import VERSION_2, VERSION_3
-from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotDamaged
+from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import OS_FILE_SYSTEM, File
 from replog.kv.etcd.database.bolt_reader import is_bolt
 from replog.kv.etcd.database.importing import EtcdDatabase
@@ -180,7 +180,7 @@ class _ExportedSnapshot(Source):
         with _opened(path) as file:
             try:
                 self._header = files.verify(file)
-            except SnapshotDamaged as error:
+            except SnapshotCorrupt as error:
                 raise BackupCorrupt(f"the snapshot is truncated or corrupt: {error}") from None
         self.snapshot = self._header.meta
 

@@ -20,7 +20,7 @@ from replog.errors import (
     IncompatibleSchema,
     LocalFailure,
     QueryFailed,
-    SnapshotDamaged,
+    SnapshotCorrupt,
     StateMachineFailed,
     UnknownCall,
 )
@@ -162,7 +162,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[Finding]:
         is_unverified = machine.trial.has_replayed and not machine.recorded_index  # it may have rounded already
         problems += _rounded(machine, _take_snapshot(machine), _is_large if is_unverified else if_rounded)
         _rehearse(machine)
-    except SnapshotDamaged as error:
+    except SnapshotCorrupt as error:
         raise no_objects from error
     except (ApplicationOutdated, LocalFailure, StateMachineFailed) as error:
         problems += error.problems if isinstance(error, IncompatibleSchema) else [str(error)]
@@ -239,7 +239,7 @@ def _rehearse(machine: ObjectMachine) -> None:
 def _take_snapshot(machine: ObjectMachine) -> Snapshot:
     try:
         machine.snapshot().write(sink := BytesIO())
-    except (TypeError, SnapshotDamaged) as error:
+    except (TypeError, SnapshotCorrupt) as error:
         raise IncompatibleSchema([f"the state does not fit its annotations: {error}"]) from error
     return decode_snapshot(sink.getvalue())
 

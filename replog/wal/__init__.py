@@ -21,6 +21,7 @@ from replog.deprecated.imports import old_names
 from replog.errors import (
     DiskFull,
     WalClosed,
+    WalCorrupt,
     WalDamaged,
     WalDiscarded,
     WalEntryTooLarge,
@@ -61,6 +62,7 @@ __all__ = [
     "SegmentInfo",
     "SyncPolicy",
     "WalClosed",
+    "WalCorrupt",
     "WalDamaged",
     "WalDiscarded",
     "WalEntryTooLarge",

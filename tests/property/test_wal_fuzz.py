@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from replog import wal
-from replog.errors import WalDamaged, WalError
+from replog.errors import WalCorrupt, WalError
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions, codec_of
 from replog.wal.format.header import Header, encode_header
@@ -29,7 +29,7 @@ def segment_name(first: int) -> str:
     return f"log/{first:020d}.wal"
 
 
-def check_damage(damage: WalDamaged) -> None:
+def check_damage(damage: WalCorrupt) -> None:
     """It says where, and why."""
     assert damage.segment.startswith("log/")
     assert 0 <= damage.offset <= 1 << 62
@@ -44,7 +44,7 @@ def open_anything(files: dict[str, bytes], *, sole_writer: bool = False) -> str:
     try:
         try:
             log = wal.open("log", options, sync=wal.NoSync(), fs=system)
-        except WalDamaged as damage:
+        except WalCorrupt as damage:
             assert system.files() == files
             check_damage(damage)
             return type(damage).__name__
@@ -204,14 +204,14 @@ def test_a_length_that_is_no_length_allocates_nothing(
         outcome = open_anything(files, sole_writer=True)
 
         # Within the limit, it may be the beginning of a large entry whose rest never came.
-        assert outcome in ("WalLengthDamaged", "WalEntryDamaged") or length <= LIMIT
+        assert outcome in ("WalLengthCorrupt", "WalEntryCorrupt") or length <= LIMIT
 
 
 def test_eleven_continuation_bytes_are_no_length() -> None:
     header = encode_header(Header(LengthEncoding.UVARINT, ChecksumType.CRC32, 0))
 
     for head in (b"\xff" * 11, b"\x80" * 10 + b"\x01", b"\xff" * 9 + b"\x02", b"\xff" * 200):
-        assert open_anything({segment_name(0): header + head}) == "WalLengthDamaged"
+        assert open_anything({segment_name(0): header + head}) == "WalLengthCorrupt"
 
 
 def test_a_length_of_65_bits_is_no_length_even_with_a_right_checksum_behind_it() -> None:
@@ -220,5 +220,5 @@ def test_a_length_of_65_bits_is_no_length_even_with_a_right_checksum_behind_it()
         entry = head + b"x"[: head[0] & 1]
 
         assert (
-            open_anything({segment_name(0): header + entry + crc32(entry).to_bytes(4, "little")}) == "WalLengthDamaged"
+            open_anything({segment_name(0): header + entry + crc32(entry).to_bytes(4, "little")}) == "WalLengthCorrupt"
         )

@@ -19,7 +19,7 @@ from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size, say
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import ConfigError, MalformedMessage, SnapshotDamaged, StorageFailed
+from replog.errors import ConfigError, MalformedMessage, SnapshotCorrupt, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage import migration
@@ -112,7 +112,7 @@ def _inspect(path: str, name: str, *, whole: bool) -> Json:
         return {"file": name, "damage": "set aside as corrupt"}
     try:
         header = verify_file(_FS, path) if whole else _header(path)
-    except (SnapshotDamaged, StorageFailed, OSError) as error:
+    except (SnapshotCorrupt, StorageFailed, OSError) as error:
         # The disk may not be able to read this one. The others are still inspected.
         return {"file": name, "damage": str(error)}
     meta = header.meta

@@ -76,7 +76,7 @@ def rewrite(
 ) -> Rewritten:
     """Write `source` again as `target`.
 
-    Raises RewriteRefused, WalDamaged, WalLocked, WalEntryTooLarge, StorageError, OSError; the
+    Raises RewriteRefused, WalCorrupt, WalLocked, WalEntryTooLarge, StorageError, OSError; the
     target is then as before.
     """
     source_real, target_real = os.path.realpath(source), os.path.realpath(target)

@@ -140,7 +140,7 @@ def test_an_import_checks_file_and_owner(directory: str, replog: Replog, tmp_pat
     rubbish.write_bytes(b"no snapshot" * 100)
 
     assert replog("snapshot", "import", directory, tmp_path / "absent").code == 2
-    assert "SnapshotDamaged" in replog("snapshot", "import", directory, rubbish).err
+    assert "SnapshotCorrupt" in replog("snapshot", "import", directory, rubbish).err
     assert (
         "--node-id: found 'n2', allowed: n1" in replog("snapshot", "import", directory, rubbish, "--node-id", "n2").err
     )

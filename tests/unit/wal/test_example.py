@@ -25,7 +25,7 @@ def test_the_example_runs_and_survives_what_it_does_to_its_log(tmp_path: Path) -
         "everything before 1001 survives",
         "wrote 1001 to 2000 together",
         "9 bytes of a torn write",
-        "refused, and nothing changed: WalEntryDamaged at offset 486, sequence 17",
+        "refused, and nothing changed: WalEntryCorrupt at offset 486, sequence 17",
         "(2000, b'from task 999')",
         "2 of them still needed",
     ):
