@@ -1,7 +1,8 @@
 """Generates the reference sections of the documentation from the code, as Markdown.
 
-A page requests a section with a line such as `<!-- generated: metrics -->`. This module does not
-need MkDocs, so the default tests can check it.
+A page requests a section with a line such as `<!-- generated: metrics -->`. The pages in
+`docs/reference` also store the result, up to `<!-- end -->`, so that they are readable in a clone.
+This module does not need MkDocs, so the default tests can check it.
 """
 
 from __future__ import annotations
@@ -54,6 +55,24 @@ PACKAGES: Final = (
     "replog.raft",
 )
 """The packages with an API page. `replog.errors` is covered by the page of errors."""
+TASKS: Final = {
+    "Run a node": "Node ThreadedNode ClusterConfig NodeConfig CertificateFiles",
+    "Connect to a cluster": "ReplogClient",
+    "Replicate objects": "Replicated command query named Change register_type renamed_from removed migration",
+    "Write a state machine": "StateMachine Entry CommandError BytesSnapshot SnapshotWriter DiskStateMachine Checkpoint",
+    "Change the members": "Membership Member AddLearner AddVoter RemoveNode UpdateMember",
+    "Inspect a node": "NodeStatus Role EntryId EntryKind SnapshotMeta",
+}
+"""The exports of `replog`. Each other package serves one task."""
+ENTRY_POINTS: Final = (
+    "KeyValueClient KeyValueLock KeyValueStore Catalog cluster check_state_machine SQLiteStateMachine open Log RaftCore"
+)
+"""These come first in their packages."""
+COMMON_SETTINGS: Final = """
+    cluster_id initial_members node_id data_dir bind_address advertise_address join expected_size certificates
+    memory_limit_bytes caller_bytes_max backup_to backup_retention_seconds backup_recipients leader_priority
+    cluster_version_max app storage storage_cache_bytes log_level log_format otlp_endpoint insecure quota_bytes
+"""
 
 
 class Undocumented(Exception):
@@ -61,8 +80,12 @@ class Undocumented(Exception):
 
 
 def expand(page: str) -> str:
-    """Replace each `<!-- generated: NAME -->` line of a page by that section."""
-    return re.sub(r"(?m)^<!-- generated: (\w+) -->$", lambda marker: _section(marker[1]), page)
+    """Fill in or refresh the section after each `<!-- generated: NAME -->` line of a page."""
+    return re.sub(
+        r"(?ms)^(<!-- generated: (\w+) -->)$(?:(?:(?!^<!--).)*^<!-- end -->)?",
+        lambda marker: f"{marker[1]}\n\n{_section(marker[2])}\n\n<!-- end -->",
+        page,
+    )
 
 
 @cache
@@ -88,9 +111,12 @@ def _table(header: tuple[str, ...], rows: list[tuple[str, ...]]) -> str:
 
 
 def settings() -> Iterator[str]:
-    for section, values in config_file._SECTIONS.items():
-        yield f"## `[{section}]`"
-        yield from settings_of(section, values)
+    entries = dict(each for section, values in config_file._SECTIONS.items() for each in settings_of(section, values))
+    yield "## Common settings"
+    yield from map(entries.pop, COMMON_SETTINGS.split())
+    yield "## Expert settings"
+    yield "The defaults suit most clusters."
+    yield from entries.values()
     yield "## Deprecated settings"
     yield _table(
         ("Setting in `[node]`", "Variable", "Replacement"),
@@ -101,8 +127,8 @@ def settings() -> Iterator[str]:
     )
 
 
-def settings_of(section: str, values: Any) -> Iterator[str]:
-    """One entry for each field of the dataclass `values`, described by its attribute docstring."""
+def settings_of(section: str, values: Any) -> Iterator[tuple[str, str]]:
+    """The name and entry of each field of the dataclass `values`, from its attribute docstring."""
     (definition,) = ast.parse(textwrap.dedent(inspect.getsource(values))).body
     assert isinstance(definition, ast.ClassDef)
     docstrings = {
@@ -114,9 +140,9 @@ def settings_of(section: str, values: Any) -> Iterator[str]:
     }
     for field in dataclasses.fields(values):
         if not field.name.startswith("_"):
-            yield f"### `{field.name}`"
-            yield f"Section `[{section}]` · variable `{config_file.PREFIX}{field.name.upper()}` · {_default(field)}"
-            yield _described(f"the setting {section}.{field.name}", docstrings.get(field.name))
+            facts = f"Section `[{section}]` · variable `{config_file.PREFIX}{field.name.upper()}` · {_default(field)}"
+            description = _described(f"the setting {section}.{field.name}", docstrings.get(field.name))
+            yield field.name, f"### `{field.name}`\n\n{facts}\n\n{description}"
 
 
 def _default(field: dataclasses.Field[Any]) -> str:
@@ -278,12 +304,33 @@ def _argparse_commands(parser: argparse.ArgumentParser, path: str, heading: str)
 
 
 def packages() -> Iterator[str]:
-    rows: list[tuple[str, ...]] = [(f"[`{name}`](api/{name}.md)", _summary(name)) for name in PACKAGES]
-    yield _table(("Package", "Contents"), rows)
+    """Each exported class and function once, with the first paragraph of its docstring."""
+    groups = {task: [(f"replog.{name}", getattr(replog, name)) for name in TASKS[task].split()] for task in TASKS}
+    groups |= {f"`{each}`": [(f"{each}.{name}", value) for name, value in _exports(each)] for each in PACKAGES}
+    seen = set()
+    for title, exports in groups.items():
+        rows: list[tuple[str, ...]] = []
+        for path, value in exports:
+            is_definition = inspect.isclass(value) or inspect.isfunction(value)
+            if is_definition and not _is_error(value) and value not in seen:
+                seen.add(value)
+                rows.append((f"`{path}`", _first_paragraph(path, value)))
+        if rows:
+            yield f"## {title}"
+            if title not in TASKS:
+                yield _summary(title.strip("`"))
+            yield _table(("Name", "Purpose"), rows)
+
+
+def _first_paragraph(path: str, value: Any) -> str:
+    text = value.__doc__
+    if not text or text.startswith(f"{value.__name__}("):  # a dataclass falls back to its signature
+        return ""
+    return _described(path, text).partition("\n\n")[0].replace("::", ".")
 
 
 def _summary(package: str) -> str:
-    return _described(package, import_module(package).__doc__).partition("\n\n")[0]
+    return _first_paragraph(package, import_module(package))
 
 
 def api_page(package: str) -> str:
@@ -308,7 +355,8 @@ def api_page(package: str) -> str:
 
 def _exports(package: str) -> list[tuple[str, Any]]:
     module = import_module(package)
-    return [(name, getattr(module, name)) for name in sorted(module.__all__, key=str.lower)]
+    first = [name for name in " ".join([ENTRY_POINTS, *TASKS.values()]).split() if name in module.__all__]
+    return [(name, getattr(module, name)) for name in dict.fromkeys([*first, *sorted(module.__all__, key=str.lower)])]
 
 
 def examples() -> Iterator[str]:
