@@ -19,8 +19,7 @@ from replog.raft.events import (
     SnapshotInstalled,
     TransferEnded,
 )
-from replog.replica.effects import Observe
-from replog.replica.events import Fenced, MessageRejected, StateDiverged, StateRepaired
+from replog.replica.effects import Fenced, MessageRejected, Observe, StateDiverged, StateRepaired
 from replog.storage.interface import Storage
 from replog.storage.repairs import Repair
 from replog.text.loggers import named_logger

@@ -53,8 +53,8 @@ from replog.replica.application import Application, Failures, guarded
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Result, Waiter
 from replog.replica.inputs import Inputs
+from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica, ReplicaConfig
-from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log

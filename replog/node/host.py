@@ -36,8 +36,7 @@ from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page import StatusPage
 from replog.objects.evolution.versions import are_alike
 from replog.raft.events import LeaderChanged
-from replog.replica.effects import Observe
-from replog.replica.events import MessageRejected
+from replog.replica.effects import MessageRejected, Observe
 from replog.replica.replica import Replica
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.audit import AuditLog

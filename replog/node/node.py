@@ -51,7 +51,7 @@ from replog.objects.replicated import Replicated
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application import answers_of
 from replog.replica.effects import Result
-from replog.replica.sessions.interrupted import Interrupted
+from replog.replica.pending import Interrupted
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage

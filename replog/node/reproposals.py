@@ -15,7 +15,7 @@ from replog.client.client import ReplogClient
 from replog.errors import Busy, DiskFull, NodeStopped, Unavailable
 from replog.node.driver.waiters import error_of
 from replog.replica.effects import Result
-from replog.replica.sessions.interrupted import Interrupted
+from replog.replica.pending import Interrupted
 from replog.types import CommandError, Numbers, Refusal
 
 ProposeNumbered = Callable[[Sequence[bytes], Numbers], Awaitable[list[Result]]]

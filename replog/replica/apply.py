@@ -18,11 +18,11 @@ from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership
 from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
-from replog.replica.pending.proposals import PendingProposals
+from replog.replica.log.entries import EntriesUnreadable
+from replog.replica.pending import PendingProposals
 from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.replica.sessions.session import size_of
 from replog.replica.sessions.tally import PERIOD_BITS, Tally, outcomes
-from replog.replica.unreadable import EntriesUnreadable
 from replog.types import (
     INDEX_MAX,
     CommandError,

@@ -11,9 +11,9 @@ from functools import partial
 
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
+from replog.replica.audit.state_repair import StateRepair
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, KeepState
-from replog.replica.guards.state_repair import StateRepair
 from replog.replica.messages import SnapshotChunk
 from replog.replica.snapshots.policy import Snapshots
 from replog.storage.replaced import Reason, ReplacedStates

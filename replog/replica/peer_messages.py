@@ -8,11 +8,9 @@ from replog.errors import ReplogError
 from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
 from replog.replica.audit.auditor import Auditor
+from replog.replica.audit.state_repair import StateRepair
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.effects import Effect, Observe
-from replog.replica.events import MessageRejected
-from replog.replica.guards.quarantine import Quarantine
-from replog.replica.guards.state_repair import StateRepair
+from replog.replica.effects import Effect, MessageRejected, Observe
 from replog.replica.keeper import Keeper
 from replog.replica.messages import (
     AuditReport,
@@ -24,6 +22,7 @@ from replog.replica.messages import (
     SnapshotChunk,
 )
 from replog.replica.preferred_leader import PreferredLeader
+from replog.replica.quarantine import Quarantine
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer

@@ -1,7 +1,7 @@
 """Appends proposed commands to the log.
 
 The leader frames them once, and gives the core only their range. The callers then wait in
-`replog.replica.pending.proposals`.
+`replog.replica.pending`.
 
 Sequence numbers make commands exactly-once (`replog.replica.sessions`). Remote clients supply their
 own, and local proposals use the session of the leader's term.
@@ -20,9 +20,9 @@ from replog.replica.apply import Applier
 from replog.replica.clock import Clock
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail, Waiter
-from replog.replica.guards.quarantine import Quarantine
 from replog.replica.inputs import Group
 from replog.replica.log.entries import Entries
+from replog.replica.quarantine import Quarantine
 from replog.replica.sessions.format import Change, Operation, encode_changes
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
 

@@ -14,8 +14,8 @@ from replog.raft.messages import Heartbeat, HeartbeatReply
 from replog.replica.admission.admission import Admission
 from replog.replica.audit.auditor import Auditor
 from replog.replica.effects import Effect, Send, Waiter
-from replog.replica.guards.quarantine import Quarantine
-from replog.replica.pending.reads import PendingReads
+from replog.replica.pending import PendingReads
+from replog.replica.quarantine import Quarantine
 
 
 class ReadRounds:

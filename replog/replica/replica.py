@@ -38,37 +38,34 @@ from replog.raft.ready import Ready
 from replog.replica.admission.admission import Admission
 from replog.replica.announcer import Announcer
 from replog.replica.application import Application
+from replog.replica.applied_commands import AppliedCommands
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
+from replog.replica.audit.state_repair import StateRepair
 from replog.replica.claims import Claim
 from replog.replica.clock import Clock, grace_ms
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.disk_state import invalidate_state
-from replog.replica.effects import Effect, Fail, Observe, Persist, Send
-from replog.replica.events import Fenced
-from replog.replica.guards.quarantine import Quarantine
-from replog.replica.guards.read_floor import ReadFloor
+from replog.replica.effects import Effect, Fail, Fenced, Observe, Persist, Send
 from replog.replica.guards.slow_disk import SlowDisk
-from replog.replica.guards.state_repair import StateRepair
 from replog.replica.inputs import Inputs
 from replog.replica.keeper import Keeper
 from replog.replica.log.entries import Entries
-from replog.replica.log.history import AppliedCommands
 from replog.replica.log.sampling import Sampler
 from replog.replica.log.timeline import LogTimeline
-from replog.replica.members import Members
+from replog.replica.members import Members, Relocation
 from replog.replica.memory import Memory, Meter
 from replog.replica.messages import REPLICA_MESSAGES, ClaimMessage
 from replog.replica.peer_messages import PeerMessages
 from replog.replica.peer_settings import PeerSettings
-from replog.replica.pending.reads import PendingReads
+from replog.replica.pending import PendingReads
 from replog.replica.preferred_leader import PreferredLeader
 from replog.replica.proposals import Proposals
+from replog.replica.quarantine import Quarantine
+from replog.replica.read_floor import ReadFloor
 from replog.replica.read_rounds import ReadRounds
-from replog.replica.relocation import Relocation
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.repair.durable_state import resume_state
-from replog.replica.repair_journal import RepairJournal
 from replog.replica.requests import take_requests
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
@@ -76,7 +73,7 @@ from replog.replica.start import base_membership, initial_applied_index, members
 from replog.statemachine import StateMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
-from replog.storage.repairs import RepairKind
+from replog.storage.repairs import RepairJournal, RepairKind
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term, Time
 
 

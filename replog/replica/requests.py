@@ -8,7 +8,7 @@ from replog.errors import ReplogError
 from replog.raft.core import RaftCore
 from replog.replica.effects import Answer, Effect, Fail
 from replog.replica.inputs import Inputs
-from replog.replica.pending.reads import PendingReads
+from replog.replica.pending import PendingReads
 from replog.replica.snapshots.policy import Snapshots
 
 

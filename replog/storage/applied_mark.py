@@ -6,7 +6,7 @@
     | incarnation u64 | run u64 | term u64 | index u64 | CRC-32 of all before it u32 |
 
 The commit index is not part of Raft's durable state, so a node that restarts without a quorum could
-not replay its log. With this mark it can (`replog.replica.guards.read_floor`).
+not replay its log. With this mark it can (`replog.replica.read_floor`).
 
 The file is overwritten in place and never synced. An older mark is still true, and a node without
 a valid one waits for a leader. A log that ends before the mark has lost committed entries

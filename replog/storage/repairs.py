@@ -6,8 +6,10 @@ that the disk or host needs checking.
 
 from __future__ import annotations
 
+from collections import Counter, deque
 from dataclasses import dataclass
 from enum import Enum
+from typing import Final
 
 from replog.errors import (
     CommittedEntriesLost,
@@ -20,9 +22,14 @@ from replog.errors import (
 )
 from replog.storage.snapshots.files import is_medium_error
 from replog.text.escaping import quote
-from replog.types import INDEX_MAX, Index
+from replog.text.loggers import named_logger
+from replog.types import INDEX_MAX, Index, NodeId
 from replog.wal import Recovery
 from replog.wal.recovery.decisions import Action, Found
+
+logger = named_logger("replog")
+
+_RECENT_MAX: Final = 20
 
 
 class RepairKind(Enum):
@@ -155,3 +162,19 @@ def extended(error: StorageError, text: str) -> StorageError:
     if isinstance(error, WalDamaged):
         return type(error)(error.segment, error.offset, error.sequence, f"{error.reason}; {text}")
     return type(error)(f"{error}; {text}")
+
+
+class RepairJournal:
+    """Counts every repair, and keeps the descriptions of the latest ones."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._node_id = node_id
+        self.recent: deque[Repair] = deque(maxlen=_RECENT_MAX)
+        self.counts: Counter[str] = Counter()
+        """By the value of `RepairKind`."""
+
+    def report(self, kind: RepairKind, text: str) -> None:
+        """Record one repair. `text` tells the operator what happened."""
+        self.recent.append(Repair(kind.value, text))
+        self.counts[kind.value] += 1
+        logger.warning("%s: %s", self._node_id, text)

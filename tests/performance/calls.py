@@ -2,7 +2,7 @@
 
 `sys.setprofile` tells of every call. Counted are the calls of our own functions (each step of a
 generator or coroutine is one), and the calls that these make to anything else, with the caller's
-name: ``replog.replica.pending.proposals PendingProposals.applied -> len``. A path is run with few
+name: ``replog.replica.pending PendingProposals.applied -> len``. A path is run with few
 entries and with many, in as many batches: what the second run has more belongs to the entries, and
 what is done once a batch falls out.
 """

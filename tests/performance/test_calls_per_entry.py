@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from replog.replica.effects import Waiter
-from replog.replica.pending.proposals import PendingProposals
+from replog.replica.pending import PendingProposals
 from replog.types import Index, Numbers
 from tests.performance.calls import ROOTS, Costs, calls_per_entry, dearer
 from tests.performance.paths import PATHS

@@ -29,7 +29,7 @@ from replog.net.grpc.status import status_name
 from replog.net.quotas import bytes_for
 from replog.node.services.request_metrics import OperationCounts
 from replog.replica.effects import Result
-from replog.replica.sessions.interrupted import Interrupted
+from replog.replica.pending import Interrupted
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 from replog.types import CommandError, Index

@@ -45,12 +45,11 @@ from replog.replica.effects import (
     TakeSnapshot,
     Waiter,
 )
-from replog.replica.flow_control import SendWindows
+from replog.replica.flow_control import SendWindows, TurnSize
 from replog.replica.inputs import Inputs
-from replog.replica.log.turn_size import TurnSize
 from replog.replica.messages import Message
+from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica
-from replog.replica.sessions.interrupted import Interrupted
 from replog.storage.interface import Write
 from replog.text.loggers import named_logger
 from replog.transport.interface import PeerSender

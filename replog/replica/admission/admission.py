@@ -38,10 +38,9 @@ from replog.replica.admission.table import Meeting, Refusal, Relation, Rule
 from replog.replica.announcer import Announcer
 from replog.replica.claims import Claim, Sample
 from replog.replica.effects import Effect, Persist, Send
-from replog.replica.log.entries import Entries
+from replog.replica.log.entries import Entries, EntriesUnreadable
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
-from replog.replica.unreadable import EntriesUnreadable
 from replog.storage.interface import Reclaimed, Storage, Write
 from replog.storage.process_runs import Run
 from replog.types import EntryId, Index, Membership, NodeId, Term, Time

@@ -26,11 +26,10 @@ from replog.replica.audit.digester import Digester, boundary
 from replog.replica.audit.disputes import Disputes
 from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace
+from replog.replica.audit.state_repair import StateRepair
 from replog.replica.audit.trust import Trust
 from replog.replica.clock import idle_ticks
-from replog.replica.effects import Effect, Observe, Send
-from replog.replica.events import StateDiverged
-from replog.replica.guards.state_repair import StateRepair
+from replog.replica.effects import Effect, Observe, Send, StateDiverged
 from replog.replica.messages import AuditReport, Point, Report, SnapshotChunk
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import Digest

@@ -12,8 +12,7 @@ from replog.errors import Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, Heartbeat
 from replog.replica.effects import Fail
-from replog.replica.pending.proposals import PendingProposals
-from replog.replica.pending.reads import PendingReads
+from replog.replica.pending import PendingProposals, PendingReads
 
 
 class SlowDisk:

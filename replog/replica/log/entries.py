@@ -9,13 +9,12 @@ from msgspec.structs import replace
 
 from replog.codec import encode_membership
 from replog.config import NodeConfig
-from replog.errors import WalError
+from replog.errors import Unavailable, WalError
 from replog.raft.messages import AppendEntries, CoreMessage, EntryRange
 from replog.raft.ready import EntriesToWrite, Ready
 from replog.replica.clock import Clock
 from replog.replica.log.entry_cache import EntryCache
 from replog.replica.messages import Message
-from replog.replica.unreadable import EntriesUnreadable
 from replog.storage.batches import join
 from replog.storage.entry_frames import memberships_in
 from replog.storage.interface import FrameCodec, Storage, Write
@@ -25,6 +24,10 @@ _JOINED_BYTES_MAX = 32 * 1024
 """Batches up to this total size are joined into one message."""
 _UNNEEDED_BYTES_MAX = 2 * 1024 * 1024
 """The cache's size limit for entries that no follower or reader needs."""
+
+
+class EntriesUnreadable(Unavailable):
+    """Entries are corrupt on this node's disk, and are being repaired."""
 
 
 class Entries:

@@ -10,24 +10,23 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
 from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Persist, Send
-from replog.replica.guards.quarantine import Quarantine
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.messages import RepairReply, RepairRequest
+from replog.replica.quarantine import Quarantine
 from replog.replica.repair.disposal import Disposal
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.holes import Holes
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.rebuild import Rebuild
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
-from replog.replica.repair_journal import RepairJournal
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.restorer import Restorer
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import FrameCodec, Storage, Write
 from replog.storage.repair_steps import RewriteHardState, SetAside
-from replog.storage.repairs import RepairKind
+from replog.storage.repairs import RepairJournal, RepairKind
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, SnapshotMeta, Term
 

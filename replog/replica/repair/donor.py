@@ -7,8 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from replog.raft.core import RaftCore
-from replog.replica.log.entries import Entries, split
-from replog.replica.unreadable import EntriesUnreadable
+from replog.replica.log.entries import Entries, EntriesUnreadable, split
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.corruption.salvage import Salvage
 from replog.types import EntryFrames, EntryId, Index

@@ -9,10 +9,9 @@ from __future__ import annotations
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier
-from replog.replica.guards.quarantine import Quarantine
-from replog.replica.log.entries import Entries
+from replog.replica.log.entries import Entries, EntriesUnreadable
+from replog.replica.quarantine import Quarantine
 from replog.replica.start import recall_sessions
-from replog.replica.unreadable import EntriesUnreadable
 from replog.types import SnapshotMeta
 
 

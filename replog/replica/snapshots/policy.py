@@ -15,9 +15,9 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
-from replog.replica.guards.quarantine import Quarantine
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
+from replog.replica.quarantine import Quarantine
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.storage.interface import Storage
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter

@@ -1,7 +1,7 @@
 """Restores the state from a snapshot: the leader's, or one that repairs a divergence.
 
 The snapshot is durable before the state machine sees it. If the restore fails, the state is
-quarantined (`replog.replica.guards.quarantine`) and the restore is retried later.
+quarantined (`replog.replica.quarantine`) and the restore is retried later.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier
+from replog.replica.audit.state_repair import StateRepair
 from replog.replica.clock import Clock
 from replog.replica.effects import Effect, Persist, RestoreState
-from replog.replica.guards.quarantine import Quarantine
-from replog.replica.guards.read_floor import ReadFloor
-from replog.replica.guards.state_repair import StateRepair
 from replog.replica.log.entries import Entries
-from replog.replica.pending.reads import PendingReads
+from replog.replica.pending import PendingReads
+from replog.replica.quarantine import Quarantine
+from replog.replica.read_floor import ReadFloor
 from replog.replica.snapshots.policy import Snapshots
 from replog.storage.interface import Storage, Write
 from replog.types import Index, SnapshotMeta

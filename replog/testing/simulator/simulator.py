@@ -25,8 +25,7 @@ from replog.config import TEST_MIN, ClusterConfig, NodeConfig
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
 from replog.replica.application import Application, Failures
-from replog.replica.effects import Observe
-from replog.replica.events import StateDiverged
+from replog.replica.effects import Observe, StateDiverged
 from replog.replica.messages import Message
 from replog.replica.replica import ReplicaConfig
 from replog.replica.sessions.table import Sessions

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from replog.errors import HistoryCompacted
 from replog.raft.messages import Heartbeat
-from replog.replica.log.history import PAGE_BYTES_MAX, PAGE_COMMANDS_MAX
+from replog.replica.applied_commands import PAGE_BYTES_MAX, PAGE_COMMANDS_MAX
 from replog.replica.sessions import ranges
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions

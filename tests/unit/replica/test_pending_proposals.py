@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from replog.replica.effects import Reply, ReplyGroup
-from replog.replica.pending.proposals import PendingProposals
-from replog.replica.sessions.interrupted import Interrupted
+from replog.replica.pending import Interrupted, PendingProposals
 from replog.types import Numbers
 
 

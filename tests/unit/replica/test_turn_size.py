@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.replica.log.turn_size import TURN_BYTES_MIN, TurnSize
+from replog.replica.flow_control import TURN_BYTES_MIN, TurnSize
 
 MIB = 1024 * 1024
 

@@ -15,8 +15,7 @@ from replog.raft import Role
 from replog.raft.messages import AppendEntries
 from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
 from replog.replica.admission.table import superseded
-from replog.replica.effects import Observe, Persist
-from replog.replica.events import Fenced
+from replog.replica.effects import Fenced, Observe, Persist
 from replog.replica.messages import ClaimMessage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryKind

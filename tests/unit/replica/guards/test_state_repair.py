@@ -5,8 +5,7 @@ from __future__ import annotations
 import zlib
 
 from replog.errors import NotLeader, Unavailable
-from replog.replica.effects import Observe
-from replog.replica.events import StateDiverged
+from replog.replica.effects import Observe, StateDiverged
 from replog.replica.messages import SnapshotRequest
 from replog.types import Entry
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register

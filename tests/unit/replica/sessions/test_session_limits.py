@@ -9,8 +9,8 @@ from collections.abc import Sequence
 import pytest
 
 from replog.errors import Busy, MalformedMessage, OutcomeUnknown, SessionExpired, Unavailable
+from replog.replica.pending import Interrupted
 from replog.replica.sessions.format import Change, Operation
-from replog.replica.sessions.interrupted import Interrupted
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, SESSION_MS_MAX, Limits, Sessions
 from replog.types import Numbers, Origin, Refusal
 from tests.unit.replica.harness import LocalCluster

@@ -12,9 +12,9 @@ from typing import Final
 
 from replog.errors import ReplogError, Unavailable
 from replog.raft.core import RaftCore
+from replog.replica.audit.state_repair import StateRepair
 from replog.replica.effects import Fail
-from replog.replica.guards.state_repair import StateRepair
-from replog.replica.pending.reads import PendingReads
+from replog.replica.pending import PendingReads
 from replog.types import Index, NodeId
 
 _RETRY_TICKS: Final = 50

@@ -12,8 +12,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from replog.raft.core import RaftCore
-from replog.replica.effects import Effect, Observe, Send
-from replog.replica.events import StateRepaired
+from replog.replica.effects import Effect, Observe, Send, StateRepaired
 from replog.replica.messages import SnapshotRequest
 from replog.storage.suspects import SuspectsFile
 from replog.types import Index, NodeId

@@ -1,1 +1,0 @@
-"""Callers that are waiting for the result of a proposal or a read."""
