@@ -45,7 +45,7 @@ def _of_node(group: type, cls: _Class) -> _Class:
         await self._group.running().gate.wait()
 
     def commands_seen(self: Any, node: str, commands: bytes) -> None:
-        self._group.started().replica.announcer.commands_seen(node, commands)
+        self._group.started().replica.peers.announcer.commands_seen(node, commands)
 
     def of_group(name: str) -> Callable[..., Any]:
         return wraps(getattr(group, name))(lambda self, /, *args, **kwargs: getattr(self._group, name)(*args, **kwargs))

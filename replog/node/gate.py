@@ -147,7 +147,7 @@ class Gate:
 
     async def repaired(self) -> bool:
         """Whether the state had diverged, and was repaired within two election timeouts."""
-        repair, clock = self._replica.state_repair, asyncio.get_running_loop().time
+        repair, clock = self._replica.state.repair, asyncio.get_running_loop().time
         has_diverged = repair.wrong_since is not None
         ends = clock() + self._election_seconds
         while repair.wrong_since is not None and clock() < ends and not isinstance(self.refusal(), NodeStopped):
@@ -199,7 +199,7 @@ class Gate:
 
     def _ask_leader(self) -> None:
         """A read index confirms the state in one round trip; heartbeats take three intervals."""
-        is_unconfirmed = self._replica.core.leader is not None and self._replica.fresh_tick is None
+        is_unconfirmed = self._replica.core.leader is not None and self._replica.state.fresh_tick is None
         if self._asking is None and is_unconfirmed and self._is_behind():
             self._asking = asyncio.get_running_loop().create_future()
             self._asking.add_done_callback(self._answered)

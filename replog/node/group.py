@@ -230,15 +230,15 @@ class Group:
         is_bulk &= application.is_built_in
         if is_bulk:
             application.hooks._begin_replay()
-            replica.snapshots.is_replaying = True
+            replica.state.snapshots.is_replaying = True
         # A node that refuses reads may never apply the rest.
         while replica.applied_index < committed_index and self.is_running and replica.refusal() is None:  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if is_bulk:
             for _ in application.hooks._end_replay():
                 await asyncio.sleep(0)
-            replica.snapshots.is_replaying = False
-        while replica.auditor.trust.error is not None and self.is_running:  # noqa: ASYNC110
+            replica.state.snapshots.is_replaying = False
+        while replica.state.auditor.trust.error is not None and self.is_running:  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if isinstance(self.failure, ReplayDiverged):
             raise self.failure
@@ -349,7 +349,7 @@ class Group:
             raise error from cause
         if owner.replica.admission.fence is not None:
             raise NodeStopped(f"{self.config.node_id}: {owner.replica.admission.fenced}; use another node")
-        if owner.replica.members.removed:
+        if owner.replica.peers.members.removed:
             raise NodeStopped(
                 f"{self.config.node_id} was removed from the membership and is no longer serving; use another node"
             )

@@ -71,7 +71,7 @@ def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeCon
     bind_address = config.peer_bind_address or config.bind_address
     if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
         return ""
-    if replica is not None and (moved := replica.relocation.addresses.get(config.node_id)):
+    if replica is not None and (moved := replica.peers.relocation.addresses.get(config.node_id)):
         return moved
     member = replica.core.membership.members.get(config.node_id) if replica is not None else None
     listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
@@ -289,7 +289,7 @@ class Host:
         self._application_seen(node, state_machine, commands)
 
     def _settings_seen(self, node: NodeId, theirs: ClusterConfig) -> None:
-        settings, ours = self._replica.peer_settings, self._node.cluster
+        settings, ours = self._replica.peers.settings, self._node.cluster
         was_different = node in settings.differing
         settings.seen(node, theirs)
         if not was_different and theirs.fingerprint() != ours.fingerprint():
@@ -307,7 +307,7 @@ class Host:
         """Warn once about a different state machine. Do not refuse it: it may be a renamed
         class.
         """
-        self._replica.announcer.commands_seen(node, commands)
+        self._replica.peers.announcer.commands_seen(node, commands)
         ours = machine_name(self._replica.application.state_machine)
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
             logger.warning(
@@ -371,16 +371,16 @@ class Host:
             persists=owner.persister.persists,
             inline_persists=owner.persister.inline_persists,
             persisted_bytes=owner.persisted_bytes,
-            pending_proposals=replica.pending_proposals,
+            pending_proposals=len(replica.state.applier.pending),
             refusals=self._audit.refusals,
             rejected_messages=replica.rejected_messages + counters.malformed + counters.refused,
             elections_started=seen.elections_started,
             leader_changes=seen.leader_changes,
             conflicts=seen.conflicts,
-            snapshots_taken=replica.snapshots.taken,
+            snapshots_taken=replica.state.snapshots.taken,
             snapshots_installed=seen.snapshots_installed,
-            snapshot_chunks_sent=replica.snapshots.streams.chunks_sent,
-            snapshot_chunks_received=replica.snapshots.streams.chunks_received,
+            snapshot_chunks_sent=replica.state.snapshots.streams.chunks_sent,
+            snapshot_chunks_received=replica.state.snapshots.streams.chunks_received,
             messages_sent=counters.messages_sent,
             messages_received=counters.messages_received,
             messages_dropped=counters.messages_dropped,
@@ -394,10 +394,10 @@ class Host:
             requests_refused_for_backlog=owner.inbox.refused,
             deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
             status_pages=self._status_page.watchers,
-            divergences=replica.state_repair.divergences,
-            peers_with_other_settings=len(replica.peer_settings.differing),
+            divergences=replica.state.repair.divergences,
+            peers_with_other_settings=len(replica.peers.settings.differing),
             commands_refused_for_disk=replica.space.refused,
-            state_repairs=replica.state_repair.repaired,
+            state_repairs=replica.state.repair.repaired,
             scrubs=replica.corruption.scrubs,
             is_ready=not node.not_ready_reason(),
         )

@@ -30,7 +30,7 @@ class Scrubber:
         self._repair = owner.replica.corruption
         self._config = owner.replica.config.node
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        owner.replica.snapshots.streams.on_suspect = self._check_snapshots
+        owner.replica.state.snapshots.streams.on_suspect = self._check_snapshots
 
     def start(self) -> None:
         if self._repair.repairer is not None and self._config.scrub_interval_seconds:

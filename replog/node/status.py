@@ -217,21 +217,21 @@ def describe(
         persisted_index=core.persisted_index,
         first_index=core.first_index,
         last_index=core.last_index,
-        snapshot_index=replica.snapshot_meta.index if replica.snapshot_meta is not None else 0,
+        snapshot_index=replica.state.snapshots.meta.index if replica.state.snapshots.meta is not None else 0,
         log_bytes=replica.storage.size_bytes,
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
         sqlite_version=disk._replog_sqlite_version if (disk := replica.application.disk_machine) is not None else "",
         cluster_version=replica.application.cluster_version,
-        cluster_version_max=replica.announcer.supported_version(),
+        cluster_version_max=replica.peers.announcer.supported_version(),
         membership=core.membership,
         membership_index=core.membership_index,
         peers=core.peers,
         acknowledgement_seconds=owner.acknowledgement_seconds([peer.node for peer in core.peers]),
-        snapshot_progress=replica.snapshots.progress(),
+        snapshot_progress=replica.state.snapshots.progress(),
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
-        removed=replica.members.removed,
+        removed=replica.peers.members.removed,
         fenced_by_epoch=admission.durable_fence.epoch if admission.durable_fence is not None else 0,
         fenced=admission.fenced if admission.durable_fence is not None else "",
         history_conflicts=tuple(
@@ -239,9 +239,9 @@ def describe(
             for node, (kind, text) in admission.conflicts().items()
         ),
         bootstrap_pending=admission.bootstrap_pending(),
-        diverged_since=replica.state_repair.wrong_since,
-        disputed_since=replica.auditor.disputes.since,
-        divergences=replica.state_repair.divergences,
+        diverged_since=replica.state.repair.wrong_since,
+        disputed_since=replica.state.auditor.disputes.since,
+        divergences=replica.state.repair.divergences,
         incarnations_seen=dict(sorted(admission.directories.seen.items())),
         peer_errors=peer_errors,
         silent_seconds=silent_seconds,
@@ -253,7 +253,7 @@ def describe(
         memory_used_bytes=replica.space.memory.used_bytes or None,
         memory_low=replica.space.memory.reason(),
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
-        repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.keeper.files) else ())),
+        repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.receiver.kept) else ())),
         corruption=replica.corruption.problem,
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
         application_failures=tuple(
@@ -289,7 +289,7 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
         return "disk stalled: a write has taken longer than an election timeout"
     if replica.admission.fenced:
         return replica.admission.fenced
-    if replica.members.removed:
+    if replica.peers.members.removed:
         return "removed from the membership; stop this node, or add it again"
     if replica.corruption.problem:
         return replica.corruption.problem
@@ -312,7 +312,7 @@ def _lag(owner: Owner) -> str:
     The lag is measured in time. Under load there are always entries that are not applied yet.
     """
     replica, cluster = owner.replica, owner.replica.config.cluster
-    if replica.core.is_leader and not replica.unapplied_entries:
+    if replica.core.is_leader and not replica.state.applier.unapplied_entries:
         return ""
     ticks_max = cluster.election_timeout_ticks_max + _FRESHNESS_HEARTBEATS * cluster.heartbeat_ticks
     seconds = owner.staleness_seconds()

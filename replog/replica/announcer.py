@@ -19,10 +19,9 @@ from replog.config import NodeConfig
 from replog.errors import ReplogError
 from replog.history import History
 from replog.raft.core import RaftCore
-from replog.replica.application import Application
-from replog.replica.apply import Applier
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
+from replog.replica.state import ReplicatedState
 from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Term
 
@@ -31,24 +30,17 @@ class Announcer:
     """Tracks what the peers advertise, and appends announcements while this node is the leader."""
 
     def __init__(
-        self,
-        config: NodeConfig,
-        core: RaftCore,
-        storage: Storage,
-        application: Application,
-        applier: Applier,
-        proposals: Proposals,
+        self, config: NodeConfig, core: RaftCore, storage: Storage, state: ReplicatedState, proposals: Proposals
     ) -> None:
         self._config = config
         self._core = core
         self._storage = storage
-        self._application = application
-        self._applier = applier
+        self._application = application = state.application
+        self._applier = state.applier
+        self._auditor = state.auditor
         self._proposals = proposals
         self.history: Callable[[], History | None] = lambda: None
         """The history that this node leads."""
-        self.may_announce: Callable[[], bool] = lambda: True
-        """An announcement can keep the previous code from starting, so the state is verified."""
         self._supported: dict[NodeId, int] = {}
         """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
@@ -107,7 +99,7 @@ class Announcer:
             return
         if not self._core.is_leader:
             self._is_due = False
-        elif self.may_announce():
+        elif self._auditor.may_announce:  # an announcement can keep the previous code from starting
             try:
                 self._announce()
             except ReplogError:

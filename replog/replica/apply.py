@@ -103,7 +103,7 @@ class Applier:
         """The next entry waits for its repair, or for the audit."""
         self.pending = PendingProposals()
         self.sessions = application.sessions
-        self._application = application
+        self.application = application
         self._entries = entries
         self._backlog: deque[tuple[Index, Index]] = deque()
         self._begun: EntryFrames | None = None
@@ -111,7 +111,7 @@ class Applier:
 
     def wakes_at(self) -> Time | None:
         """When the state machine next has something to do without a command."""
-        return self._application.wakes_at()
+        return self.application.wakes_at()
 
     def __bool__(self) -> bool:
         """Whether there are committed entries to apply."""
@@ -141,13 +141,13 @@ class Applier:
         self.applied_index = meta.index
         self.membership = meta.membership
         self.bytes_since_snapshot = 0
-        self._application.replay_seconds = self._application.paused_seconds = 0.0
+        self.application.replay_seconds = self.application.paused_seconds = 0.0
         self._begun = None
         self.applied_time, self.last_command = self.sessions.time, 0
 
     def apply_some(self) -> Iterator[Reply | ReplyGroup]:
         """Apply one turn's share of the committed entries. Yields the replies that are complete."""
-        application = self._application
+        application = self.application
         application.begin_turn()
         self.is_stalled = False
         room_bytes, room_entries = _TURN_BYTES_MAX, _TURN_ENTRIES_MAX
@@ -196,15 +196,15 @@ class Applier:
         else:
             spans = _spans(frames, begin)
         for span in spans:
-            if span.first > begin and self._application.is_turn_over:
+            if span.first > begin and self.application.is_turn_over:
                 return
             if span.time > self.sessions.time:
-                if not self._application.prepare_advance(span.time):
+                if not self.application.prepare_advance(span.time):
                     return
                 if (span.time ^ self.sessions.time) >> PERIOD_BITS:
                     self.audit.before_period(self.sessions.time, span.time)
                     self.sessions.tally.begin_window(self.applied_index)
-                self._application.advance(span.time, span.first)
+                self.application.advance(span.time, span.first)
             low, high = span.first - frames.first_index, span.last - frames.first_index + 1
             kinds = frames.kinds[low:high]
             if kinds.count(_COMMAND) == len(kinds):
@@ -227,7 +227,7 @@ class Applier:
 
     def _apply_commands(self, frames: EntryFrames, low: int, high: int, span: _Span) -> Iterator[Reply | ReplyGroup]:
         """Apply the commands at the positions `low` to `high` - 1, or the first ones of them."""
-        application, sessions, payloads, audit = self._application, self.sessions, frames.payloads, self.audit
+        application, sessions, payloads, audit = self.application, self.sessions, frames.payloads, self.audit
         # One leader wrote the whole span, so its commands are all of one format.
         apply = application.apply_some if frames.kinds[low] == _COMMAND else application.apply_format_1
         while True:
@@ -269,7 +269,7 @@ class Applier:
         if known is not None:
             self.sessions.without_effect.add(index)
             return [known]
-        results, _ = self._application.apply_some(index, span.term, self.sessions.time, [payload], 0, 1)
+        results, _ = self.application.apply_some(index, span.term, self.sessions.time, [payload], 0, 1)
         if results:
             self.sessions.late(origin.session, number, results[0])
             self._count(index, results)
@@ -277,7 +277,7 @@ class Applier:
 
     def _count(self, first: Index, results: Sequence[Result]) -> None:
         """Note the outcomes of commands, some of which may have failed."""
-        application, sessions, start = self._application, self.sessions, first
+        application, sessions, start = self.application, self.sessions, first
         has_skipped = application.hooks._replog_has_skipped()
         for index, result in enumerate(results, first):
             if isinstance(result, CommandError):
@@ -293,20 +293,20 @@ class Applier:
         elif kind == EntryKind.SYSTEM:
             version = decode_cluster_version(payload, f"log entry {index}")
             if version is not None:
-                if self._application.cluster_version < VERSION_6 <= version:
+                if self.application.cluster_version < VERSION_6 <= version:
                     self.sessions.tally = Tally.after(index)  # until now each began at its own snapshot
-                if version > self._application.cluster_version:
-                    self._application.set_cluster_version(version, index)
+                if version > self.application.cluster_version:
+                    self.application.set_cluster_version(version, index)
             elif (floor := decode_recovery(payload)) is not None:
-                self._application.after_recovery(floor, index)
+                self.application.after_recovery(floor, index)
             elif payload == END_SESSIONS:
                 self.sessions.end_all()
             elif payload.startswith(VERSIONS):
-                self._application.announce(payload[len(VERSIONS) :])
+                self.application.announce(payload[len(VERSIONS) :])
             else:
                 self.sessions.change(decode_changes(payload))
         elif kind == EntryKind.NO_OP:
-            self._application.begin_term(term, index)
+            self.application.begin_term(term, index)
         self._advance(index)
         if kind == EntryKind.NO_OP:
             self.audit.after_term(term)

@@ -27,7 +27,7 @@ is retried (`replog.node.driver.disk_monitor`).
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -35,12 +35,15 @@ from replog.config import MIB, ClusterConfig, NodeConfig
 from replog.errors import DiskFull, ReplogError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
-from replog.replica.application import Application
+from replog.replica.agenda import Agenda
 from replog.replica.effects import Effect, Send
+from replog.replica.inputs import Inputs
 from replog.replica.memory import Memory
 from replog.replica.messages import LowSpace, Message, SnapshotChunk
-from replog.replica.snapshots.policy import Snapshots
-from replog.storage.repairs import RepairKind
+from replog.replica.state import ReplicatedState
+from replog.storage.data_directory import data_directory_of
+from replog.storage.interface import Storage
+from replog.storage.repairs import RepairJournal, RepairKind
 from replog.storage.space import DirectorySpace, Space
 from replog.types import EntryFrames, EntryKind, Index, NodeId, Term
 
@@ -59,18 +62,15 @@ class SpaceGuard:
         cluster: ClusterConfig,
         config: NodeConfig,
         core: RaftCore,
-        directory: DirectorySpace | None,
+        storage: Storage,
         memory: Memory,
-        snapshots: Snapshots,
-        application: Application,
-        *,
-        understands: Callable[[NodeId], bool],
-        report: Callable[[RepairKind, str], None],
+        state: ReplicatedState,
+        agenda: Agenda,
+        journal: RepairJournal,
     ) -> None:
-        """`directory` is None for a storage that does not measure its space.
-
-        `understands` says whether a peer knows `LowSpace`, and `report` takes a warning.
-        """
+        files = data_directory_of(storage)
+        self.understands: Callable[[NodeId], bool] = lambda _node: False
+        """Whether a peer knows `LowSpace`."""
         self.measured: Space | None = None
         self.memory = memory
         self.is_disk_low = False
@@ -85,11 +85,11 @@ class SpaceGuard:
         self._heartbeat_ticks = cluster.heartbeat_ticks
         self._patience_ticks = cluster.election_timeout_ticks_min
         self._core = core
-        self._directory = directory
-        self._snapshots = snapshots
-        self._application = application
-        self._understands = understands
-        self._report = report
+        self._directory = files.space if files else None
+        self._snapshots = state.snapshots
+        self._application = state.application
+        self._agenda = agenda
+        self._report = journal.report
         self._now_ticks = 0
         self._heartbeat_tick = 0
         self._surplus_bytes = math.inf
@@ -198,8 +198,14 @@ class SpaceGuard:
 
     # -- a follower -------------------------------------------------------------------------------
 
-    def fitting(self, messages: Sequence[Message]) -> list[Message]:
-        """`messages` without those for which there is no room. The leader resends them."""
+    def _screen(self, inputs: Inputs) -> Iterable[Effect]:
+        if self.is_tight:
+            inputs.messages = self._fitting(inputs.messages)
+            self._agenda.before_inputs.add(self._screen)
+        return ()
+
+    def _fitting(self, messages: Sequence[Message]) -> list[Message]:
+        """`messages` without those for which there is no space. The leader resends them."""
         kept, memory = [], self.memory
         for message in messages:
             if type(message) is AppendEntries and (entries := message.entries) is not None:
@@ -247,6 +253,8 @@ class SpaceGuard:
         self._measure()
         self.memory.measure(self._memory_needed())
         self.is_tight = min(self._surplus_bytes, self.memory.surplus_bytes) < _TIGHT_BYTES
+        if self.is_tight:
+            self._agenda.before_inputs.add(self._screen)
         self._low_peers = {
             node: tick for node, tick in self._low_peers.items() if now_ticks - tick <= self._patience_ticks
         }
@@ -262,7 +270,7 @@ class SpaceGuard:
             self._heartbeat_tick = now_ticks + self._heartbeat_ticks
             self._release_memory(applied_index)
         leader, term = self._core.leader, self._core.term
-        if self.is_low and (is_due or not was_low) and leader is not None and self._understands(leader):
+        if self.is_low and (is_due or not was_low) and leader is not None and self.understands(leader):
             yield Send([LowSpace(source=self._node_id, target=leader, term=term)])
         if self._directory is not None and self.measured is not None:
             yield from self._reclaim(self._directory, self.measured, applied_index)

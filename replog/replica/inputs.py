@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -59,23 +59,12 @@ class Inputs(Struct):
     wants_commits: bool = False
     """This node has waiters for the next commit."""
 
-    @property
-    def asks(self) -> bool:
-        """Whether there are requests other than proposals."""
-        return bool(self.reads or self.lease_reads or self.requests or self.changes or self.snapshot_requests)
+    def all_waiters(self) -> list[Waiter]:
+        paired = [each[1] for each in (*self.groups, *self.requests, *self.changes)]
+        return [*self.waiters, *self.reads, *self.lease_reads, *self.snapshot_requests, *paired]
 
     def __bool__(self) -> bool:
-        return bool(
-            self.ticks
-            or self.messages
-            or self.payloads
-            or self.groups
-            or self.reads
-            or self.lease_reads
-            or self.requests
-            or self.changes
-            or self.peers_lost
-            or self.peers_down
-            or self.snapshot_requests
-            or self.snapshots_done
-        )
+        return self != _NOTHING
+
+
+_NOTHING: Final = Inputs()

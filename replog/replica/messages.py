@@ -101,7 +101,7 @@ class LowSpace(PeerMessage, frozen=True, kw_only=True):
 
 
 class LeadershipRequest(PeerMessage, frozen=True, kw_only=True):
-    """A healthy follower asks to lead (`replog.replica.preferred_leader`). It is repeated."""
+    """A healthy follower asks to lead (`replog.replica.peers.preferred_leader`). It is repeated."""
 
     priority: int
 

@@ -16,14 +16,12 @@ from typing import Final
 from replog.config import NodeConfig
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
 from replog.raft.core import RaftCore
-from replog.replica.apply import Applier
-from replog.replica.clock import Clock
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail, Waiter
 from replog.replica.inputs import Group
 from replog.replica.log.entries import Entries
-from replog.replica.quarantine import Quarantine
 from replog.replica.sessions.format import Change, Operation, encode_changes
+from replog.replica.state import ReplicatedState
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
 
 _PAUSE_MS: Final = 1_000
@@ -31,14 +29,7 @@ _PAUSE_MS: Final = 1_000
 
 class Proposals:
     def __init__(
-        self,
-        config: NodeConfig,
-        core: RaftCore,
-        entries: Entries,
-        applier: Applier,
-        quarantine: Quarantine,
-        clock: Clock,
-        space: SpaceGuard,
+        self, config: NodeConfig, core: RaftCore, log: Entries, state: ReplicatedState, space: SpaceGuard
     ) -> None:
         self._unapplied_entries_max = config.unapplied_entries_max
         self._group_bytes_max = config.uncommitted_bytes_max
@@ -46,10 +37,10 @@ class Proposals:
         self._batch_bytes_max = config.append_bytes_max
         """The limit on groups that are merged into a batch, so that it fits one message."""
         self._core = core
-        self._entries = entries
-        self._applier = applier
-        self._quarantine = quarantine
-        self._clock = clock
+        self._entries = log
+        self._applier = state.applier
+        self._quarantine = state.quarantine
+        self._clock = log.clock
         self._space = space
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""

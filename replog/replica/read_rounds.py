@@ -12,28 +12,19 @@ from collections.abc import Iterable
 from replog.raft.core import RaftCore
 from replog.raft.messages import Heartbeat, HeartbeatReply
 from replog.replica.admission.admission import Admission
-from replog.replica.audit.auditor import Auditor
 from replog.replica.effects import Effect, Send, Waiter
-from replog.replica.pending import PendingReads
-from replog.replica.quarantine import Quarantine
+from replog.replica.state import ReplicatedState
 
 
 class ReadRounds:
-    def __init__(
-        self,
-        core: RaftCore,
-        pending: PendingReads,
-        auditor: Auditor,
-        admission: Admission,
-        quarantine: Quarantine,
-    ) -> None:
+    def __init__(self, core: RaftCore, state: ReplicatedState, admission: Admission) -> None:
         self.now_ticks = -1
         """`Inputs.now_ticks` of the last turn."""
         self._core = core
-        self._pending = pending
-        self._auditor = auditor
+        self._pending = state.reads
+        self._auditor = state.auditor
         self._admission = admission
-        self._quarantine = quarantine
+        self._quarantine = state.quarantine
 
     def begin(self, waiter: Waiter) -> Iterable[Effect] | None:
         """Start a read, like an item of `Inputs.reads`."""

@@ -16,7 +16,7 @@ from replog.replica.sessions.format import VERSIONS
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.interface import Recovered, Storage
-from replog.types import Entry, EntryKind, Index, Member, Membership, SnapshotWriter, Time
+from replog.types import Entry, EntryKind, Index, Member, Membership, SnapshotWriter
 
 _PREVIEW_BYTES: Final = 1 << 20
 
@@ -117,12 +117,6 @@ class _NullMachine(StateMachine):
 
     def restore(self, source: BinaryIO) -> None:
         raise NotImplementedError
-
-
-def newest_time(storage: Storage) -> Time:
-    """The cluster's clock at the end of the log; 0 if the log is empty."""
-    last = storage.last_index
-    return storage.read_frames(last, last, 1).origins[-1].time if last >= storage.first_index else 0
 
 
 def base_membership(cluster: ClusterConfig, found: Recovered) -> Membership:

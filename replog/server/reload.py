@@ -63,8 +63,7 @@ class Reloader:
         self._running = running
         configure_log(running)
         replica = self._node._group.started().replica
-        replica.snapshots.reconfigure(running.node)
-        replica._preferred_leader.reconfigure(running.node)
+        replica.reconfigure(running.node)
         if self._node._join_service is not None:
             self._node._join_service.accepts_joins = running.node.accept_joins
         if self._node._host is not None and isinstance(api := self._node._host.services, EtcdApi):

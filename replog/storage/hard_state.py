@@ -103,7 +103,7 @@ class StoredHardState:
     cluster_version: int = VERSION_2
     """No entry or snapshot in the directory has a higher one. Raised before either is written."""
     lease_promise_ms: int = 0
-    """No run has an outstanding promise that is longer (`replog.replica.peer_settings`)."""
+    """No run has an outstanding promise that is longer (`replog.replica.peers.settings`)."""
     led_term: Term = 0
     """A term that this incarnation has led; not necessarily the last one."""
     reclaimable: int = 0

@@ -6,7 +6,7 @@
 
 The logs of a stopped cluster may differ in length, so no entry can be appended to them offline.
 Nodes dial the addresses in this file instead, until a leader has committed them
-(`replog.replica.members`). Then the file is removed.
+(`replog.replica.peers.members`). Then the file is removed.
 """
 
 from __future__ import annotations

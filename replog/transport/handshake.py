@@ -84,7 +84,7 @@ class ReplicaHandshake:
         return self._admission.directories.expected(node)
 
     def on_disconnected(self, node: NodeId, /) -> None:
-        self._replica.announcer.disconnected(node)
+        self._replica.peers.announcer.disconnected(node)
 
     def reach(self) -> tuple[Term, Index]:
         core, found = self._replica.core, self._replica.storage.recovered
@@ -148,7 +148,7 @@ class ReplicaHandshake:
             if refused.field.startswith(OF_INITIAL_MEMBERS) and self.expected_incarnation(node) == peer.incarnation:
                 self._insisting.add(node)
         elif admission.refused_by(peer, refused.field):
-            self._replica.members.on_rejected(node, describe(refused))
+            self._replica.peers.members.on_rejected(node, describe(refused))
 
     # -- accepting --------------------------------------------------------------------------------
 
@@ -174,7 +174,7 @@ class ReplicaHandshake:
             elif refusal.field == "incarnation" and (testimony := version_4_peers.testimony_of(own)):
                 refused.testimony.CopyFrom(testimony)
             return refused
-        self._replica.announcer.version_seen(source, peer.version_max)
+        self._replica.peers.announcer.version_seen(source, peer.version_max)
         name = hello.state_machine[:NAME_CHARACTERS_MAX]
         self._on_peer(source, ClusterConfig.from_fingerprint(fingerprint), name, hello.commands)
         return None
@@ -187,7 +187,7 @@ class ReplicaHandshake:
     def _settings_conflict(self, hello: pb.Hello, fingerprint: str, own: Claim, peer: Claim) -> Refusal | None:
         # An older hard state does not record lease promises. A node without a log has made none.
         may_differ = min(peer.version_max, own.version_max) >= VERSION_4 and (
-            self._replica.announcer.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
+            self._replica.peers.announcer.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
         )
         if (conflict := settings_conflict(fingerprint, self._cluster.fingerprint(), may_differ=may_differ)) is not None:
             return conflict
@@ -206,7 +206,7 @@ class ReplicaHandshake:
         if not data:
             return None
         peer = check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach))
-        self._replica.sample_for(peer)
+        self._replica.peers.sample_for(peer)
         return peer
 
 

@@ -58,14 +58,14 @@ def test_a_rolling_restart_changes_settings_without_a_failed_write(change, caplo
                     await cluster.advance(0.5)
                     assert not writer.done(), writer.exception()
                 if name == "n1":
-                    assert cluster.nodes[name]._host._replica.peer_settings.differing == ["n2", "n3"]
+                    assert cluster.nodes[name]._host._replica.peers.settings.differing == ["n2", "n3"]
             is_done = True
             await writer
             for node in cluster.nodes.values():
                 await node.read_barrier()
                 assert len(node.state_machine) == written
-                assert node._host._replica.peer_settings.differing == []
-                assert node._host._replica.state_repair.divergences == 0
+                assert node._host._replica.peers.settings.differing == []
+                assert node._host._replica.state.repair.divergences == 0
 
     run(main(), seed=1)
 

@@ -1,4 +1,4 @@
-"""A state is never older than `Replica.fresh_tick` says, whatever clocks, disks and networks do."""
+"""A state is never older than its `fresh_tick` says, whatever clocks, disks and networks do."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ class Ages(Monitor):
         if committed_index > self.commits[-1][1]:
             self.commits.append((simulator.clock.now_us, committed_index))
         self.looks += 1
-        if replica.fresh_tick is not None:
+        if replica.state.fresh_tick is not None:
             self.known += 1
             tick_us = replica.config.cluster.tick_ms * MILLISECOND
             clock_rate = simulator.nodes[record.node].clock_rate
-            then_us = simulator.started_us[record.node] + replica.fresh_tick * tick_us / clock_rate
+            then_us = simulator.started_us[record.node] + replica.state.fresh_tick * tick_us / clock_rate
             wanted = self.commits[bisect_right(self.commits, (then_us, 2**63)) - 1][1]
             assert replica.applied_index >= wanted, (
-                f"{record.node} has {replica.applied_index}; {wanted} was committed at its tick {replica.fresh_tick}"
+                f"{record.node} has {replica.applied_index}; {wanted} was committed at its tick {replica.state.fresh_tick}"
             )
 
 

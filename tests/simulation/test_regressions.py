@@ -78,7 +78,7 @@ def snapshot_in_the_turn_that_commits_a_membership() -> None:
     node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:1")]), AdminRequest(""))
     simulator.seconds(0.2)
 
-    assert "n2" in node.replica.snapshot_meta.membership.nodes
+    assert "n2" in node.replica.state.snapshots.meta.membership.nodes
 
 
 def one_node_is_lost_and_another_has_a_torn_write() -> None:

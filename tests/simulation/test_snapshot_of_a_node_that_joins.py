@@ -39,7 +39,7 @@ def joined_before_its_first_membership(seed: int) -> Simulator | None:
 
 def newest_snapshot(node: SimulatedNode) -> SnapshotMeta | None:
     assert node.replica is not None
-    return node.replica.snapshot_meta
+    return node.replica.state.snapshots.meta
 
 
 def test_no_snapshot_is_taken_before_a_membership_is_known() -> None:

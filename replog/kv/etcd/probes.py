@@ -22,7 +22,7 @@ class _Check(NamedTuple):
 def _is_corrupt(api: Backend) -> bool:
     replica = api.group.started().replica
     has_alarm = any(kind == pb.CORRUPT for _, kind in api.alarms)
-    return has_alarm or bool(replica.corruption.problem) or replica.state_repair.wrong_since is not None
+    return has_alarm or bool(replica.corruption.problem) or replica.state.repair.wrong_since is not None
 
 
 CHECKS: Final[Mapping[str, _Check]] = {

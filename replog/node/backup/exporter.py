@@ -109,7 +109,7 @@ class Exporter:
 
         def check() -> bool:
             replica, last = self._replica, self._replica.applied_index
-            if timer is None or timer <= replica.application.sessions.time or replica.snapshots.index > base:
+            if timer is None or timer <= replica.application.sessions.time or replica.state.snapshots.index > base:
                 return False
             if not 0 < last - base < self._group.config.trailing_entries // 2:
                 return False
@@ -144,7 +144,7 @@ class Exporter:
         return EntryMark(term, digest, self._replica.nonce_of(term))
 
     def _usable_snapshot(self) -> SnapshotMeta | None:
-        meta = self._replica.snapshot_meta
+        meta = self._replica.state.snapshots.meta
         # A backup must not reach back before a restore or a recovery: those entries would get wrong
         # times, and could not be told from the backup of the former cluster.
         history = self._replica.core.membership.history

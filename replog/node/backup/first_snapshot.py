@@ -36,7 +36,7 @@ def first_snapshot(replica: Replica, blank: StateMachine) -> tuple[SnapshotMeta,
         for _ in applier.apply_some():
             raise AssertionError("no caller waits for these entries")
     application.snapshot(index).write(body)
-    meta, version = replica.snapshots.describe(index), application.cluster_version
+    meta, version = replica.state.snapshots.describe(index), application.cluster_version
     timeline = meta.timeline if version >= VERSION_5 else None
     meta = replace(
         meta, membership=applier.membership, cluster_version=version, timeline=timeline, size_bytes=body.tell()

@@ -465,7 +465,7 @@ class _Tenure:
         seconds_max = min(SNAPSHOT_SECONDS_MAX, self._config.backup_retention_seconds / 2)
         age_seconds = abs(time.time() - snapshot.unix_ms / 1000)  # a wrong clock may have dated it ahead
         is_overdue = self._needs_snapshot or len(log) >= LOG_FILES_PER_SNAPSHOT_MAX or age_seconds >= seconds_max
-        has_newer = self._group.started().replica.snapshots.index > snapshot.last_index
+        has_newer = self._group.started().replica.state.snapshots.index > snapshot.last_index
         if not is_overdue and not (has_newer and sum(part.size_bytes for part in log) >= snapshot.size_bytes):
             return
         async with self._exporter.export(fresh=is_overdue or self._needs_fresh, with_log=False) as export:

@@ -16,7 +16,7 @@ from typing import Final
 from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
-from replog.node.driver.waiters import fail, fail_inputs
+from replog.node.driver.waiters import fail
 from replog.replica.effects import Fail
 from replog.replica.replica import Replica
 from replog.storage.interface import Write
@@ -113,16 +113,15 @@ class DiskMonitor:
         if elapsed < cluster.election_timeout_ticks_min:
             if elapsed >= self._next_keepalive_ticks:
                 self._next_keepalive_ticks = elapsed + cluster.heartbeat_ticks
-                self._transport.send(self._replica.slow_disk.keepalive())
+                self._transport.send(self._replica.keepalive())
         elif not self.stalls:
             self.stalls = True
             self._inbox.admit(-1)
             self._successor = None
-            messages = self._replica.slow_disk.hand_over()
-            if messages:
-                self._successor = messages[0].target
-                logger.warning("%s: disk stalled; transferring leadership to %s", self._name, messages[0].target)
-                self._transport.send(messages)
+            if (message := self._replica.core.abdicate()) is not None:
+                self._successor = message.target
+                logger.warning("%s: disk stalled; transferring leadership to %s", self._name, message.target)
+                self._transport.send([message])
             self._send_away()
 
     def _send_away(self) -> None:
@@ -130,13 +129,13 @@ class DiskMonitor:
 
         Commands in the log have an unknown outcome; those still in the inbox were never appended.
         """
-        for effect in self._replica.slow_disk.fail_pending():
+        for effect in self._replica.fail_pending():
             self._fail(effect)
         asked = self._inbox.take_requests()
         self._fail(Fail(asked.waiters, self.not_leader(), asked.payloads))
         fail([group[1] for group in asked.groups], self.not_leader())
         asked.waiters, asked.groups = [], []
-        fail_inputs(asked, self.error())
+        fail(asked.all_waiters(), self.error())
 
     def not_leader(self) -> NotLeader:
         """The redirect for callers. A stalled leader names its chosen successor."""

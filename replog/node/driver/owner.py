@@ -24,7 +24,7 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.node.driver.ticker import Ticker
-from replog.node.driver.waiters import answer, fail, fail_inputs, resolve
+from replog.node.driver.waiters import answer, fail, resolve
 from replog.node.event_log import log_failure
 from replog.node.gate import Gate
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
@@ -92,7 +92,7 @@ class Owner:
         self._transport = transport
         self.persister = persister
         if replica.application.disk_machine is not None:
-            persister.is_flushing = lambda: replica.snapshots.is_writing
+            persister.is_flushing = lambda: replica.state.snapshots.is_writing
         cluster = replica.config.cluster
         node = replica.config.node
         target_seconds = cluster.heartbeat_ticks * cluster.tick_ms / 1000 / 2
@@ -199,8 +199,8 @@ class Owner:
         self.inbox.turn_bytes_max = self._turn_size.bytes
 
     def staleness_seconds(self) -> float:
-        """An upper bound on the age of the local state; see `Replica.fresh_tick`."""
-        fresh = self.replica.fresh_tick
+        """An upper bound on the age of the local state; see `ReplicatedState.fresh_tick`."""
+        fresh = self.replica.state.fresh_tick
         if fresh is None:
             return math.inf
         return (self.ticker.now_ticks() + 1 - fresh) * self.replica.config.cluster.tick_ms / 1000
@@ -378,8 +378,8 @@ class Owner:
             unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
             unknown.__cause__ = error
             fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)
-        fail_inputs(self._taken, error)
-        fail_inputs(self.inbox.close(), error)
+        fail(self._taken.all_waiters(), error)
+        fail(self.inbox.close().all_waiters(), error)
         self.gate.poll()
         if self.after_turn is not None:
             self.after_turn()

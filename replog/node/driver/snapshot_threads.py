@@ -62,9 +62,9 @@ class SnapshotThreads:
                 meta.index,
                 error,
             )
-            self._replica.restore_failed(error)
+            self._replica.state.quarantine.restore_error = error
             if isinstance(error, SnapshotDamaged):
-                self._replica.snapshots.streams.on_suspect()
+                self._replica.state.snapshots.streams.on_suspect()
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
         meta, failure = effect.meta, None
@@ -79,7 +79,7 @@ class SnapshotThreads:
             else:
                 _drop_tracebacks(error)
             is_logged = isinstance(error, StateMachineFailed | LocalFailure)
-            if self._replica.snapshots.last_error is None and not is_logged:  # once for each streak of failures
+            if self._replica.state.snapshots.last_error is None and not is_logged:  # once for each streak of failures
                 logger.warning(
                     "%s: the snapshot at %d could not be written and will be retried: %s", self._name, meta.index, error
                 )
@@ -94,7 +94,7 @@ class SnapshotThreads:
             failure = error
             if isinstance(error, LocalFailure):
                 self.local_failure = error
-        self._replica.snapshots.on_flushed(failure)
+        self._replica.state.snapshots.on_flushed(failure)
 
     async def settle(self) -> None:
         """Wait for snapshots that are being written."""

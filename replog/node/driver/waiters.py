@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from replog.client.futures import set_results
-from replog.errors import CommandFailed, ReplogError
+from replog.errors import CommandFailed
 from replog.replica.effects import Result, Waiter
-from replog.replica.inputs import Inputs
 from replog.statemachine import CommandError
 from replog.types import Refusal
 
@@ -40,14 +39,3 @@ def fail(waiters: Sequence[Waiter], error: Exception) -> None:
     for future in waiters:
         if not future.done():
             future.set_exception(error)
-
-
-def fail_inputs(inputs: Inputs, error: ReplogError) -> None:
-    """Fail the waiters of inputs that will never be processed."""
-    fail(inputs.waiters, error)
-    fail([group[1] for group in inputs.groups], error)
-    fail(inputs.reads, error)
-    fail(inputs.lease_reads, error)
-    fail([waiter for _, waiter in inputs.requests], error)
-    fail([waiter for _, waiter in inputs.changes], error)
-    fail(inputs.snapshot_requests, error)

@@ -74,7 +74,7 @@ class Feed:
             await self._group.running().gate.wait()
             owner = self._group.running()
             if since < owner.replica.applied_index:
-                page = self._pages.get(since) or self._keep(since, owner.replica.history.recent(since))
+                page = self._pages.get(since) or self._keep(since, owner.replica.state.history.recent(since))
                 return page if page is not None else await self._read(since, owner)
             if since > owner.replica.applied_index:
                 await self._catch_up(since)
@@ -108,7 +108,9 @@ class Feed:
                 page = await self._group.request(
                     Page,
                     None,
-                    lambda inputs, waiter: inputs.requests.append((lambda: owner.replica.history.read(since), waiter)),
+                    lambda inputs, waiter: inputs.requests.append(
+                        (lambda: owner.replica.state.history.read(since), waiter)
+                    ),
                 )
                 self._keep(since, page)
             return page

@@ -107,7 +107,7 @@ class Joiner:
         replica = self._replica
         member = replica.core.membership_at(replica.core.committed_index).members.get(self._config.node_id)
         is_committed = member is not None and member.incarnation == replica.storage.recovered.incarnation
-        is_removed = replica.members.removed and not replica.members.rejection  # by its own log
+        is_removed = replica.peers.members.removed and not replica.peers.members.rejection  # by its own log
         return _has_data(replica) and (self._record == NO_RECORD or self._is_confirmed or is_committed or is_removed)
 
     # -- for the service --------------------------------------------------------------------------
@@ -125,7 +125,7 @@ class Joiner:
             address=self._address(),
             settings=cluster.fingerprint(),
             state_machine=machine_name(self._group.state_machine),
-            cluster_version_max=replica.announcer.supported_version(),
+            cluster_version_max=replica.peers.announcer.supported_version(),
             knows_cluster=knows_cluster,
             term=replica.core.term,
             leader_address=self._address() if replica.core.is_leader else replica.not_leader().address or "",

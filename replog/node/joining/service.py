@@ -110,7 +110,7 @@ class JoinService:
             joiner,
             self._joiner.profile(),
             replica.core.membership,
-            required_version=replica.announcer.required_version(),
+            required_version=replica.peers.announcer.required_version(),
             is_open=self.accepts_joins,
         )
         if refusal:

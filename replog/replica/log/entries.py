@@ -1,4 +1,4 @@
-"""Encodes log entries, and fetches them from the cache or from disk."""
+"""`Entries`: the replica's log. It encodes entries, and fetches them from the cache or the disk."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from collections.abc import Callable, Iterator, Sequence
 from msgspec.structs import replace
 
 from replog.codec import encode_membership
-from replog.config import NodeConfig
+from replog.config import ClusterConfig, NodeConfig
 from replog.errors import Unavailable, WalError
 from replog.raft.messages import AppendEntries, CoreMessage, EntryRange
 from replog.raft.ready import EntriesToWrite, Ready
-from replog.replica.clock import Clock
+from replog.replica.clock import Clock, grace_ms
 from replog.replica.log.entry_cache import EntryCache
+from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import Message
 from replog.storage.batches import join
 from replog.storage.entry_frames import memberships_in
 from replog.storage.interface import FrameCodec, Storage, Write
-from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term
+from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term, Time
 
 _JOINED_BYTES_MAX = 32 * 1024
 """Batches up to this total size are joined into one message."""
@@ -33,11 +34,17 @@ class EntriesUnreadable(Unavailable):
 class Entries:
     """Invariant after each turn: the cache is empty, or ends at the core's last index."""
 
-    def __init__(self, config: NodeConfig, storage: Storage, frame_codec: FrameCodec, clock: Clock) -> None:
+    def __init__(
+        self, cluster: ClusterConfig, config: NodeConfig, storage: Storage, codec: FrameCodec, state_time: Time = 0
+    ) -> None:
+        self.storage = storage
+        self.codec = codec
+        last = storage.last_index
+        self.recovered_time = storage.read_frames(last, last, 1).origins[-1].time if last >= storage.first_index else 0
+        """The cluster time at the end of the log, when it was opened."""
+        self.clock = Clock(self.recovered_time, state_time, grace_ms=grace_ms(cluster))
+        self.timeline = LogTimeline(storage)
         self._append_bytes_max = config.append_bytes_max
-        self._storage = storage
-        self._frame_codec = frame_codec
-        self._clock = clock
         self._cache = EntryCache(config.cache_bytes)
         self.begin_term: Callable[[Term], bytes] = lambda _term: b""
         """Returns the payload of this node's first entry as the leader of a term."""
@@ -48,7 +55,7 @@ class Entries:
         self, first_index: Index, term: Term, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS
     ) -> EntryFrames:
         """Frame and checksum a batch. This happens once, on the leader."""
-        return self._frame_codec.encode(first_index, term, kind, payloads, self._clock.now(term), numbers)
+        return self.codec.encode(first_index, term, kind, payloads, self.clock.now(term), numbers)
 
     def prepare_write(self, ready: Ready) -> Write | None:
         """The `Write` for `ready`, or None if it has nothing to persist.
@@ -64,18 +71,20 @@ class Entries:
         frames = [self._frames_of(entries) for entries in ready.entries]
         for batch in frames:
             self.appended(batch)
-        return Write(
+        write = Write(
             hard_state=ready.hard_state,
             install=ready.snapshot,
             discard_from=ready.discard_from,
             frames=frames,
             will_be_read=2 * self._cache.size_bytes > self._cache.bytes_max,
         )
+        self.timeline.follow(write)
+        return write
 
     def appended(self, frames: EntryFrames) -> None:
         """Cache a batch that was appended to the log, or is about to be."""
         self._cache.append(frames)
-        self._clock.ends_with(frames.origins[-1].time)
+        self.clock.ends_with(frames.origins[-1].time)
 
     def _frames_of(self, entries: EntriesToWrite) -> EntryFrames:
         if entries.frames is None:
@@ -158,7 +167,7 @@ class Entries:
     def read(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
         """As `Storage.read_frames`, but raises `EntriesUnreadable` for what can be repaired."""
         try:
-            return self._storage.read_frames(first, last, bytes_max)
+            return self.storage.read_frames(first, last, bytes_max)
         except WalError as error:
             if not self.is_corrupt(first):
                 raise
@@ -174,19 +183,19 @@ class Entries:
         A state machine may keep the cache's payload objects, so memory corruption in its state may
         affect them too.
         """
-        self._cache.evict(self._storage.last_index, 0)
+        self._cache.evict(self.storage.last_index, 0)
 
     def release(self, upto: Index) -> None:
         """Shrink the cache, because no entries up to `upto` are known to be needed.
 
         Reusing recently freed memory is much faster than touching new pages.
         """
-        self._cache.evict(min(upto, self._storage.last_index), _UNNEEDED_BYTES_MAX)
+        self._cache.evict(min(upto, self.storage.last_index), _UNNEEDED_BYTES_MAX)
 
     def evict(self) -> None:
         """Enforce the cache's limit. Only persisted entries are evicted, applied or not."""
         if self._cache.is_too_full():
-            self._cache.evict(self._storage.last_index)
+            self._cache.evict(self.storage.last_index)
 
 
 def split(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:

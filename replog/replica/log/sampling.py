@@ -17,8 +17,7 @@ from replog.history import Presence, Stamp
 from replog.raft.core import RaftCore
 from replog.replica.claims import SAMPLE_ENTRIES_MAX, Claim, Sample
 from replog.replica.log.entries import Entries
-from replog.replica.log.timeline import LogTimeline
-from replog.storage.interface import FrameCodec, Storage
+from replog.storage.data_directory import data_directory_of
 from replog.types import EntryFrames, Index, Term
 
 _BYTES_MAX: Final = 64 * 1024
@@ -34,15 +33,13 @@ def checksum(entry: EntryFrames) -> int:
 class Sampler:
     """It is used during handshakes too, and so possibly while another thread writes the log."""
 
-    def __init__(
-        self, core: RaftCore, timeline: LogTimeline, entries: Entries, codec: FrameCodec, storage: Storage | None
-    ) -> None:
-        """Without a `storage` that can be read during a write, only cached entries are sampled."""
+    def __init__(self, core: RaftCore, log: Entries) -> None:
         self._core = core
-        self._timeline = timeline
-        self._entries = entries
-        self._codec = codec
-        self._storage = storage
+        self._timeline = log.timeline
+        self._entries = log
+        self._codec = log.codec
+        self._storage = log.storage if data_directory_of(log.storage) else None
+        """Any other cannot be read during a write, so only its cached entries are sampled."""
         self._kept: dict[tuple[Term, Stamp], Sample] = {}
         """Large samples, since a refused peer keeps dialling. They hold for the current term."""
 

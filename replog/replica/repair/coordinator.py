@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
-from replog.replica.apply import Applier
+from replog.replica.agenda import Agenda
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.messages import RepairReply, RepairRequest
-from replog.replica.quarantine import Quarantine
+from replog.replica.peers.peers import Peers
 from replog.replica.repair.disposal import Disposal
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.holes import Holes
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.rebuild import Rebuild
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
-from replog.replica.snapshots.policy import Snapshots
-from replog.replica.snapshots.restorer import Restorer
+from replog.replica.state import ReplicatedState
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import FrameCodec, Storage, Write
+from replog.storage.interface import Write
 from replog.storage.repair_steps import RewriteHardState, SetAside
 from replog.storage.repairs import RepairJournal, RepairKind
 from replog.text.loggers import named_logger
@@ -44,27 +43,24 @@ class CorruptionRepair:
         node_id: NodeId,
         cluster: ClusterConfig,
         core: RaftCore,
-        storage: Storage,
-        codec: FrameCodec,
-        entries: Entries,
-        applier: Applier,
-        snapshots: Snapshots,
-        restorer: Restorer,
-        quarantine: Quarantine,
+        log: Entries,
+        state: ReplicatedState,
+        peers: Peers,
+        agenda: Agenda,
         journal: RepairJournal,
-        understands: Callable[[NodeId], bool],
-        hard_state_problem: Callable[[], str],
     ) -> None:
-        """`understands` says whether a peer is connected and knows the repair messages."""
-        self._hard_state_problem = hard_state_problem
+        storage, applier, snapshots, quarantine = log.storage, state.applier, state.snapshots, state.quarantine
+        self._agenda = agenda
+        self._hard_state_problem = peers.admission.readmission.problem
         files = data_directory_of(storage)
         self.repairer = files.repairer if files else None
         self._salvages = self.repairer.salvages if self.repairer is not None else []
         self._replaced = self.repairer.replaced if self.repairer is not None else []
         self.is_rebuilding = bool(self._salvages)
         """The log was split at the start, and still lacks entries that it had."""
-        self.is_due = self.is_rebuilding
-        """`run` has work to do."""
+        if self.is_rebuilding:
+            agenda.before_inputs.add(self._screen)
+            self._schedule()
         self.problem = ""
         """Names what cannot be repaired; empty if there is nothing."""
         self.scrubs = 0
@@ -81,7 +77,7 @@ class CorruptionRepair:
         self._requests: dict[NodeId, RepairRequest] = {}
         self._replies: list[RepairReply] = []
         self._findings: list[CorruptSnapshot | CorruptHardState] = []
-        self._donor = Donor(core, entries, self._salvages)
+        self._donor = Donor(core, log, self._salvages)
         self._replace_from: Index = 0
         """The index of a corrupt snapshot that has not been replaced yet, or 0."""
         self._parts: tuple[SnapshotFetch, Holes, Rebuild] | None = None
@@ -89,13 +85,13 @@ class CorruptionRepair:
             return
 
         def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
-            return storage.recovered.cluster_version >= VERSION_4 or understands(node)
+            return storage.recovered.cluster_version >= VERSION_4 or peers.knows_version_4(node)
 
         def new_inquiry() -> Inquiry:
-            return Inquiry(node_id, core, codec, cluster, self._now_ticks, may_ask)
+            return Inquiry(node_id, core, log.codec, cluster, self._now_ticks, may_ask)
 
         report: Callable[[RepairKind, str], None] = journal.report
-        fetch = SnapshotFetch(node_id, core, self.repairer, snapshots, restorer)
+        fetch = SnapshotFetch(node_id, core, self.repairer, state)
         holes = Holes(core, storage, self.repairer, applier, snapshots, self._donor, new_inquiry, fetch, report)
         rebuild = Rebuild(node_id, core, self._salvages, self._replaced, self._donor, new_inquiry(), fetch, report)
         self._parts = (fetch, holes, rebuild)
@@ -104,7 +100,7 @@ class CorruptionRepair:
             node_id, core, storage, self._salvages, self._replaced, self._donor, retry_ticks, may_ask, report
         )
         self._applier = applier
-        entries.is_corrupt = self._is_corrupt
+        log.is_corrupt = self._is_corrupt
         if self.repairer.skipped_snapshot_index > snapshots.index:
             self._replace_from = self.repairer.skipped_snapshot_index
         self._is_state_missing = quarantine.restore_error is not None
@@ -135,7 +131,7 @@ class CorruptionRepair:
             self._parts[1].suspects.add(finding.first)
         else:
             self._findings.append(finding)
-        self.is_due = True
+        self._schedule()
 
     def _is_corrupt(self, index: Index) -> bool:
         """Whether corruption explains why reading the entry `index` has failed."""
@@ -154,31 +150,40 @@ class CorruptionRepair:
             self._requests[message.source] = message
         elif (self.is_active or self._replaced) and message.context == core.process_run:
             self._replies.append(message)
-        self.is_due = True
+        self._schedule()
 
     def snapshot_arrived(self, meta: SnapshotMeta) -> None:
         if self._parts is not None and self._parts[0].index:
-            self._parts[0].arrived, self.is_due = meta, True
+            self._parts[0].arrived = meta
+            self._schedule()
 
-    def screen(self, inputs: Inputs) -> None:
+    def _screen(self, inputs: Inputs) -> Iterable[Effect]:
         """While rebuilding: note who calls, and drop the appends that the repair makes needless."""
         assert self._parts is not None
+        if not self.is_rebuilding:
+            return ()
+        self._agenda.before_inputs.add(self._screen)
         rebuild = self._parts[2]
         rebuild.inquiry.callers.update(message.source for message in inputs.messages)
         if rebuild.holds_back_appends(inputs.now_ticks):
             inputs.messages = [message for message in inputs.messages if type(message) is not AppendEntries]
+        return ()
 
     def tick(self) -> None:
         if self._core.is_leader:
             self._led_term = self._core.term
         is_stuck = bool(self.problem or self._hard_state_problem())
-        self.is_due = self.is_due or bool(self.snapshot_wanted or self._replaced) or self.is_active or is_stuck
+        if self.snapshot_wanted or self._replaced or self.is_active or is_stuck:
+            self._schedule()
 
     # -- a turn --
 
-    def run(self, now_ticks: int) -> Iterator[Effect]:
+    def _schedule(self) -> None:
+        self._agenda.after_writes.add(self._run)
+
+    def _run(self, inputs: Inputs) -> Iterator[Effect]:
         """Answer peers and advance the repairs. The core must have no `Ready`, and may get one."""
-        self.is_due, self._now_ticks = False, now_ticks
+        self._now_ticks = now_ticks = inputs.now_ticks
         requests, self._requests = self._requests, {}
         if requests:
             yield Send([self._answer(request) for request in requests.values()])
@@ -188,17 +193,19 @@ class CorruptionRepair:
         fetch.expire(now_ticks)
         if fetch.arrived is not None:
             yield from fetch.adopt()
-            self.is_due = True
+            self._schedule()
             return
         replies, self._replies = self._replies, []
         yield from self._repair_files(fetch)
         if holes.suspects:
             yield from holes.step(replies, now_ticks)
-            self.is_due |= holes.has_progressed
+            if holes.has_progressed:
+                self._schedule()
         if self.is_rebuilding:
             yield from rebuild.step(replies, now_ticks)
             self.is_rebuilding = bool(self._salvages)
-            self.is_due |= rebuild.has_progressed
+            if rebuild.has_progressed:
+                self._schedule()
         if self._replaced and not self.is_rebuilding:
             yield from self._disposal.step(replies, now_ticks)
             if not (self._replaced or self._salvages or self._disposal.is_in_doubt):

@@ -11,8 +11,7 @@ from typing import Final
 from replog.raft.core import RaftCore
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.messages import SnapshotRequest
-from replog.replica.snapshots.policy import Snapshots
-from replog.replica.snapshots.restorer import Restorer
+from replog.replica.state import ReplicatedState
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.interface import Write
 from replog.storage.repair_steps import PublishReceived
@@ -27,9 +26,7 @@ _ASKS_IN_VAIN_MAX: Final = 8
 class SnapshotFetch:
     """Call `want` on every tick for as long as a snapshot is needed."""
 
-    def __init__(
-        self, node_id: NodeId, core: RaftCore, repairer: Repairer, snapshots: Snapshots, restorer: Restorer
-    ) -> None:
+    def __init__(self, node_id: NodeId, core: RaftCore, repairer: Repairer, state: ReplicatedState) -> None:
         self.index: Index = 0
         """The lowest index of a useful snapshot, or 0 if none is wanted."""
         self.arrived: SnapshotMeta | None = None
@@ -37,8 +34,8 @@ class SnapshotFetch:
         self._node_id = node_id
         self._core = core
         self._repairer = repairer
-        self._snapshots = snapshots
-        self._restorer = restorer
+        self._snapshots = state.snapshots
+        self._state = state
         self._asked_tick = -_ASK_TICKS
         self._asks_in_vain = 0
         self._chunks_received = 0
@@ -75,5 +72,5 @@ class SnapshotFetch:
             core.adopt_snapshot(meta)
         elif meta.index + 1 >= core.first_index:
             yield Persist(Write(repair=PublishReceived(meta)))
-            yield from self._restorer.installed(meta)
+            yield from self._state.installed(meta)
             core.compacted(core.first_index, meta)

@@ -7,19 +7,17 @@ from functools import partial
 from typing import BinaryIO, Final
 
 from replog.cluster_version import VERSION_4, VERSION_5
-from replog.config import MIB, NodeConfig
+from replog.config import MIB, ClusterConfig, NodeConfig
 from replog.errors import LocalFailure, StateMachineFailed, StorageError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
-from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
-from replog.replica.log.timeline import LogTimeline
-from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
+from replog.replica.log.entries import Entries
+from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
 from replog.replica.quarantine import Quarantine
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
-from replog.storage.interface import Storage
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 
 RETRY_TICKS: Final = 50
@@ -47,17 +45,15 @@ class Snapshots:
 
     def __init__(
         self,
+        cluster: ClusterConfig,
         config: NodeConfig,
         core: RaftCore,
-        storage: Storage,
-        application: Application,
+        log: Entries,
         applier: Applier,
         quarantine: Quarantine,
-        timeline: LogTimeline,
         auditor: Auditor,
-        *,
-        tick_seconds: float,
     ) -> None:
+        storage, tick_seconds = log.storage, cluster.tick_ms / 1000
         self.meta = storage.recovered.snapshot
         """The newest durable snapshot."""
         self._lost: SnapshotMeta | None = None
@@ -68,10 +64,10 @@ class Snapshots:
         self._config = config
         self._core = core
         self._storage = storage
-        self._application = application
+        self._application = applier.application
         self._applier = applier
         self._quarantine = quarantine
-        self._timeline = timeline
+        self._timeline = log.timeline
         self._auditor = auditor
         self.is_writing = False
         """A snapshot is being written."""
@@ -436,7 +432,7 @@ class Snapshots:
         self._installs, self._requests = {}, {}
         yield from self.start([each for each in installs if core.is_leader and each.term == core.term])
         for request in requests:
-            yield from self.receive(request, committed_index=core.committed_index, arrived=[])
+            yield from self.receive(request)
 
     def tick(self) -> Iterator[Effect]:
         core = self._core
@@ -460,30 +456,16 @@ class Snapshots:
             core.snapshot_failed(target)
         yield from _send(outcome.messages)
 
-    # -- receiving --------------------------------------------------------------------------------
-
-    def receive(
-        self,
-        message: SnapshotChunk | SnapshotChunkReply | SnapshotRequest,
-        *,
-        committed_index: Index,
-        arrived: list[SnapshotChunk],
-    ) -> Iterator[Effect]:
-        """Handle a snapshot message. A completed snapshot's last chunk is added to `arrived`.
-
-        A snapshot at or before `committed_index` is refused.
-        """
+    def receive(self, message: SnapshotChunkReply | SnapshotRequest) -> Iterator[Effect]:
         core = self._core
         if isinstance(message, SnapshotRequest):
             yield from self._take_for(message)
-        outcome = self.streams.receive(message, committed_index=committed_index, term=core.term)
+        outcome = self.streams.receive(message, committed_index=core.committed_index, term=core.term)
         yield from _send(outcome.messages)
         if outcome.sent is not None:
             core.snapshot_sent(*outcome.sent)
         for target in outcome.failed:
             core.snapshot_failed(target)
-        if outcome.arrived is not None:
-            arrived.append(outcome.arrived)
 
     def _take_for(self, request: SnapshotRequest) -> Iterator[Effect]:
         """Take a snapshot if the newest one is of no use to the peer."""

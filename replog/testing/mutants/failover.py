@@ -195,7 +195,7 @@ FAILOVER: tuple[Mutant, ...] = (
 
 # --- Leases while the nodes' timers differ
 
-_SETTINGS: Final = "replog.replica.peer_settings"
+_SETTINGS: Final = "replog.replica.peers.settings"
 _LONG_TICKS: Final = 200
 _SHORT_TICKS: Final = 15
 _STEP_SECONDS: Final = 0.02
@@ -272,7 +272,7 @@ SETTINGS: tuple[Mutant, ...] = (
     Mutant(
         name="shorter lease promise recorded early",
         breaks="a second restart ends the longer promise of the run before",
-        edits=(Edit(_SETTINGS, "PeerSettings.tick", "0 < self._earlier_promise_ticks <= now_ticks", "True"),),
+        edits=(Edit(_SETTINGS, "PeerSettings.__init__", "_record_promise, promise_ends", "_record_promise"),),
         kills=_SHRINKING,
     ),
 )

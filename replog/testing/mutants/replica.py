@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from replog.node.driver.owner import Owner
-from replog.replica.guards.slow_disk import SlowDisk
+from replog.replica.replica import Replica
 from replog.replica.sessions.format import Change, Operation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.testing.mutants.kills import Scenario, Seed
@@ -207,7 +207,7 @@ SESSIONS: tuple[Mutant, ...] = (
 
 # --- Reads after a restart, and the clock during an outage
 
-_FLOOR: Final = "replog.replica.guards.read_floor"
+_FLOOR: Final = "replog.replica.read_floor"
 
 READS: tuple[Mutant, ...] = (
     Mutant(
@@ -297,8 +297,8 @@ OWNER: tuple[Mutant, ...] = (
         breaks="heartbeats during a slow sync carry the leader's commit index to any follower",
         edits=(
             Edit(
-                SlowDisk.__module__,
-                "SlowDisk.keepalive",
+                Replica.__module__,
+                "Replica.keepalive",
                 "min(peer.match_index, status.committed_index)",
                 "status.committed_index",
             ),

@@ -235,7 +235,7 @@ class NeverBack(Property):
     def on_apply(self, record: NodeRecord, replica: Replica, before: Index, after: Index) -> None:
         if after < before:
             self.broken(f"{record.node} moved its applied index back from {before} to {after}")
-        snapshot = replica.snapshot_meta.index if replica.snapshot_meta is not None else 0
+        snapshot = replica.state.snapshots.meta.index if replica.state.snapshots.meta is not None else 0
         purged = replica.core.first_index - 1
         if not purged <= snapshot <= after <= replica.core.committed_index:
             self.broken(
@@ -727,7 +727,7 @@ class AgreedVersion(Property):
             self.broken(f"{record.node} applies cluster version {version}, which its hard state does not record")
 
     def on_step(self, record: NodeRecord, replica: Replica) -> None:
-        record.supported_version = replica.announcer.supported_version()
+        record.supported_version = replica.peers.announcer.supported_version()
 
 
 SAFETY = tuple(Property.__subclasses__())

@@ -234,7 +234,7 @@ class SimulatedNode:
         record.committed_index, record.applied_index = replica.core.committed_index, replica.applied_index
         record.incarnation = found.incarnation
         record.match_seen = {}
-        record.supported_version = replica.announcer.supported_version()
+        record.supported_version = replica.peers.announcer.supported_version()
         world.disconnect(self.node)
         self.replica, self.machine = replica, machine
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
@@ -366,7 +366,7 @@ class SimulatedNode:
             raise PowerCut
 
     def _restored(self, replica: Replica, meta: SnapshotMeta) -> None:
-        error = replica.quarantine.restore_error
+        error = replica.state.quarantine.restore_error
         if error is None:
             self.world.check_restored(self.node, meta.index, replica.application)
             self.world.coverage.add("snapshots installed")
@@ -402,9 +402,9 @@ class SimulatedNode:
                 return
             replica.admission.directories.seen[message.source] = incarnation
             if (source := self.world.nodes.get(message.source)) is not None:
-                replica.peer_settings.seen(message.source, source.config.cluster)
+                replica.peers.settings.seen(message.source, source.config.cluster)
             if sender is not None:
-                own = replica.announcer
+                own = replica.peers.announcer
                 if any(
                     one.supported_version() < other.required_version() for one, other in ((own, sender), (sender, own))
                 ):
@@ -425,7 +425,7 @@ class SimulatedNode:
         """The process of `peer` has ended, and its connection with it."""
         if self.replica is not None:
             self._met = {meeting for meeting in self._met if meeting[0] != peer}
-            self.replica.announcer.disconnected(peer)
+            self.replica.peers.announcer.disconnected(peer)
 
     def peer_lost(self, peer: NodeId) -> None:
         if self.replica is not None:

@@ -294,7 +294,7 @@ class Simulator:
             f"{self.clock.now_us}{message.source}{message.target}{kind}{message.term}".encode(), self.digest
         )
         source = self.nodes.get(message.source)
-        sender = source.replica.announcer if source is not None and source.replica is not None else None
+        sender = source.replica.peers.announcer if source is not None and source.replica is not None else None
         target.receive(self._pass_on(message), source.record.incarnation if source is not None else 0, sender)
 
     def disconnect(self, node: NodeId) -> None:

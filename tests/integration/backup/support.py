@@ -78,7 +78,7 @@ async def a_moment():
 
 def pass_time(node, seconds):
     """Advance the cluster time of a leader."""
-    node._group.started().replica._clock._now_ms += round(1000 * seconds)
+    node._group.started().replica.log.clock._now_ms += round(1000 * seconds)
 
 
 def real_node(directory, **settings):

@@ -6,11 +6,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from replog.replica.snapshots.restorer import Restorer
 
 from replog.replica.application import Application
 from replog.replica.audit.trust import _Sweep
 from replog.replica.messages import Doubt, Point
-from replog.replica.snapshots.restorer import Restorer
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants.planting import Edit, Mutant, planted
@@ -183,7 +183,7 @@ async def test_a_copy_of_a_sampled_database_is_confirmed_only_as_a_whole(monkeyp
         await asyncio.sleep(60)
         assert [await cluster.total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
         cluster.tamper(corrupt, 3)
-        trust = cluster.nodes[absent]._group.owner.replica.auditor.trust
+        trust = cluster.nodes[absent]._group.owner.replica.state.auditor.trust
         await until(lambda: trust.doubt is Doubt.NONE, "it is repaired and confirmed", seconds=120)
         assert await cluster.totals() == {3}
 
@@ -233,7 +233,7 @@ async def test_a_repaired_node_votes_again(kind):
             await whole(cluster)
             cluster.tamper(name, 99)
             await cluster.add(0)
-            await until(lambda name=name: cluster.nodes[name]._group.owner.replica.state_repair.repaired, "repaired")
+            await until(lambda name=name: cluster.nodes[name]._group.owner.replica.state.repair.repaired, "repaired")
             await asyncio.sleep(3)
         assert await cluster.totals() == {0}
 

@@ -201,7 +201,7 @@ async def test_if_every_voter_was_outvoted_the_cluster_does_not_wait_for_a_repai
         await whole(cluster)
         index = await cluster.add(7)
         for name, node in cluster.nodes.items():
-            node._group.owner.replica.auditor.trust.outvoted(index, tuple(set(cluster.names) - {name}))
+            node._group.owner.replica.state.auditor.trust.outvoted(index, tuple(set(cluster.names) - {name}))
         await asyncio.sleep(5)
         await whole(cluster)
         assert await cluster.totals() == {7}

@@ -7,9 +7,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from replog.replica.snapshots.restorer import Restorer
 
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.snapshots.restorer import Restorer
 from replog.restore import plan_restore, restore_node
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.replaced import ReplacedStates
@@ -47,7 +47,7 @@ async def kept_total(cluster, name, file):
 
 
 def repaired(cluster, name):
-    return cluster.nodes[name]._group.owner.replica.state_repair.repaired
+    return cluster.nodes[name]._group.owner.replica.state.repair.repaired
 
 
 async def the_others_have_compacted_what_only_the_leader_applied(kind=as_object):
@@ -233,7 +233,7 @@ async def test_a_state_that_cannot_be_kept_is_repaired_with_a_warning(cause, mon
         assert "could not keep the state" in caplog.text
 
 
-_KEEPER, _AUDITOR = "replog.replica.keeper", "replog.replica.audit.auditor"
+_KEEPER, _AUDITOR = "replog.replica.repair.receiver", "replog.replica.audit.auditor"
 
 
 @pytest.mark.long
@@ -245,10 +245,10 @@ _KEEPER, _AUDITOR = "replog.replica.keeper", "replog.replica.audit.auditor"
             Edit(_AUDITOR, "Auditor.reason_to_keep", "return Reason.UNCOMPARED", "pass"),
         ),
         (the_only_peer_is_corrupt, Edit(_AUDITOR, "Auditor.reason_to_keep", "trust.has_other_majority", "True")),
-        (the_node_dies_in_its_repair, Edit(_KEEPER, "Keeper.before_copy", "files.has(reason)", "False")),
+        (the_node_dies_in_its_repair, Edit(_KEEPER, "SnapshotReceiver._keep_state", "files.has(reason)", "False")),
         (
             the_node_dies_after_the_checkpoint_of_a_wrong_replay,
-            Edit(_KEEPER, "Keeper.before_copy", "self._repair.outvoted(", "self._repair.diverged("),
+            Edit(_KEEPER, "SnapshotReceiver._keep_state", "repair.outvoted(", "repair.diverged("),
         ),
     ],
 )

@@ -321,8 +321,8 @@ _AUDIT = "replog.replica.audit"
         (
             only_the_leader_has_applied_it,
             Edit(
-                "replog.replica.replica",
-                "Replica._apply_some",
+                "replog.replica.state",
+                "ReplicatedState.apply_some",
                 "(replies or self.application.is_durable)",
                 "False",
             ),

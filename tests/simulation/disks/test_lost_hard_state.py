@@ -170,7 +170,7 @@ def test_the_scenario_finds_a_salvage_that_is_not_sealed():
         "replog.storage.lost_hard_state", "replace_hard_state", "log, SalvagePlan(", "log, survey.plan or SalvagePlan("
     )
     # Otherwise the nodes disconnect as soon as their repaired logs record the old incarnations.
-    without_recheck = Edit("replog.replica.members", "Members.announce", "seen.get(node, number)", "number")
+    without_recheck = Edit("replog.replica.peers.members", "Members.announce", "seen.get(node, number)", "number")
     with (
         planted(Mutant(name="salvage", breaks="", edits=(edit, without_recheck), kills=())),
         pytest.raises(AssertionError, match="voted"),

@@ -9,7 +9,7 @@ from tests.simulation.disks.support import cluster_of, until, virtual, whole
 
 def lose_states(cluster, names):
     for name in names:
-        cluster.nodes[name]._group.owner.replica.quarantine.await_snapshot("the state is missing")
+        cluster.nodes[name]._group.owner.replica.state.quarantine.await_snapshot("the state is missing")
 
 
 @virtual

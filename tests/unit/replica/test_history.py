@@ -25,7 +25,7 @@ def follow(node: LocalNode, since: Index = 0) -> list[bytes]:
     """All commands behind `since`, by as many pages as it takes."""
     commands: list[bytes] = []
     while since < node.replica.applied_index:
-        page = node.replica.history.read(since)
+        page = node.replica.state.history.read(since)
         assert page.upto > since
         assert sum(len(each.payload) for each in page.commands[:-1]) <= PAGE_BYTES_MAX
         assert len(page.commands) <= PAGE_COMMANDS_MAX
@@ -95,7 +95,7 @@ def test_pages_are_bounded_and_leave_nothing_out_from_memory_and_from_the_disk(c
     cluster.propose("n1", *large)
 
     assert follow(node) == small + large
-    assert (node.replica.history.recent(0) is None) == (cache_bytes == 1)
+    assert (node.replica.state.history.recent(0) is None) == (cache_bytes == 1)
 
 
 def test_history_that_a_snapshot_has_replaced_is_refused_with_where_to_go_on() -> None:
@@ -107,7 +107,7 @@ def test_history_that_a_snapshot_has_replaced_is_refused_with_where_to_go_on() -
         cluster.stabilize()
 
     with pytest.raises(HistoryCompacted, match="read_with_index") as refused:
-        node.replica.history.read(0)
+        node.replica.state.history.read(0)
 
     assert follow(node, refused.value.oldest) == [b"d"]
 
@@ -135,7 +135,7 @@ def test_ranges_forget_the_oldest_and_say_so(monkeypatch: pytest.MonkeyPatch) ->
 def test_entries_stay_in_memory_while_a_follower_lacks_them_and_not_longer() -> None:
     cluster = LocalCluster()
     cluster.elect()
-    history, since = cluster["n1"].replica.history, cluster["n1"].replica.applied_index
+    history, since = cluster["n1"].replica.state.history, cluster["n1"].replica.applied_index
     cluster.passes = lambda message: message.target != "n3"
     for _ in range(8):
         propose(cluster, Numbers(), bytes(256 * 1024))

@@ -96,7 +96,7 @@ def test_who_sends_a_requested_snapshot_is_not_taken_for_the_leader() -> None:
     sender, late = cluster["n2"], cluster["n3"]
     term = late.replica.core.term
     request = SnapshotRequest(source="n3", target="n2", term=term, snapshot_index=1)
-    chunks = sender.replica.snapshots.streams.receive(request, committed_index=30, term=term).messages
+    chunks = sender.replica.state.snapshots.streams.receive(request, committed_index=30, term=term).messages
 
     late.inputs.messages += chunks
     late.turn()

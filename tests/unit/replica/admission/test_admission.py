@@ -86,7 +86,7 @@ def of_version(version: int) -> LocalCluster:
     cluster = LocalCluster()
     for name, node in cluster.nodes.items():
         for other in cluster.nodes.keys() - {name}:
-            node.replica.announcer.version_seen(other, version)
+            node.replica.peers.announcer.version_seen(other, version)
     return cluster
 
 
@@ -148,7 +148,7 @@ def test_a_leader_that_has_just_disconnected_is_not_taken_for_an_earlier_release
     appends = [each for each in sent if type(each) is AppendEntries and each.source == "n2"]
     follower = cluster["n3"]
     follower.inputs.messages += appends
-    follower.replica.announcer.disconnected("n2")
+    follower.replica.peers.announcer.disconnected("n2")
     follower.turn()
     assert appends
     assert follower.replica.core.last_entry.term == 1
@@ -165,7 +165,7 @@ def test_a_sample_does_not_cover_entries_that_arrive_in_the_same_turn() -> None:
     late = [each for each in sent if type(each) is AppendEntries]
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(2)
-    leader.sample_for(follower.admission.claim("n2"))
+    leader.peers.sample_for(follower.admission.claim("n2"))
     claim = ClaimMessage(source="n2", target="n3", term=2, claim=leader.admission.claim("n3"))
     before = follower.core.last_index
     cluster["n3"].inputs.messages = [*late, claim]

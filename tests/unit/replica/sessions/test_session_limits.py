@@ -147,7 +147,7 @@ def test_results_are_kept_until_a_caller_on_this_node_has_them() -> None:
     cluster.tick(2, only=["n1"])
     cluster.passes = lambda message: True
     # The disk stalls: the caller is sent away, and this node goes on to lead.
-    (fail,) = node.replica.slow_disk.fail_pending()
+    (fail,) = node.replica.fail_pending()
     assert isinstance(fail.error, Interrupted)
     cluster.tick(5)
     propose(cluster, "n1", None, b"c")

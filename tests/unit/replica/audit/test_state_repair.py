@@ -34,7 +34,7 @@ def forgetful_cluster(loser: str) -> LocalCluster:
 
 
 def serves(node: LocalNode) -> bool:
-    return node.replica.state_repair.wrong_since is None
+    return node.replica.state.repair.wrong_since is None
 
 
 def states(cluster: LocalCluster) -> list[list[bytes]]:
@@ -64,7 +64,7 @@ def test_a_follower_that_forgot_a_command_stops_serving_and_takes_a_right_state(
     cluster.tick(2)
     assert states(cluster)[0] == states(cluster)[2]
     assert serves(loser)
-    assert loser.replica.state_repair.repaired == 1
+    assert loser.replica.state.repair.repaired == 1
     loser.start()
     cluster.tick(5)
     assert states(cluster)[0] == states(cluster)[2]
@@ -97,7 +97,7 @@ def test_two_nodes_that_differ_cannot_tell_who_is_right_and_both_go_on() -> None
         cluster.propose("n1", b"c%d" % number)
     cluster.tick(2)
 
-    assert [node.replica.state_repair.wrong_since for node in cluster.nodes.values()] == [None, None]
+    assert [node.replica.state.repair.wrong_since for node in cluster.nodes.values()] == [None, None]
     told = [
         event
         for node in cluster.nodes.values()

@@ -10,10 +10,13 @@ from replog.raft.core import RaftCore
 from replog.raft.events import Event, MembershipChanged, RemovedFromMembership
 from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.directories import Directories
+from replog.replica.agenda import Agenda
+from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Persist, SetPeers
+from replog.replica.inputs import Inputs
 from replog.replica.pending import PendingReads
 from replog.storage.interface import Write
-from replog.types import Index, Membership, NodeId
+from replog.types import Membership, NodeId
 
 
 class Members:
@@ -27,6 +30,7 @@ class Members:
         reads: PendingReads,
         relocation: Relocation,
         recovered: Iterable[Membership],
+        agenda: Agenda,
     ) -> None:
         """`recovered`: the memberships that are on the disk."""
         self._was_member = any(node_id in held.nodes for held in recovered)
@@ -50,6 +54,8 @@ class Members:
         self._directories = directories
         self._reads = reads
         self._relocation = relocation
+        self._agenda = agenda
+        agenda.before_inputs.add(self.announce)
 
     def on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
         for event in events:
@@ -79,7 +85,7 @@ class Members:
             self.rejection = ""
         self.removed = self._is_removed_by_log or (bool(self.rejection) and core.is_cut_off)
 
-    def announce(self) -> Iterator[Effect]:
+    def announce(self, _inputs: Inputs | None = None) -> Iterator[Effect]:
         """Update the transport's peers. They include removed nodes until those are notified."""
         moved = self._relocation.addresses
         addresses = {node: moved.get(node, member.address) for node, member in sorted(self._core.peers.items())}
@@ -102,6 +108,7 @@ class Members:
         """Close all connections. The next turn reopens them, with new handshakes."""
         yield SetPeers({})
         self.announced = None
+        self._agenda.before_inputs.add(self.announce)
 
 
 def _lacks(membership: Membership, node_id: NodeId) -> bool:
@@ -112,16 +119,24 @@ def _lacks(membership: Membership, node_id: NodeId) -> bool:
 class Relocation:
     """Overrides the membership's addresses after an offline change, until a leader commits it."""
 
-    def __init__(self, core: RaftCore, node_id: NodeId, addresses: Mapping[NodeId, str]) -> None:
+    def __init__(
+        self, core: RaftCore, node_id: NodeId, addresses: Mapping[NodeId, str], applier: Applier, agenda: Agenda
+    ) -> None:
         self.addresses = addresses
         """Empty unless a move is in progress."""
         self._core = core
         self._node_id = node_id
         self._moves_itself = node_id in self._outdated(core.membership)
+        self._applier = applier
+        self._agenda = agenda
+        agenda.on_tick.add(self._tick)
 
-    def tick(self, applied_index: Index, applied: Membership) -> Iterator[Persist]:
+    def _tick(self, _inputs: Inputs) -> Iterator[Persist]:
         """As the leader, log the new addresses. Drop the override once they are applied."""
-        core = self._core
+        if not self.addresses:
+            return
+        self._agenda.on_tick.add(self._tick)
+        core, applied_index, applied = self._core, self._applier.applied_index, self._applier.membership
         if core.leader is None or core.term_at(applied_index) != core.term or applied != core.membership:
             return  # an older membership may have the new addresses by chance
         outdated = self._outdated(applied)

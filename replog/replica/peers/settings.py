@@ -15,7 +15,9 @@ from collections.abc import Iterator
 
 from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
+from replog.replica.agenda import Agenda
 from replog.replica.effects import Persist
+from replog.replica.inputs import Inputs
 from replog.storage.interface import Recovered, Write
 from replog.types import NodeId
 
@@ -23,16 +25,15 @@ from replog.types import NodeId
 class PeerSettings:
     """Adapts the core to the settings of the peers."""
 
-    def __init__(self, cluster: ClusterConfig, core: RaftCore, found: Recovered) -> None:
+    def __init__(self, cluster: ClusterConfig, core: RaftCore, found: Recovered, agenda: Agenda) -> None:
         self._cluster = cluster
         self._core = core
         self.without_audit: set[NodeId] = set()
         self._differing: set[NodeId] = set()
-        self._earlier_promise_ticks = 0
-        """When the previous run's longer promise ends; 0 if there is none."""
         if found.lease_promise_ms > cluster.lease_promise_ms:
-            self._earlier_promise_ticks = found.lease_promise_ms // cluster.tick_ms + 2
-            core.abstain(self._earlier_promise_ticks)
+            promise_ends = found.lease_promise_ms // cluster.tick_ms + 2
+            core.abstain(promise_ends)
+            agenda.on_tick.add(self._record_promise, promise_ends)
         self._limit_lease(cluster)
 
     @property
@@ -57,8 +58,5 @@ class PeerSettings:
         promised_ms = voter.lease_promise_ms - voter.tick_ms  # its first tick may follow the heartbeat immediately
         self._core.limit_lease(promised_ms * (100 - drift_percent) // (100 * self._cluster.tick_ms))
 
-    def tick(self, now_ticks: int) -> Iterator[Persist]:
-        """Record the shorter promise once the longer one has ended."""
-        if 0 < self._earlier_promise_ticks <= now_ticks:
-            self._earlier_promise_ticks = 0
-            yield Persist(Write(lease_promise_ms=self._cluster.lease_promise_ms))
+    def _record_promise(self, _inputs: Inputs) -> Iterator[Persist]:
+        yield Persist(Write(lease_promise_ms=self._cluster.lease_promise_ms))

@@ -17,7 +17,9 @@ from typing import Final
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ReplogError
 from replog.raft.core import RaftCore
+from replog.replica.agenda import Agenda
 from replog.replica.effects import Effect, Send
+from replog.replica.inputs import Inputs
 from replog.replica.messages import LeadershipRequest
 from replog.types import Index, NodeId, Term
 
@@ -30,13 +32,17 @@ _STABLE_HOLD_DOWNS: Final = 30
 
 class PreferredLeader:
     def __init__(
-        self, cluster: ClusterConfig, config: NodeConfig, core: RaftCore, *, may_request: Callable[[NodeId], bool]
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        core: RaftCore,
+        agenda: Agenda,
+        *,
+        may_request: Callable[[NodeId], bool],
     ) -> None:
         """`may_request` says whether this node is fit to lead, and that leader understands it."""
-        self.is_active = config.leader_priority > 0
-        """Whether `tick` has anything to do."""
+        self._agenda = agenda
         self._cluster = cluster
-        self._config = config
         self._core = core
         self._may_request = may_request
         self._hold_down_ticks = HOLD_DOWN_TIMEOUTS * cluster.election_timeout_ticks_max
@@ -52,11 +58,13 @@ class PreferredLeader:
         """Ticks for which the leader ignores requests."""
         self._transfers = 0
         """Transfers started in this term. If this node still leads, they have failed."""
+        self.reconfigure(config)
 
     def reconfigure(self, config: NodeConfig) -> None:
         """Adopt a new `leader_priority`."""
         self._config = config
-        self.is_active |= config.leader_priority > 0
+        if config.leader_priority:
+            self._agenda.on_tick.add(self._tick)
 
     def receive(self, request: LeadershipRequest) -> None:
         core = self._core
@@ -64,12 +72,13 @@ class PreferredLeader:
         if not core.is_leader or request.term != core.term or self._pause_ticks:
             return
         if request.priority > self._config.leader_priority and request.source in core.membership.voters:
-            self.is_active = True
+            self._agenda.on_tick.add(self._tick)
             if not self._requests:
                 self._decision_ticks = self._cluster.election_timeout_ticks_min
             self._requests.setdefault(request.source, (request.priority, core.committed_index))
 
-    def tick(self) -> Iterator[Effect]:
+    def _tick(self, _inputs: Inputs) -> Iterator[Effect]:
+        self._agenda.on_tick.add(self._tick)
         core = self._core
         self._follow_term()
         if core.is_leader:

@@ -1,0 +1,1 @@
+"""What a replica knows of the other nodes. Start at `peers`."""

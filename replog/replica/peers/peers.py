@@ -1,0 +1,112 @@
+"""`Peers`: who the other nodes are, what they support, and whether they share this history."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from replog.cluster_version import VERSION_4, VERSION_6, VERSION_7
+from replog.config import ClusterConfig, NodeConfig
+from replog.raft.core import RaftCore
+from replog.replica.admission.admission import Admission
+from replog.replica.agenda import Agenda
+from replog.replica.announcer import Announcer
+from replog.replica.claims import Claim
+from replog.replica.effects import Effect
+from replog.replica.log.entries import Entries
+from replog.replica.log.sampling import Sampler
+from replog.replica.peers.members import Members, Relocation
+from replog.replica.peers.settings import PeerSettings
+from replog.replica.proposals import Proposals
+from replog.replica.start import base_membership
+from replog.replica.state import ReplicatedState
+from replog.storage.repairs import RepairJournal, RepairKind
+from replog.types import NodeId, Term
+
+
+class Peers:
+    """Handshakes call its parts too, also while a turn waits for the disk."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        core: RaftCore,
+        log: Entries,
+        state: ReplicatedState,
+        proposals: Proposals,
+        agenda: Agenda,
+        journal: RepairJournal,
+        draw_entropy: Callable[[], int],
+    ) -> None:
+        storage, found = log.storage, log.storage.recovered
+        recovered = (base_membership(cluster, found), *dict(found.memberships).values())
+        self._core = core
+        self._state = state
+        self._journal = journal
+        self.settings = PeerSettings(cluster, core, found, agenda)
+        self.announcer = Announcer(config, core, storage, state, proposals)
+        self.admission = Admission(
+            cluster, config, core, storage, log.timeline, self.announcer, recovered, log.recovered_time, draw_entropy
+        )
+        self.sampler = Sampler(core, log)
+        self.relocation = Relocation(core, config.node_id, found.moved_addresses, state.applier, agenda)
+        self.members = Members(
+            config.node_id, core, self.admission.directories, state.reads, self.relocation, recovered, agenda
+        )
+        self.announcer.history = lambda: self.admission.history
+        state.auditor.trust.takes_part = self._takes_part_in_audits
+        log.begin_term = self._begin_term
+
+    def knows_version_4(self, node: NodeId) -> bool:
+        """Whether `node` is connected, and understands messages on repair, space and priority."""
+        return self.announcer.knows_version(node, VERSION_4)
+
+    def _takes_part_in_audits(self, node: NodeId) -> bool | None:
+        if not self.announcer.is_connected(node):
+            return None
+        return self.announcer.knows_version(node, VERSION_6) and node not in self.settings.without_audit
+
+    def sample_for(self, peer: Claim) -> None:
+        """Sample this log for the comparison with `peer`, before admission is given its claim."""
+        is_compared = self.admission.shared_version(peer) >= VERSION_6
+        self.admission.sampled(peer.node, self.sampler.samples_for(peer) if is_compared else ())
+
+    def _begin_term(self, term: Term) -> bytes:
+        """Sample the end of the log, so that only a follower that lags must request a sample."""
+        samples = self.sampler.latest()
+        for peer in self._core.peers:
+            if self.announcer.knows_version(peer, VERSION_7):
+                self.admission.sampled(peer, samples)
+        return self.admission.begin_term(term)
+
+    def settle(self, now_ticks: int) -> Iterator[Effect]:
+        """Act on what peers' claims have shown, before any more of their messages is processed."""
+        admission = self.admission
+        yield from admission.settle()
+        if admission.fence is None and admission.is_rolled_back:
+            yield from admission.renumber()
+            self._state.floor.forget(now_ticks)
+        elif admission.fence is None and (reclaimed := admission.resumption()) is not None:
+            yield from admission.resume(reclaimed)
+            text = f"no leader could readmit this node; with the members' consent it resumes in term {reclaimed.term}."
+            self._journal.report(RepairKind.MEMBER_READMITTED, text)
+        if admission.must_reconnect:
+            admission.must_reconnect = False
+            admission.generation += 1
+            yield from self.members.reconnect()
+
+    def tick(self, now_ticks: int) -> Iterator[Effect]:
+        application = self._state.application
+        self.members.tick()
+        yield from self.members.announce()
+        self.admission.tick(now_ticks, application.cluster_version, application.sessions.time)
+        if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
+            text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
+            self._journal.report(RepairKind.MEMBER_READMITTED, text)
+
+    def log_changes(self) -> None:
+        """As the leader, record the members' versions and incarnations in the log."""
+        self.announcer.tick()
+        if self.announcer.required_version() >= VERSION_4:
+            self._core.take_leases_on_demand()
+        self.admission.directories.record()

@@ -1,0 +1,131 @@
+"""Decides what a peer's snapshot replaces: a lagging state, a diverged one, or a corrupt file.
+
+A state that may be the last right one (`Auditor.reason_to_keep`) is first written to the disk. One
+that cannot be written is replaced all the same, since the node would otherwise never serve again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+
+from replog.raft.core import RaftCore
+from replog.raft.messages import CoreMessage, InstallSnapshot
+from replog.replica.disk_space import SpaceGuard
+from replog.replica.effects import Effect, KeepState, Persist, Send
+from replog.replica.messages import (
+    SnapshotChunk,
+)
+from replog.replica.repair.coordinator import CorruptionRepair
+from replog.replica.state import ReplicatedState
+from replog.storage.data_directory import data_directory_of
+from replog.storage.interface import Storage, Write
+from replog.storage.replaced import Reason, ReplacedStates
+from replog.text.loggers import named_logger
+from replog.types import NodeId, SnapshotMeta
+
+logger = named_logger("replog")
+
+
+class SnapshotReceiver:
+    def __init__(
+        self,
+        node_id: NodeId,
+        core: RaftCore,
+        storage: Storage,
+        state: ReplicatedState,
+        space: SpaceGuard,
+        corruption: CorruptionRepair,
+        deliver: Callable[[CoreMessage], Iterable[Effect]],
+    ) -> None:
+        """`deliver` passes a message to the core."""
+        directory = data_directory_of(storage)
+        self.kept = directory._replog_replaced if directory else None
+        self._node_id = node_id
+        self._core = core
+        self._storage = storage
+        self._state = state
+        self._space = space
+        self._corruption = corruption
+        self._deliver = deliver
+        if self.kept is not None:
+            state.auditor.trust.on_confirmed = partial(self.kept.remove, Reason.BEHIND)
+
+    def receive(self, chunk: SnapshotChunk) -> Iterator[Effect]:
+        core, state = self._core, self._state
+        if state.quarantine.restore_error is None and not state.auditor.accepts(chunk):
+            return  # the sender repeats it
+        # A diverged state accepts any snapshot that is newer than the local ones, even if it is
+        # older than the commit index.
+        behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.index
+        if wanted := self._corruption.snapshot_wanted:
+            behind = min(behind, wanted - 1)
+        outcome = state.snapshots.streams.receive(chunk, committed_index=behind, term=core.term)
+        if outcome.messages:
+            yield Send(outcome.messages)
+        if not (chunk.requested or chunk.offset) and chunk.meta.index <= core.committed_index:
+            # This node has caught up from another peer. Unless the core acknowledges its commit
+            # index, the leader offers the same snapshot forever.
+            yield from self._install(chunk)
+        if outcome.arrived is not None:
+            yield from self._on_arrival(chunk)
+
+    def _install(self, chunk: SnapshotChunk) -> Iterable[Effect]:
+        return self._deliver(
+            InstallSnapshot(source=chunk.source, target=chunk.target, term=chunk.term, meta=chunk.meta)
+        )
+
+    def _on_arrival(self, last: SnapshotChunk) -> Iterator[Effect]:
+        core, state, meta = self._core, self._state, last.meta
+        is_install = not last.requested and meta.index > core.committed_index
+        is_repair = not is_install and state.repair.wrong_since is not None
+        if is_repair and not self._can_repair(meta):
+            return  # another one is requested
+        yield from self._keep_state(last)
+        state.auditor.before_copy(last)
+        if is_install:
+            yield from self._install(last)
+        elif is_repair:  # the log after it is applied again
+            yield Persist(Write(install=meta))
+            state.snapshots.meta = meta
+            core.applied(meta.index)
+            core.compacted(self._storage.first_index, meta)
+            yield from state.restore(meta)
+        else:
+            self._corruption.snapshot_arrived(meta)
+
+    def _can_repair(self, meta: SnapshotMeta) -> bool:
+        core, state = self._core, self._state
+        if state.snapshots.is_writing:
+            return False  # that snapshot holds the diverged state, and could overwrite this one
+        if meta.index + 1 < core.first_index or meta.index <= state.snapshots.index:
+            return False
+        if meta.index < (state.repair.wrong_since or 0):
+            return False  # the node would apply the same entry again, with the same code
+        committed_index = state.applier.applied_index + state.applier.unapplied_entries
+        return meta.index <= min(committed_index, core.persisted_index)  # its last entry is written here
+
+    def _keep_state(self, chunk: SnapshotChunk) -> Iterator[Effect]:
+        """The snapshot that ends with `chunk` is installed next."""
+        files, reason = self.kept, self._state.auditor.reason_to_keep(chunk)
+        if files is None or reason is None or not self._state.snapshots.can_freeze:
+            return
+        if self._state.auditor.trust.is_copy and files.has(reason):
+            return  # the file has the original
+        if not self._space.can_spare(chunk.meta.size_bytes):
+            self._report(files, reason, "the disk has too little space")
+            return
+        if (wrong_since := self._state.repair.wrong_since) is not None:
+            # After a checkpoint and a crash, no replay would show that the state is wrong.
+            self._state.repair.outvoted(wrong_since, self._state.repair.donors)
+        yield KeepState(partial(self._freeze, files, reason), partial(self._report, files, reason))
+
+    def _freeze(self, files: ReplacedStates, reason: Reason) -> Callable[[], None]:
+        return partial(files.write, reason, *self._state.snapshots.freeze())
+
+    def _report(self, files: ReplacedStates, reason: Reason, failure: object) -> None:
+        if failure is None:
+            logger.warning("%s: %s", self._node_id, files.describe(reason))
+        else:
+            text = "%s: could not keep the state at index %d that a peer's snapshot replaces (%s): %s"
+            logger.warning(text, self._node_id, self._state.applier.applied_index, reason.value, failure)

@@ -1,0 +1,208 @@
+"""`ReplicatedState`: advances the state machine, restores it, and knows when it may be read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from replog.config import ClusterConfig, NodeConfig
+from replog.errors import (
+    ApplicationOutdated,
+)
+from replog.raft.core import RaftCore
+from replog.replica.application import Application
+from replog.replica.applied_commands import AppliedCommands
+from replog.replica.apply import Applier
+from replog.replica.audit.auditor import Auditor
+from replog.replica.audit.state_repair import StateRepair
+from replog.replica.effects import Effect, Persist, RestoreState
+from replog.replica.log.entries import Entries, EntriesUnreadable
+from replog.replica.pending import PendingReads
+from replog.replica.quarantine import Quarantine
+from replog.replica.read_floor import ReadFloor
+from replog.replica.snapshots.policy import Snapshots
+from replog.replica.start import (
+    base_membership,
+    membership_at,
+    recall_sessions,
+)
+from replog.storage.data_directory import data_directory_of
+from replog.storage.interface import Write
+from replog.types import INDEX_MAX, Index, SnapshotMeta
+
+
+class ReplicatedState:
+    """Invariant: the applied index is at most the core's commit index."""
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        core: RaftCore,
+        log: Entries,
+        application: Application,
+        applied_index: Index,
+    ) -> None:
+        """Tells `core` what the node's records show to be committed."""
+        storage, node_id = log.storage, config.node_id
+        found, files = storage.recovered, data_directory_of(storage)
+        self._config = config
+        self._core = core
+        self._log = log
+        self.application = application
+        self.reads = PendingReads()
+        self.floor = ReadFloor(core, found, cluster)
+        membership = membership_at(applied_index, base_membership(cluster, found), found.memberships)
+        self.applier = applier = Applier(application, log, applied_index, membership)
+        self.history = AppliedCommands(storage, log, applier)
+        self.repair = StateRepair(node_id, core, files.suspects if files else None, applied_index)
+        outcomes = files._replog_outcomes if files else None
+        self.auditor = applier.audit = Auditor(
+            node_id, cluster, core, found, outcomes, application, applier, self.repair
+        )
+        log.timeline.committed_index = core.committed_index
+        self.quarantine = Quarantine(node_id, core, self.repair, self.reads)
+        if (held := application.durable_index()) > found.last_index:
+            self.quarantine.state_ahead = held
+        if application.is_state_missing:
+            self.quarantine.await_snapshot(application.start_problem)
+        self.snapshots = Snapshots(cluster, config, core, log, applier, self.quarantine, self.auditor)
+
+    # -- applying ---------------------------------------------------------------------------------
+
+    def apply_some(self) -> Iterator[Effect]:
+        """Apply a turn's share of the committed entries. The core must have no `Ready`."""
+        applier, quarantine = self.applier, self.quarantine
+        if quarantine.restore_error is not None:
+            return
+        if (quarantine.state_ahead and not self._resume()) or self.auditor.is_blocked:
+            applier.is_stalled = True
+            return
+        replies: list[Effect] = []
+        try:
+            replies += applier.apply_some()
+        except Exception as error:
+            self.auditor.after_turn()
+            yield from replies
+            if not (isinstance(error, ApplicationOutdated) and self.auditor.can_skip(error)):
+                raise
+            return
+        if self.application.may_change and (replies or self.application.is_durable):  # otherwise a tick records them
+            self.auditor.after_turn()
+        yield from replies
+        self._core.applied(applier.applied_index)
+        if self.repair.wrong_since is not None:
+            yield from self.auditor.events()
+            yield from quarantine.stop_reads()
+        if self.snapshots.is_due:
+            yield from self.snapshots.take_due()
+
+    def _resume(self) -> bool:
+        """End the wait of a durable state machine for a log that was split behind it, if possible.
+
+        It has applied entries that the log lacks until it is rebuilt. The node needs them once
+        more, but only to recall its sessions.
+        """
+        core, held, index = self._core, self.quarantine.state_ahead, self.applier.applied_index
+        if core.committed_index < held:
+            return False
+        try:
+            for _ in self._log.fetch(index + 1, held, 1 << 20):  # the sessions cannot be recalled in part
+                pass
+        except EntriesUnreadable:
+            return False
+        recall_sessions(self._log, self.application, index, held)
+        term = core.term_at(held)
+        assert term is not None
+        self.applier.replaced(SnapshotMeta(index=held, term=term, membership=core.membership_at(held)))
+        core.applied(held)
+        self.quarantine.state_ahead = 0
+        return True
+
+    def tick(self, now_ticks: int) -> Iterator[Effect]:
+        """Audit the state, and work on its repair if it is unusable."""
+        quarantine, snapshots = self.quarantine, self.snapshots
+        self._is_unverified()
+        has_state = quarantine.restore_error is None and not quarantine.state_ahead
+        yield from self.auditor.tick(now_ticks, snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
+        yield from quarantine.stop_reads()
+        quarantine.hand_over(now_ticks)
+        yield from self.repair.tick(now_ticks, snapshots.index)
+        if quarantine.is_restore_due(now_ticks) and (meta := snapshots.meta) and not meta.is_checkpoint:
+            yield from self.restore(meta)
+        if self.applier.membership.epoch and self._is_recovery_uncovered():
+            yield from snapshots.take_soon()
+
+    def _is_recovery_uncovered(self) -> bool:
+        """Corruption before a quorum recovery can be repaired only once a snapshot covers both."""
+        node, meta = self._config, self.snapshots.meta
+        is_covered = meta is not None and meta.membership.epoch >= self.applier.membership.epoch
+        return not is_covered and bool(node.snapshot_entries or node.snapshot_bytes)
+
+    # -- restoring --------------------------------------------------------------------------------
+
+    def installed(self, meta: SnapshotMeta) -> Iterator[Effect]:
+        """Restore a peer's now durable snapshot, unless the local state is newer and healthy."""
+        self.snapshots.meta = meta
+        is_unusable = self.repair.wrong_since is not None or self.quarantine.restore_error is not None
+        if meta.index > self.applier.applied_index or is_unusable:
+            yield from self.restore(meta)
+            self._core.applied(meta.index)
+
+    def restore(self, meta: SnapshotMeta) -> Iterator[Effect]:
+        """Replace the state by a durable snapshot. A failure quarantines it until a retry works."""
+        self.quarantine.restore_error = None
+        self.reads.fresh_tick = None  # the state may go back
+        self.floor.before_restore(self.applier.applied_index)
+        self.snapshots.restoring, self.application.restored_bytes = meta, 0
+        yield RestoreState(meta)
+        self.snapshots.restoring = None
+        if self.quarantine.restore_error is None:
+            self.applier.replaced(meta)
+            self._log.read_again()
+            self._log.clock.restored(self.application.sessions.time, is_end=self._core.last_index == meta.index)
+            self.auditor.restored(meta.index)
+            yield from self.repair.restored(meta.index)
+        yield from self.quarantine.restore_ended()
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    @property
+    def fresh_tick(self) -> int | None:
+        """The latest tick at which the state is known to have been current, or None."""
+        if self.snapshots.restoring is not None:
+            return None
+        ticks = (self._core.fresh_tick(self.applier.applied_index), self.reads.fresh_tick)
+        return max((tick for tick in ticks if tick is not None), default=None)
+
+    def lag(self, log_problem: str) -> str:
+        """Why the state may be older than one that was served before, or unverified; or empty."""
+        floor, applied_index = self.floor, self.applier.applied_index
+        if self.snapshots.restoring is not None:
+            return "is restoring a snapshot"
+        if floor.index is None:
+            floor.confirm(applied_index, self.fresh_tick)
+        if floor.index is None:
+            return log_problem or "has not caught up with a leader since its start, so its state may be incomplete"
+        if applied_index < floor.index:
+            return f"is replaying its log (at index {applied_index} of {floor.index})"
+        if self.auditor.barrier != INDEX_MAX and self._is_unverified():
+            return "is verifying the state that it has built since its start"
+        return ""
+
+    def _is_unverified(self) -> bool:
+        if not self.auditor.trust.is_live and self.fresh_tick is not None:
+            self.auditor.caught_up()
+        return self.auditor.is_unverified
+
+    def release_reads(self) -> Iterator[Effect]:
+        if self.auditor.barrier != INDEX_MAX and self.reads.has_reached(self.applier.applied_index):
+            self.auditor.caught_up()
+        return self.reads.release(self.auditor.readable_index, self._core)
+
+    def keep_floor(self, now_ticks: int, *, is_refusing: bool) -> Iterator[Effect]:
+        floor, applied_index = self.floor, self.applier.applied_index
+        if floor.index is None:
+            floor.confirm(applied_index, self.fresh_tick)
+            floor.tick(now_ticks)
+        if (mark := floor.mark_due(applied_index, now_ticks, is_refusing=is_refusing)) is not None:
+            yield Persist(Write(applied=mark))
