@@ -7,18 +7,16 @@ out. A possible duplicate is checked individually (`replog.replica.sessions`).
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Protocol
-
-from msgspec import Struct
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
 
 from replog.cluster_version import VERSION_6
 from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, decode_recovery
 from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, ReplyGroup, Result
-from replog.replica.log.entries import EntriesUnreadable
+from replog.replica.log.entries import EntriesUnreadable, EntrySource
 from replog.replica.pending import PendingProposals
 from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.replica.sessions.session import size_of
@@ -35,12 +33,6 @@ from replog.types import (
     Term,
     Time,
 )
-
-
-class EntrySource(Protocol):
-    """Where the entries come from."""
-
-    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]: ...
 
 
 class Audit:
@@ -64,19 +56,10 @@ class Audit:
         """The first entry of `term` has been applied."""
 
 
-class _Span(Struct, frozen=True):
-    """Entries of one term and one time."""
-
-    first: Index
-    last: Index
-    term: Term
-    time: Time
-    origins: tuple[Origin, ...]
-
-
 _COMMAND: Final = int(EntryKind.COMMAND)
 _FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
 COMMAND_KINDS: Final = frozenset((_COMMAND, _FORMAT_1_COMMAND))
+_find_internal: Final = re.compile(b"[^%b]" % re.escape(bytes(sorted(COMMAND_KINDS)))).search
 _TURN_BYTES_MAX: Final = 4 * 1024 * 1024
 _TURN_ENTRIES_MAX: Final = 16_384
 """The limits per turn, which keep heartbeats on time."""
@@ -85,7 +68,7 @@ _READ_BYTES_MAX: Final = 512 * 1024
 
 
 class Applier:
-    """Invariant: the state machine is at `applied_index`, and the backlog starts after it."""
+    """Invariant: the state machine is at `applied_index`."""
 
     def __init__(
         self, application: Application, entries: EntrySource, applied_index: Index, membership: Membership
@@ -105,30 +88,23 @@ class Applier:
         self.sessions = application.sessions
         self.application = application
         self._entries = entries
-        self._backlog: deque[tuple[Index, Index]] = deque()
+        self.unapplied_entries = 0
+        """The number of committed entries that wait."""
+        self.replies: list[Reply | ReplyGroup] = []
+        """Those that `apply_some` has completed, also if it raises. Its caller takes them."""
+        self._committed_index = applied_index
         self._begun: EntryFrames | None = None
         """A batch that the previous turn applied only in part."""
-
-    def wakes_at(self) -> Time | None:
-        """When the state machine next has something to do without a command."""
-        return self.application.wakes_at()
-
-    def __bool__(self) -> bool:
-        """Whether there are committed entries to apply."""
-        return bool(self._backlog)
 
     @property
     def is_at_rest(self) -> bool:
         """Whether the state is exactly that of `applied_index`, with no command begun."""
-        return not self._backlog and self.applied_time == self.sessions.time
-
-    @property
-    def unapplied_entries(self) -> int:
-        return sum(last - first + 1 for first, last in self._backlog) if self._backlog else 0
+        return not self.unapplied_entries and self.applied_time == self.sessions.time
 
     def add(self, first: Index, last: Index) -> None:
-        """Queue a committed range."""
-        self._backlog.append((first, last))
+        """Queue a committed range. It follows the last one, or a snapshot yet to be restored."""
+        self.unapplied_entries += last - first + 1
+        self._committed_index = last
 
     def replaced(self, meta: SnapshotMeta) -> None:
         """The state was replaced by the snapshot `meta`.
@@ -136,8 +112,8 @@ class Applier:
         Committed entries after it are applied next, for a second time if it is older than the
         previous state.
         """
-        last = self._backlog[-1][1] if self._backlog else self.applied_index
-        self._backlog = deque([(meta.index + 1, last)] if last > meta.index else [])
+        self._committed_index = max(self._committed_index, meta.index)
+        self.unapplied_entries = self._committed_index - meta.index
         self.applied_index = meta.index
         self.membership = meta.membership
         self.bytes_since_snapshot = 0
@@ -145,131 +121,101 @@ class Applier:
         self._begun = None
         self.applied_time, self.last_command = self.sessions.time, 0
 
-    def apply_some(self) -> Iterator[Reply | ReplyGroup]:
-        """Apply one turn's share of the committed entries. Yields the replies that are complete."""
-        application = self.application
-        application.begin_turn()
+    def apply_some(self) -> None:
+        """Apply one turn's share of the committed entries, of which there must be some."""
+        self.application.begin_turn()
         self.is_stalled = False
-        room_bytes, room_entries = _TURN_BYTES_MAX, _TURN_ENTRIES_MAX
-        while self._backlog and room_bytes > 0 and room_entries > 0 and not application.is_turn_over:
-            first, last = self._backlog[0]
-            end = min(last, first + room_entries - 1)
-            try:
-                for frames in self._fetch(first, end, min(room_bytes, _READ_BYTES_MAX)):
-                    done, self._begun = first - frames.first_index, None
-                    yield from self._apply_frames(frames)
-                    count = self.applied_index - frames.first_index + 1
-                    applied_bytes = _bytes_upto(frames, count) - _bytes_upto(frames, done)
-                    room_bytes -= applied_bytes
-                    room_entries -= count - done
-                    self.bytes_since_snapshot += applied_bytes
-                    first = self.applied_index + 1
-                    self._begun = frames if count < frames.count else None
-                    if room_bytes <= 0 or self._begun is not None or (first <= end and application.is_turn_over):
-                        break
-            finally:
-                self._backlog.popleft()
-                if self.applied_index < last:
-                    self._backlog.appendleft((self.applied_index + 1, last))
-            if self.is_stalled and self.applied_index < last:
-                return
-
-    def _fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
-        """The entries from `first` on. A batch that the last turn began is not read again."""
-        if self._begun is not None:
-            yield self._begun
-            first = self.applied_index + 1
-        if first <= last:
-            try:
-                yield from self._entries.fetch(first, last, bytes_max)
-            except EntriesUnreadable:
-                self.is_stalled = True
-
-    def _apply_frames(self, frames: EntryFrames) -> Iterator[Reply | ReplyGroup]:
-        """Apply what is left of `frames`, or a part if the turn's time is over before."""
-        begin = self.applied_index + 1
-        assert frames.first_index <= begin <= frames.last_index
-        terms, origins = frames.terms, frames.origins
-        spans: Iterable[_Span]
-        if len(terms) == 1 and len(origins) == 1:  # as nearly always
-            spans = (_Span(begin, frames.last_index, terms[0][1], origins[0].time, origins),)
-        else:
-            spans = _spans(frames, begin)
-        for span in spans:
-            if span.first > begin and self.application.is_turn_over:
-                return
-            if span.time > self.sessions.time:
-                if not self.application.prepare_advance(span.time):
+        end = min(self._committed_index, self.applied_index + _TURN_ENTRIES_MAX)
+        end_bytes = self.bytes_since_snapshot + _TURN_BYTES_MAX
+        try:
+            while True:
+                frames = self._begun or self._entries.piece(self.applied_index + 1, end, _READ_BYTES_MAX)
+                self._begun = frames
+                self._apply_frames(frames)
+                if self.applied_index == frames.last_index:
+                    self._begun = None
+                    self.bytes_since_snapshot += frames.size_bytes
+                if self.applied_index >= end or self.is_stalled:
                     return
-                if (span.time ^ self.sessions.time) >> PERIOD_BITS:
-                    self.audit.before_period(self.sessions.time, span.time)
-                    self.sessions.tally.begin_window(self.applied_index)
-                self.application.advance(span.time, span.first)
-            low, high = span.first - frames.first_index, span.last - frames.first_index + 1
-            kinds = frames.kinds[low:high]
-            if kinds.count(_COMMAND) == len(kinds):
-                yield from self._apply_commands(frames, low, high, span)
-            else:
-                start = low
-                for at in range(low, high):
-                    if frames.kinds[at] in COMMAND_KINDS:
-                        continue
-                    if start < at:
-                        yield from self._apply_commands(frames, start, at, span)
-                        if self.applied_index < frames.first_index + at - 1:
-                            return
-                    self._apply_internal(frames.first_index + at, span.term, frames.kinds[at], frames.payloads[at])
-                    start = at + 1
-                if start < high:
-                    yield from self._apply_commands(frames, start, high, span)
-            if self.applied_index < span.last:
+                if self.bytes_since_snapshot >= end_bytes or self.application.is_turn_over:
+                    return
+        except EntriesUnreadable:
+            self.is_stalled = True
+        finally:
+            self.unapplied_entries = self._committed_index - self.applied_index
+
+    def _apply_frames(self, frames: EntryFrames) -> None:
+        """Apply what is left of `frames`, or a part if the turn's time is over before."""
+        assert frames.first_index <= self.applied_index + 1 <= frames.last_index
+        if len(frames.terms) == 1 == len(frames.origins):  # as nearly always
+            self._apply_span(frames, frames.last_index, frames.terms[0][1], frames.origins)
+            return
+        for last, term, origins in _spans(frames, self.applied_index + 1):
+            self._apply_span(frames, last, term, origins)
+            if self.applied_index < last or self.application.is_turn_over:
                 return
 
-    def _apply_commands(self, frames: EntryFrames, low: int, high: int, span: _Span) -> Iterator[Reply | ReplyGroup]:
-        """Apply the commands at the positions `low` to `high` - 1, or the first ones of them."""
-        application, sessions, payloads, audit = self.application, self.sessions, frames.payloads, self.audit
-        # One leader wrote the whole span, so its commands are all of one format.
-        apply = application.apply_some if frames.kinds[low] == _COMMAND else application.apply_format_1
-        while True:
-            first = frames.first_index + low
-            end = min(high, low + application.commands_at_once, low + audit.stop - first + 1)
-            last = frames.first_index + end - 1
+    def _apply_span(self, frames: EntryFrames, last: Index, term: Term, origins: Sequence[Origin]) -> None:
+        """Apply the entries up to `last`, which have one term and one time, or the first ones."""
+        time, before = origins[0].time, self.sessions.time
+        if time > before:
+            if not self.application.prepare_advance(time):
+                return
+            if (time ^ before) >> PERIOD_BITS:
+                self.audit.before_period(before, time)
+                self.sessions.tally.begin_window(self.applied_index)
+            self.application.advance(time, self.applied_index + 1)
+        base = frames.first_index
+        while internal := _find_internal(frames.kinds, self.applied_index + 1 - base, last + 1 - base):
+            at = internal.start()
+            self._apply_commands(frames, base + at - 1, term, origins)
+            if self.applied_index < base + at - 1:
+                return
+            self._apply_internal(base + at, term, frames.kinds[at], frames.payloads[at])
+        self._apply_commands(frames, last, term, origins)
+
+    def _apply_commands(self, frames: EntryFrames, upto: Index, term: Term, origins: Sequence[Origin]) -> None:
+        """Apply the commands up to the index `upto`, or the first ones of them."""
+        application, sessions, audit = self.application, self.sessions, self.audit
+        while self.applied_index < upto:
+            first = self.applied_index + 1
+            last = min(upto, self.applied_index + application.commands_at_once, audit.stop)
             if last > audit.barrier and not audit.may_apply(first, last):
                 self.is_stalled = True
                 return
-            new_upto = sessions.new_upto(span.origins, first, last)
-            if new_upto < first:
-                results, are_bytes = self._apply_once(first, span, payloads[low]), False
+            at, count = first - frames.first_index, sessions.new_upto(origins, first, last) - self.applied_index
+            if not count:
+                results, are_bytes = self._apply_once(first, term, origins, frames.payloads[at]), False
             else:
-                end = new_upto - frames.first_index + 1
-                results, are_bytes = apply(first, span.term, self.sessions.time, payloads, low, end)
+                # One leader wrote the whole span, so its commands are all of one format.
+                apply = application.apply_some if frames.kinds[at] == _COMMAND else application.apply_format_1
+                results, are_bytes = apply(first, term, sessions.time, frames.payloads, at, at + count)
                 if results and are_bytes:
                     joined = b"".join(results)  # type: ignore[arg-type]  # they are all bytes
-                    sessions.applied(span.origins, first, results, len(joined))
+                    sessions.applied(origins, first, results, len(joined))
                     if application.compares_results:
                         sessions.tally.add(joined)
                 elif results:
-                    sessions.applied(span.origins, first, results, size_of(results))
+                    sessions.applied(origins, first, results, size_of(results))
                     self._count(first, results)
             if not results:
                 return  # a long command continues in the next turn
-            self.last_command = first + len(results) - 1
-            self._advance(self.last_command)
-            if self.pending:
-                yield from self.pending.applied(first, results, are_bytes=are_bytes)
-            low += len(results)
-            if low >= high or application.is_turn_over:
+            self.last_command = last = self.applied_index + len(results)
+            self._advance(last)
+            if self.pending.runs:
+                self.replies += self.pending.applied(first, results, are_bytes=are_bytes)
+            if last == upto or application.is_turn_over:
                 return
 
-    def _apply_once(self, index: Index, span: _Span, payload: bytes) -> list[Result]:
+    def _apply_once(self, index: Index, term: Term, origins: Sequence[Origin], payload: bytes) -> list[Result]:
         """Apply a command unless it is a duplicate. Returns its result, or nothing if it paused."""
-        origin = next(each for each in reversed(span.origins) if each.first_index <= index)
+        origin = next(each for each in reversed(origins) if each.first_index <= index)
         number = index - origin.shift
         known = self.sessions.first_result(origin.session, number)
         if known is not None:
             self.sessions.without_effect.add(index)
             return [known]
-        results, _ = self.application.apply_some(index, span.term, self.sessions.time, [payload], 0, 1)
+        results, _ = self.application.apply_some(index, term, self.sessions.time, [payload], 0, 1)
         if results:
             self.sessions.late(origin.session, number, results[0])
             self._count(index, results)
@@ -317,13 +263,8 @@ class Applier:
             self.audit.at_stop(index, self.applied_time)
 
 
-def _bytes_upto(frames: EntryFrames, count: int) -> int:
-    """The size of the first `count` entries."""
-    return int(frames.ends[count - 1]) if count else 0
-
-
-def _spans(frames: EntryFrames, begin: Index) -> Iterator[_Span]:
-    """The entries from `begin` on, cut where the term or the time changes."""
+def _spans(frames: EntryFrames, begin: Index) -> Iterator[tuple[Index, Term, Sequence[Origin]]]:
+    """Cut the entries from `begin` on where the term or time changes. Each part has its end."""
     terms, origins = frames.terms, frames.origins
     at_term = 0
     start = 0
@@ -340,5 +281,5 @@ def _spans(frames: EntryFrames, begin: Index) -> Iterator[_Span]:
             term_ends = terms[at_term + 1][0] - 1 if at_term + 1 < len(terms) else last
             end = min(last, term_ends)
             if end >= begin:
-                yield _Span(max(first, begin), end, terms[at_term][1], origin.time, group)
+                yield end, terms[at_term][1], group
             first = end + 1

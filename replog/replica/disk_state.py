@@ -20,30 +20,27 @@ or if the state machine is no longer a `DiskStateMachine`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 
 from replog.errors import CommittedEntriesLost, SnapshotDamaged, StateCorrupt, StateMachineFailed, StorageFailed
 from replog.replica.application import Application
 from replog.replica.application.checkpoint_record import StoredCheckpoint
 from replog.replica.apply import Applier
+from replog.replica.log.entries import EntrySource
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.state_directory import StateDirectory
 from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Term
 
 
-class StoredLog:
+class StoredLog(EntrySource):
     """Reads entries for an `Applier` directly from storage."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
 
-    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
-        while first <= last:
-            frames = self._storage.read_frames(first, last, bytes_max)
-            yield frames
-            first = frames.last_index + 1
+    def piece(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
+        return self._storage.read_frames(first, last, bytes_max)
 
 
 def load_disk_state(storage: Storage, application: Application) -> None:
@@ -166,10 +163,9 @@ def _replay(storage: Storage, application: Application, index: Index) -> None:
         return
     applier = Applier(application, StoredLog(storage), index, Membership())
     applier.add(index + 1, found.snapshot.index)
-    while applier:
-        for _ in applier.apply_some():
-            raise AssertionError("no caller waits during a start")
-        is_due = not applier or application.needs_checkpoint()
+    while applier.unapplied_entries:
+        applier.apply_some()
+        is_due = not applier.unapplied_entries or application.needs_checkpoint()
         if is_due and (term := _term_at(found, applier.applied_index)) is not None:
             application.checkpoint_now(applier.applied_index, term)
 

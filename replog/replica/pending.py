@@ -58,19 +58,16 @@ class PendingProposals:
     """
 
     def __init__(self) -> None:
-        self._runs: deque[_Run] = deque()
+        self.runs: deque[_Run] = deque()
         self._interrupted: tuple[int, int] = (0, 0)
         """This node's latest session with interrupted commands, and their lowest number.
 
         Their outcome is unknown, so they may be proposed again.
         """
 
-    def __bool__(self) -> bool:
-        return bool(self._runs)
-
     def __len__(self) -> int:
         """The number of pending entries."""
-        return sum(run.last_index - run.first_index + 1 for run in self._runs) if self._runs else 0
+        return sum(run.last_index - run.first_index + 1 for run in self.runs) if self.runs else 0
 
     def add(
         self,
@@ -80,11 +77,11 @@ class PendingProposals:
         commands: Sequence[bytes] = (),
     ) -> None:
         """Add one waiter per entry from `first_index` on. `commands` must not be modified later."""
-        self._runs.append(_Run(first_index, first_index + len(waiters) - 1, waiters, None, [], numbers, commands))
+        self.runs.append(_Run(first_index, first_index + len(waiters) - 1, waiters, None, [], numbers, commands))
 
     def add_group(self, first_index: Index, count: int, waiter: Waiter, numbers: Numbers = NO_NUMBERS) -> None:
         """`waiter` waits for `count` entries, from `first_index` on."""
-        self._runs.append(_Run(first_index, first_index + count - 1, None, waiter, [], numbers))
+        self.runs.append(_Run(first_index, first_index + count - 1, None, waiter, [], numbers))
 
     def applied(
         self, first_index: Index, results: Sequence[Result], *, are_bytes: bool = False
@@ -94,7 +91,7 @@ class PendingProposals:
         `are_bytes`: whether no result is an error.
         """
         last_index = first_index + len(results) - 1
-        runs = self._runs
+        runs = self.runs
         while runs and runs[0].first_index <= last_index:
             run = runs[0]
             start = run.first_index - first_index
@@ -120,7 +117,7 @@ class PendingProposals:
 
     def interrupt(self, reason: str) -> Iterator[Fail]:
         """Fail all pending proposals with `Interrupted`."""
-        runs, self._runs = self._runs, deque()
+        runs, self.runs = self.runs, deque()
         for run in runs:
             waiters = [run.group] if run.waiters is None else run.waiters
             session, first, *_ = run.numbers
@@ -132,7 +129,7 @@ class PendingProposals:
         """The lowest number in `session` that is pending or may be retried."""
         if session == self._interrupted[0]:
             return self._interrupted[1]
-        return next((run.numbers.first for run in self._runs if run.numbers.session == session), None)
+        return next((run.numbers.first for run in self.runs if run.numbers.session == session), None)
 
 
 class PendingReads:

@@ -211,7 +211,7 @@ class Proposals:
     def _wake(self) -> None:
         """Append an empty entry at the state machine's `wakes_at` time, and regularly before it."""
         applier = self._applier
-        wakes_at = applier.wakes_at()
+        wakes_at = applier.application.wakes_at()
         if wakes_at is None or applier.applied_index < min(self._woken, self._core.last_index):
             return
         clock, term = self._clock, self._core.term

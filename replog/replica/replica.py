@@ -158,7 +158,7 @@ class Replica:
         yield from self._carry_out()
         if agenda.after_writes:
             yield from self._run_after_writes(inputs)
-        if state.applier:
+        if state.applier.unapplied_entries:
             yield from state.apply_some()
         if admission.has_notes:
             yield Persist(admission.add_notes(Write()))
@@ -377,7 +377,7 @@ class Replica:
         if self.admission.fence is not None:
             return False
         applier = self.state.applier
-        if applier and not applier.is_stalled and self.state.quarantine.restore_error is None:
+        if applier.unapplied_entries and not applier.is_stalled and self.state.quarantine.restore_error is None:
             return True
         return True if self._agenda.after_writes else self.core.has_ready()
 

@@ -10,8 +10,9 @@ from replog.errors import CommittedEntriesLost
 from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
-from replog.replica.apply import Applier, EntrySource
+from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog, load_disk_state
+from replog.replica.log.entries import EntrySource
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import StateMachine, VersionedStateMachine
@@ -98,9 +99,8 @@ def recall_sessions(log: EntrySource, application: Application, index: Index, ap
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
     applier = Applier(nothing, log, index, Membership())
     applier.add(index + 1, applied)
-    while applier:
-        for _ in applier.apply_some():
-            raise AssertionError("nobody waits")
+    while applier.unapplied_entries:
+        applier.apply_some()
     application.sessions.forget_results()
     application.sessions.tally = Tally.after(applied)
     application.set_cluster_version(nothing.cluster_version, applied)

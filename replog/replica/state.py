@@ -77,9 +77,9 @@ class ReplicatedState:
         if (quarantine.state_ahead and not self._resume()) or self.auditor.is_blocked:
             applier.is_stalled = True
             return
-        replies: list[Effect] = []
+        replies = applier.replies = []
         try:
-            replies += applier.apply_some()
+            applier.apply_some()
         except Exception as error:
             self.auditor.after_turn()
             yield from replies
@@ -147,6 +147,14 @@ class ReplicatedState:
         if meta.index > self.applier.applied_index or is_unusable:
             yield from self.restore(meta)
             self._core.applied(meta.index)
+
+    def replace_diverged(self, meta: SnapshotMeta) -> Iterator[Effect]:
+        """Install a received snapshot that ends within the log, whose rest is applied again."""
+        yield Persist(Write(install=meta))
+        self.snapshots.meta = meta
+        self._core.applied(meta.index)
+        self._core.compacted(self._log.storage.first_index, meta)
+        yield from self.restore(meta)
 
     def restore(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """Replace the state by a durable snapshot. A failure quarantines it until a retry works."""

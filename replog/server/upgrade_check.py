@@ -38,6 +38,7 @@ from replog.objects.snapshot import Snapshot, decode_snapshot
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.replay import Replay
+from replog.replica.log.entries import EntrySource
 from replog.replica.start import preview_log
 from replog.security.discovery import Tls
 from replog.statemachine import StateMachine
@@ -190,8 +191,8 @@ def _replay(machine: TrialMachine, directory: str) -> None:
         applier.audit = replay = Replay(application, marks, index)
         machine.recorded_index = replay.last_index
         applier.add(index + 1, log.last_index)
-        while applier:
-            list(applier.apply_some())
+        while applier.unapplied_entries:
+            applier.apply_some()
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:
@@ -244,7 +245,7 @@ def _take_snapshot(machine: ObjectMachine) -> Snapshot:
     return decode_snapshot(sink.getvalue())
 
 
-class _LogTail:
+class _LogTail(EntrySource):
     """The entries from `first` on, read without locking the log."""
 
     def __init__(self, path: str, first: Index) -> None:
@@ -258,5 +259,6 @@ class _LogTail:
                     self._batches.append(codec.from_wal(frames))
         self.last_index = self._batches[-1].last_index if self._batches else 0
 
-    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:  # noqa: ARG002 - for `Log`
-        return (each for each in self._batches if each.last_index >= first and each.first_index <= last)
+    def piece(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:  # noqa: ARG002 - all are in memory
+        batch = next(each for each in self._batches if each.last_index >= first)
+        return batch.slice(first, min(last, batch.last_index))

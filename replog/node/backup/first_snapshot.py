@@ -32,9 +32,8 @@ def first_snapshot(replica: Replica, blank: StateMachine) -> tuple[SnapshotMeta,
     members = core.membership_at(index)  # a node that joined later may not know them
     applier = Applier(application, StoredLog(storage), 0, members if members.voters else core.membership)
     applier.add(1, index)
-    while applier:
-        for _ in applier.apply_some():
-            raise AssertionError("no caller waits for these entries")
+    while applier.unapplied_entries:
+        applier.apply_some()
     application.snapshot(index).write(body)
     meta, version = replica.state.snapshots.describe(index), application.cluster_version
     timeline = meta.timeline if version >= VERSION_5 else None

@@ -145,7 +145,7 @@ class Auditor(Audit):
 
     @property
     def _needs_digest(self) -> bool:
-        return self.trust.is_held and (self.trust.is_live or not self._applier)
+        return self.trust.is_held and (self.trust.is_live or not self._applier.unapplied_entries)
 
     @property
     def _is_urgent(self) -> bool:
@@ -234,7 +234,7 @@ class Auditor(Audit):
 
     def accepts(self, chunk: SnapshotChunk) -> bool:
         """A late state never replaces a record that this code fails to replay, or may yet fail."""
-        is_undecided = self.is_replaying and bool(self._applier) and not self._applier.is_stalled
+        is_undecided = self.is_replaying and bool(self._applier.unapplied_entries) and not self._applier.is_stalled
         return may_replace(chunk.late_from, self._replay.last_index if is_undecided else self.trust.refuted_index)
 
     def reason_to_keep(self, chunk: SnapshotChunk) -> Reason | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 
@@ -31,7 +32,20 @@ class EntriesUnreadable(Unavailable):
     """Entries are corrupt on this node's disk, and are being repaired."""
 
 
-class Entries:
+class EntrySource(ABC):
+    @abstractmethod
+    def piece(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
+        """Some entries from `first` on, up to `last`. `bytes_max` limits a read from the disk."""
+
+    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
+        """All entries from `first` to `last`, in pieces."""
+        while first <= last:
+            frames = self.piece(first, last, bytes_max)
+            yield frames
+            first = frames.last_index + 1
+
+
+class Entries(EntrySource):
     """Invariant after each turn: the cache is empty, or ends at the core's last index."""
 
     def __init__(
@@ -149,20 +163,11 @@ class Entries:
             for part in ((frames,) if frames.size_bytes <= bytes_max else split(frames, bytes_max))
         ]
 
-    def fetch(self, first: Index, last: Index, bytes_max: int) -> Iterator[EntryFrames]:
-        """The entries from `first` to `last`, in pieces. Disk reads are limited to `bytes_max`
-        each.
-        """
-        while first <= last:
-            pieces = self._cache.pieces(first, last)
-            if pieces is not None:
-                yield from pieces
-                return
-            start = self._cache.first_index
-            upto = last if start is None or start > last else start - 1
-            frames = self.read(first, upto, bytes_max)
-            yield frames
-            first = frames.last_index + 1
+    def piece(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
+        if (batch := self._cache.batch_with(first)) is not None:
+            return batch.slice(first, min(last, batch.last_index))
+        start = self._cache.first_index
+        return self.read(first, last if start is None else min(last, start - 1), bytes_max)
 
     def read(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
         """As `Storage.read_frames`, but raises `EntriesUnreadable` for what can be repaired."""

@@ -81,20 +81,6 @@ class EntryCache:
             return None
         return self._batches[bisect_right(self._firsts, index) - 1]
 
-    def pieces(self, first: Index, last: Index) -> list[EntryFrames] | None:
-        """The batches from `first` to `last`, cut at both ends; None if one entry is not here."""
-        if not self._firsts or first < self._firsts[0] or last > self._batches[-1].last_index:
-            return None
-        position = bisect_right(self._firsts, first) - 1
-        found: list[EntryFrames] = []
-        while first <= last:
-            batch = self._batches[position]
-            end = min(last, batch.last_index)
-            found.append(batch.slice(first, end))
-            first = end + 1
-            position += 1
-        return found
-
 
 _SPARE_PARTS: Final = 16
 """Eviction frees 1/`_SPARE_PARTS` of the limit as headroom."""

@@ -12,14 +12,14 @@ from functools import partial
 from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.effects import Effect, KeepState, Persist, Send
+from replog.replica.effects import Effect, KeepState, Send
 from replog.replica.messages import (
     SnapshotChunk,
 )
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.storage.replaced import Reason, ReplacedStates
 from replog.text.loggers import named_logger
 from replog.types import NodeId, SnapshotMeta
@@ -43,7 +43,6 @@ class SnapshotReceiver:
         self.kept = directory._replog_replaced if directory else None
         self._node_id = node_id
         self._core = core
-        self._storage = storage
         self._state = state
         self._space = space
         self._corruption = corruption
@@ -85,12 +84,8 @@ class SnapshotReceiver:
         state.auditor.before_copy(last)
         if is_install:
             yield from self._install(last)
-        elif is_repair:  # the log after it is applied again
-            yield Persist(Write(install=meta))
-            state.snapshots.meta = meta
-            core.applied(meta.index)
-            core.compacted(self._storage.first_index, meta)
-            yield from state.restore(meta)
+        elif is_repair:
+            yield from state.replace_diverged(meta)
         else:
             self._corruption.snapshot_arrived(meta)
 

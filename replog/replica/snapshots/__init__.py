@@ -1,4 +1,4 @@
 """Taking, transferring and restoring snapshots.
 
-`policy` decides when, `transfer` streams them, and `restorer` replaces the state.
+`policy` decides when, and `transfer` streams them.
 """

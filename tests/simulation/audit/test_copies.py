@@ -6,11 +6,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from replog.replica.snapshots.restorer import Restorer
 
 from replog.replica.application import Application
 from replog.replica.audit.trust import _Sweep
 from replog.replica.messages import Doubt, Point
+from replog.replica.state import ReplicatedState
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants.planting import Edit, Mutant, planted
@@ -151,14 +151,14 @@ def test_a_point_without_a_digest_confirms_nothing(monkeypatch):
 
 
 def test_a_copy_has_no_vote_after_a_crash_before_its_restore(monkeypatch):
-    restore, crashes = Restorer.restore, [SystemError("the process dies")]
+    restore, crashes = ReplicatedState.restore, [SystemError("the process dies")]
 
     def crashing(*arguments):
         if crashes:
             raise crashes.pop()
         return restore(*arguments)
 
-    monkeypatch.setattr(Restorer, "restore", crashing)
+    monkeypatch.setattr(ReplicatedState, "restore", crashing)
     run(a_third_node_copies_one_side_of_a_dispute(), seed=1)
     assert not crashes
 

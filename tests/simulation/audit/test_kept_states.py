@@ -7,9 +7,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from replog.replica.snapshots.restorer import Restorer
 
 from replog.replica.disk_space import SpaceGuard
+from replog.replica.state import ReplicatedState
 from replog.restore import plan_restore, restore_node
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.replaced import ReplacedStates
@@ -168,7 +168,7 @@ async def the_node_dies_in_its_repair(kind=as_object, method="restore"):
     async with Counters(kind) as cluster:
         name = await outvoted(cluster, 99)
         with pytest.MonkeyPatch.context() as patch:
-            patch.delattr(Restorer, method)
+            patch.delattr(ReplicatedState, method)
             await until(lambda: cluster.nodes[name].failure, "it dies")
         cluster.kill(name, power=True)
         await cluster.start(name)
@@ -177,7 +177,7 @@ async def the_node_dies_in_its_repair(kind=as_object, method="restore"):
         assert await kept_total(cluster, name, "diverged.snap") == 99
 
 
-@pytest.mark.parametrize(("kind", "method"), [(as_object, "restore"), (as_sqlite, "repair")])
+@pytest.mark.parametrize(("kind", "method"), [(as_object, "restore"), (as_sqlite, "replace_diverged")])
 def test_a_repair_that_is_repeated_after_a_crash_keeps_the_original(kind, method):
     run(the_node_dies_in_its_repair(kind, method=method), seed=1)
 
@@ -190,7 +190,7 @@ async def the_node_dies_after_the_checkpoint_of_a_wrong_replay():
         cluster.kill(name)
         cluster.rules[name] = doubles_seven
         with pytest.MonkeyPatch.context() as patch:
-            patch.delattr(Restorer, "repair")
+            patch.delattr(ReplicatedState, "replace_diverged")
             await asyncio.gather(cluster.start(name), return_exceptions=True)
             await until(lambda: kept(cluster, name), "it dies")
         await asyncio.sleep(1)

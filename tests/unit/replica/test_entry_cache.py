@@ -19,11 +19,6 @@ def frames(first: int, count: int, size: int = 10, term: int = 1) -> EntryFrames
     )
 
 
-def indexes(pieces: list[EntryFrames] | None) -> list[tuple[int, int]]:
-    assert pieces is not None
-    return [(piece.first_index, piece.last_index) for piece in pieces]
-
-
 def test_very_many_small_batches_leave_though_their_bytes_fit_but_only_when_they_are_on_disk() -> None:
     cache = EntryCache(2**40)
     for index in range(1, 2 * BATCHES_MAX):
@@ -33,48 +28,16 @@ def test_very_many_small_batches_leave_though_their_bytes_fit_but_only_when_they
     assert (cache.first_index, cache.is_too_full()) == (11, True)
     cache.evict(2 * BATCHES_MAX)
     assert not cache.is_too_full()
-    assert cache.pieces(BATCHES_MAX * 3 // 2, 2 * BATCHES_MAX - 1)
+    assert cache.batch_with(BATCHES_MAX * 3 // 2)
 
 
-def test_a_range_inside_one_batch_is_cut_out_of_it() -> None:
-    cache = EntryCache(1000)
-    cache.append(frames(1, 10))
+def test_each_entry_is_found_in_its_batch() -> None:
+    cache, first, second = EntryCache(1000), frames(5, 2), frames(7, 2)
+    assert cache.batch_with(5) is None
+    cache.append(first)
+    cache.append(second)
 
-    pieces = cache.pieces(3, 5)
-
-    assert indexes(pieces) == [(3, 5)]
-    assert pieces is not None
-    assert pieces[0].payloads == [b"3", b"4", b"5"]
-    assert list(pieces[0].ends) == [10, 20, 30]
-
-
-def test_a_range_over_batches_comes_in_pieces_cut_at_the_rims() -> None:
-    cache = EntryCache(1000)
-    cache.append(frames(1, 3))
-    cache.append(frames(4, 3))
-    cache.append(frames(7, 3))
-
-    assert indexes(cache.pieces(2, 8)) == [(2, 3), (4, 6), (7, 8)]
-
-
-def test_a_whole_batch_is_handed_out_as_it_is() -> None:
-    cache = EntryCache(1000)
-    batch = frames(1, 3)
-    cache.append(batch)
-
-    pieces = cache.pieces(1, 3)
-
-    assert pieces is not None
-    assert pieces[0] is batch
-
-
-def test_what_is_no_longer_or_not_yet_held_is_not_answered() -> None:
-    cache = EntryCache(10)
-    cache.append(frames(5, 2))
-
-    assert cache.pieces(4, 5) is None
-    assert cache.pieces(6, 7) is None
-    assert EntryCache(10).pieces(1, 1) is None
+    assert [cache.batch_with(index) for index in range(4, 10)] == [None, first, first, second, second, None]
 
 
 def test_truncation_cuts_a_batch_in_the_middle() -> None:
@@ -85,10 +48,10 @@ def test_truncation_cuts_a_batch_in_the_middle() -> None:
     cache.truncate_from(3)
 
     assert cache.first_index == 1
-    assert cache.pieces(1, 2) is not None
-    assert cache.pieces(1, 3) is None
+    assert cache.batch_with(2).payloads == [b"1", b"2"]
+    assert cache.batch_with(3) is None
     cache.append(frames(3, 1, term=2))
-    assert indexes(cache.pieces(1, 3)) == [(1, 2), (3, 3)]
+    assert cache.batch_with(3).terms == ((3, 2),)
 
 
 def test_eviction_keeps_what_is_not_yet_on_disk_even_over_the_limit() -> None:
