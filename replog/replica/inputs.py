@@ -14,7 +14,8 @@ from replog.types import EntryId, NodeId, Numbers, SnapshotMeta
 Group = tuple[Sequence[bytes], Waiter, Numbers | None]
 """Commands proposed together, their single waiter, and their sequence numbers.
 
-Without numbers they get the next ones in this node's own session.
+Without numbers they get the next ones in this node's own session. Commands that were proposed
+individually form a group and a batch of their own, with a list of one waiter each.
 """
 
 

@@ -12,8 +12,9 @@ from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.ready import ReadReady
 from replog.replica.effects import Answer, Fail, Reply, ReplyGroup, Result, Waiter
+from replog.replica.inputs import Group
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
-from replog.types import NO_NUMBERS, EntryId, Index, Numbers
+from replog.types import EntryId, Index, Numbers
 
 
 class Interrupted(OutcomeUnknown):
@@ -37,17 +38,16 @@ class Interrupted(OutcomeUnknown):
 
 
 class _Run(Struct):
-    first_index: Index
+    """The pending entries of a `Group`: those after `after_index`, up to `last_index`."""
+
+    after_index: Index
     last_index: Index
-    waiters: list[Waiter] | None
-    """One for each entry; None for a group."""
-    group: Waiter
-    results: list[Result]
-    """A group's results so far."""
+    waiter: Waiter
     numbers: Numbers
-    """The sequence numbers of the first pending command."""
-    commands: Sequence[bytes] = ()
-    """What each of `waiters` has proposed."""
+    commands: Sequence[bytes]
+    """Only of individual callers, and like their `numbers` only the pending ones."""
+    results: list[Result]
+    """A single waiter's results so far."""
 
 
 class PendingProposals:
@@ -67,59 +67,50 @@ class PendingProposals:
 
     def __len__(self) -> int:
         """The number of pending entries."""
-        return sum(run.last_index - run.first_index + 1 for run in self.runs) if self.runs else 0
+        return sum(run.last_index - run.after_index for run in self.runs)
 
-    def add(
-        self,
-        first_index: Index,
-        waiters: list[Waiter],
-        numbers: Numbers = NO_NUMBERS,
-        commands: Sequence[bytes] = (),
-    ) -> None:
-        """Add one waiter per entry from `first_index` on. `commands` must not be modified later."""
-        self.runs.append(_Run(first_index, first_index + len(waiters) - 1, waiters, None, [], numbers, commands))
-
-    def add_group(self, first_index: Index, count: int, waiter: Waiter, numbers: Numbers = NO_NUMBERS) -> None:
-        """`waiter` waits for `count` entries, from `first_index` on."""
-        self.runs.append(_Run(first_index, first_index + count - 1, None, waiter, [], numbers))
+    def add(self, index: Index, numbers: Numbers, groups: Sequence[Group]) -> None:
+        """`groups` were appended after `index`, with consecutive `numbers`."""
+        count = 0
+        for commands, waiter, _ in groups:
+            if count:
+                index, numbers = index + count, numbers._replace(first=numbers.first + count)
+            count = len(commands)
+            self.runs.append(_Run(index, index + count, waiter, numbers, commands if type(waiter) is list else (), []))
 
     def applied(
-        self, first_index: Index, results: Sequence[Result], *, are_bytes: bool = False
-    ) -> Iterator[Reply | ReplyGroup]:
-        """The commands from `first_index` on gave `results`. Yields the complete replies.
+        self, first_index: Index, results: list[Result], *, are_bytes: bool = False
+    ) -> list[Reply | ReplyGroup]:
+        """The replies that are complete now that the commands from `first_index` on gave `results`.
 
         `are_bytes`: whether no result is an error.
         """
-        last_index = first_index + len(results) - 1
-        runs = self.runs
-        while runs and runs[0].first_index <= last_index:
-            run = runs[0]
-            start = run.first_index - first_index
-            assert start >= 0
-            end = min(run.last_index, last_index) - first_index + 1
-            part = results if start == 0 and end == len(results) else results[start:end]
-            whole = run.last_index <= last_index
-            if whole:
+        runs, base = self.runs, first_index - 1
+        last_index = base + len(results)
+        replies: list[Reply | ReplyGroup] = []
+        while runs and (run := runs[0]).after_index < last_index:
+            assert run.after_index >= base
+            part = results[run.after_index - base : run.last_index - base]
+            if run.last_index <= last_index:
                 runs.popleft()
-            run.first_index += len(part)
-            if run.waiters is None:
-                run.results += part
-                if whole:
-                    yield ReplyGroup(run.group, run.results)
-                continue
-            if whole:
-                yield Reply(run.waiters, part, are_bytes)
+                replies.append(
+                    Reply(run.waiter, part, are_bytes) if run.commands else ReplyGroup(run.waiter, run.results + part)
+                )
+            elif run.commands:
+                count = len(part)
+                replies.append(Reply(run.waiter[:count], part, are_bytes))
+                del run.waiter[:count]
+                run.commands, run.numbers = run.commands[count:], run.numbers._replace(first=run.numbers.first + count)
             else:
-                yield Reply(run.waiters[: len(part)], part, are_bytes)
-                del run.waiters[: len(part)]
-                run.commands = run.commands[len(part) :]
-                run.numbers = run.numbers._replace(first=run.numbers.first + len(part))
+                run.results += part
+            run.after_index = last_index
+        return replies
 
     def interrupt(self, reason: str) -> Iterator[Fail]:
         """Fail all pending proposals with `Interrupted`."""
         runs, self.runs = self.runs, deque()
         for run in runs:
-            waiters = [run.group] if run.waiters is None else run.waiters
+            waiters = run.waiter if run.commands else [run.waiter]
             session, first, *_ = run.numbers
             if self._interrupted[0] < session < CLIENT_SESSION_MIN:
                 self._interrupted = session, first

@@ -17,7 +17,7 @@ from replog.config import NodeConfig
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
 from replog.raft.core import RaftCore
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.effects import Fail, Waiter
+from replog.replica.effects import Fail
 from replog.replica.inputs import Group
 from replog.replica.log.entries import Entries
 from replog.replica.sessions.format import Change, Operation, encode_changes
@@ -48,26 +48,34 @@ class Proposals:
         """The next sequence numbers for local proposals in the current term."""
         self._settled: dict[int, int] = {}
         """By session: the client's acknowledged number, not yet recorded in the log."""
-        self._told: Index = 0
+        self._recording: Index = 0
         """The index of the pending entry that records acknowledgements, or 0."""
         self._kept = 0
         """The number of cached results when the last such entry was applied."""
-        self._untold_batches = 0
+        self._unrecorded_batches = 0
         """The batches appended since acknowledgements were last recorded."""
         self._woken: Index = 0
         """The latest entry that only advances the cluster time."""
 
-    def propose(self, payloads: Sequence[bytes], waiters: list[Waiter]) -> Iterator[Fail]:
-        """Append commands of which each has its own waiter."""
-        numbers = self._append_own(payloads)
-        if isinstance(numbers, Numbers):
-            self._applier.pending.add(self._core.last_index - len(payloads) + 1, waiters, numbers, payloads)
-        elif isinstance(numbers, DiskFull) and len(payloads) > 1:
-            for payload, waiter in zip(payloads, waiters, strict=True):  # some may free space
-                yield from self.propose([payload], [waiter])
-        else:
-            self._space.refused += isinstance(numbers, DiskFull)
-            yield Fail(waiters, numbers, payloads)
+    def propose(self, groups: Sequence[Group]) -> list[Fail]:
+        """Append groups whose numbers follow each other, as one batch."""
+        payloads, _, numbers = groups[0]
+        if len(groups) > 1:
+            payloads = list(chain.from_iterable([group[0] for group in groups]))
+            if numbers is not None:
+                numbers = numbers._replace(settled=max([group[2].settled for group in groups if group[2] is not None]))
+        taken = self._append_own(payloads) if numbers is None else self._append_numbered(payloads, numbers)
+        if isinstance(taken, Numbers):
+            self._applier.pending.add(self._core.last_index - len(payloads), taken, groups)
+            return []
+        if isinstance(taken, DiskFull):
+            if len(requests := _separate(groups)) > 1:  # some may free space
+                return [fail for each in requests for fail in self.propose([each])]
+            self._space.refused += len(payloads)
+        return [
+            Fail(waiter, taken, commands) if type(waiter) is list else Fail([waiter], taken)
+            for commands, waiter, _ in groups
+        ]
 
     def propose_groups(self, groups: Sequence[Group]) -> Iterator[Fail]:
         """Append groups of commands, each with one waiter.
@@ -84,35 +92,12 @@ class Proposals:
                 yield Fail([waiter], ProposalTooLarge(size, self._group_bytes_max, "uncommitted_bytes_max"))
                 continue
             if batch and (batch_bytes + size > self._batch_bytes_max or not _follows(batch[-1], group)):
-                yield from self._propose_batch(batch)
+                yield from self.propose(batch)
                 batch, batch_bytes = [], 0
             batch.append(group)
             batch_bytes += size
         if batch:
-            yield from self._propose_batch(batch)
-
-    def _propose_batch(self, groups: list[Group]) -> Iterator[Fail]:
-        """Append groups whose numbers follow each other."""
-        payloads, _, numbers = groups[0]
-        if len(groups) > 1:
-            payloads = list(chain.from_iterable([group[0] for group in groups]))
-            if numbers is not None:
-                numbers = numbers._replace(settled=max([group[2].settled for group in groups if group[2] is not None]))
-        taken = self._append_own(payloads) if numbers is None else self._append_numbered(payloads, numbers)
-        if not isinstance(taken, Numbers):
-            if isinstance(taken, DiskFull) and len(groups) > 1:
-                for group in groups:  # some may free space
-                    yield from self._propose_batch([group])
-                return
-            self._space.refused += len(payloads) * isinstance(taken, DiskFull)
-            yield Fail([waiter for _, waiter, _ in groups], taken)
-            return
-        index, number = self._core.last_index - len(payloads) + 1, taken.first
-        for commands, waiter, _ in groups:
-            theirs = taken if number == taken.first else taken._replace(first=number)
-            self._applier.pending.add_group(index, len(commands), waiter, theirs)
-            index += len(commands)
-            number += len(commands)
+            yield from self.propose(batch)
 
     def _append_own(self, payloads: Sequence[bytes]) -> Numbers | ReplogError:
         """The numbers that the commands got, or why nothing was appended."""
@@ -171,7 +156,7 @@ class Proposals:
             core.propose(count=frames.count, size_bytes=size_bytes, frames=frames)
         except ReplogError as error:
             return error
-        self._untold_batches += kind is EntryKind.COMMAND
+        self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
 
     def announce(self, payload: bytes) -> EntryId:
@@ -193,20 +178,20 @@ class Proposals:
         applier = self._applier
         sessions = applier.sessions
         # The entry may have been truncated after an earlier term, so the log may end before it.
-        if self._told and applier.applied_index >= min(self._told, self._core.last_index):
-            self._told, self._kept = 0, sessions.result_count
+        if self._recording and applier.applied_index >= min(self._recording, self._core.last_index):
+            self._recording, self._kept = 0, sessions.result_count
         self._kept = min(self._kept, sessions.result_count)
         has_many = sessions.result_count > self._kept + sessions.limits.untold_results
-        if self._told or not (has_many or self._untold_batches > sessions.limits.untold_batches):
+        if self._recording or not (has_many or self._unrecorded_batches > sessions.limits.untold_batches):
             return
-        self._untold_batches = 0
+        self._unrecorded_batches = 0
         session, unused, *_ = self._own
         if session and session == self._core.term:  # those of earlier terms may be retried
             self._settled[session] = (applier.pending.first_number(session) or unused) - 1
         settled, self._settled = self._settled, {}
         changes = [Change(Operation.ACKNOWLEDGE, session, number) for session, number in settled.items()]
         if changes and self._append(EntryKind.SYSTEM, [encode_changes(changes)]) is None:
-            self._told = self._core.last_index
+            self._recording = self._core.last_index
 
     def _wake(self) -> None:
         """Append an empty entry at the state machine's `wakes_at` time, and regularly before it."""
@@ -234,6 +219,14 @@ class Proposals:
             return NotLeader()
         member = self._core.membership.members.get(leader)
         return NotLeader(leader, member.address if member is not None else None)
+
+
+def _separate(groups: Sequence[Group]) -> Sequence[Group]:
+    """One group for each caller."""
+    commands, waiters, _ = groups[0]
+    if type(waiters) is not list:
+        return groups
+    return [([command], [waiter], None) for command, waiter in zip(commands, waiters, strict=True)]
 
 
 def _follows(group: Group, following: Group) -> bool:

@@ -150,7 +150,7 @@ class Replica:
         if inputs.ticks:
             yield from self._tick(inputs)
         if inputs.payloads:
-            yield from self._proposals.propose(inputs.payloads, inputs.waiters)
+            yield from self._proposals.propose([(inputs.payloads, inputs.waiters, None)])
         if inputs.groups:
             yield from self._proposals.propose_groups(inputs.groups)
         if inputs.reads or inputs.lease_reads or inputs.requests or inputs.changes or inputs.snapshot_requests:

@@ -8,7 +8,7 @@ import pytest
 
 from replog.replica.effects import Waiter
 from replog.replica.pending import PendingProposals
-from replog.types import Index, Numbers
+from replog.types import Index
 from tests.performance.calls import ROOTS, Costs, calls_per_entry, dearer
 from tests.performance.paths import PATHS
 from tests.performance.table import FILE, PYTHON, allowed, python_of_the_table
@@ -44,12 +44,10 @@ def test_a_call_for_each_entry_is_found_and_named(monkeypatch: pytest.MonkeyPatc
     def look_at(waiter: Waiter) -> None:
         assert waiter is not None
 
-    def add_and_look(
-        self: PendingProposals, first_index: Index, waiters: list[Waiter], numbers: Numbers, commands: Sequence[bytes]
-    ) -> None:
-        for waiter in waiters:
+    def add_and_look(self, index, numbers, groups):
+        for waiter in groups[0][1]:
             look_at(waiter)
-        add(self, first_index, waiters, numbers, commands)
+        add(self, index, numbers, groups)
 
     monkeypatch.setattr(PendingProposals, "add", add_and_look)
 

@@ -9,7 +9,7 @@ from replog.types import Numbers
 
 def test_results_go_to_those_who_wait_for_their_index() -> None:
     pending = PendingProposals()
-    pending.add(5, ["a", "b", "c"])
+    pending.add(4, Numbers(), [([b""] * 3, ["a", "b", "c"], None)])
 
     replies = list(pending.applied(5, [b"5", b"6", b"7"]))
 
@@ -19,7 +19,7 @@ def test_results_go_to_those_who_wait_for_their_index() -> None:
 
 def test_a_run_may_be_applied_in_parts() -> None:
     pending = PendingProposals()
-    pending.add(1, ["a", "b", "c"])
+    pending.add(0, Numbers(), [([b""] * 3, ["a", "b", "c"], None)])
 
     first = list(pending.applied(1, [b"1"]))
     rest = list(pending.applied(2, [b"2", b"3"]))
@@ -30,7 +30,7 @@ def test_a_run_may_be_applied_in_parts() -> None:
 
 def test_a_group_is_answered_once_and_whole() -> None:
     pending = PendingProposals()
-    pending.add_group(1, 3, "group")
+    pending.add(0, Numbers(), [([b""] * 3, "group", None)])
 
     assert list(pending.applied(1, [b"1", b"2"])) == []
     assert list(pending.applied(3, [b"3"])) == [ReplyGroup("group", [b"1", b"2", b"3"])]
@@ -38,8 +38,8 @@ def test_a_group_is_answered_once_and_whole() -> None:
 
 def test_one_batch_of_results_serves_many_runs_and_skips_what_nobody_waits_for() -> None:
     pending = PendingProposals()
-    pending.add(2, ["b"])
-    pending.add_group(4, 2, "group")
+    pending.add(1, Numbers(), [([b""] * 1, ["b"], None)])
+    pending.add(3, Numbers(), [([b""] * 2, "group", None)])
 
     replies = list(pending.applied(1, [b"1", b"2", b"3", b"4", b"5", b"6"]))
 
@@ -48,8 +48,8 @@ def test_one_batch_of_results_serves_many_runs_and_skips_what_nobody_waits_for()
 
 def test_who_is_interrupted_learns_the_numbers_of_what_he_has_proposed() -> None:
     pending = PendingProposals()
-    pending.add(1, ["a", "b", "c"], Numbers(7, 10))
-    pending.add_group(4, 2, "group", Numbers(8, 1))
+    pending.add(0, Numbers(7, 10), [([b""] * 3, ["a", "b", "c"], None)])
+    pending.add(3, Numbers(8, 1), [([b""] * 2, "group", None)])
     answered = list(pending.applied(1, [b"1", b"2", b"3", b"4"][:1]))
 
     alone, together = pending.interrupt("a storm")
