@@ -370,7 +370,7 @@ class Host:
             turns=owner.turns,
             persists=owner.persister.persists,
             inline_persists=owner.persister.inline_persists,
-            persisted_bytes=owner.persisted_bytes,
+            persisted_bytes=owner.persister.persisted_bytes,
             pending_proposals=len(replica.state.applier.pending),
             refusals=self._audit.refusals,
             rejected_messages=replica.rejected_messages + counters.malformed + counters.refused,

@@ -133,7 +133,7 @@ class SendWindows:
         self._target_seconds = target_seconds
         self._messages_max = messages_max
         self._term: Term = 0
-        self._changed: dict[NodeId, int] = {}
+        self.changed: dict[NodeId, int] = {}
 
     def sent(self, messages: Sequence[Message], seconds: Callable[[], float]) -> None:
         """Record sent messages. The clock `seconds` is read once for all of them."""
@@ -149,7 +149,7 @@ class SendWindows:
                 if window is None:
                     window = SendWindow(self._bytes_max, self._target_seconds, messages_max=self._messages_max)
                     self.by_node[message.target] = window
-                    self._changed[message.target] = window.bytes
+                    self.changed[message.target] = window.bytes
                 window.sent(message.entries.last_index, message.entries.size_bytes, now)
 
     def received(self, messages: Sequence[Message], seconds: Callable[[], float]) -> None:
@@ -162,7 +162,7 @@ class SendWindows:
                 if message.rejected_prev_index is not None:
                     window.lost()
                 elif window.acknowledged(message.match_index, seconds()):
-                    self._changed[message.source] = window.bytes
+                    self.changed[message.source] = window.bytes
 
     def lost(self, node: NodeId) -> None:
         """The connection to `node` broke."""
@@ -172,9 +172,9 @@ class SendWindows:
 
     def take_changed(self) -> dict[NodeId, int] | None:
         """The windows that have changed since the last call, in bytes; None: none has."""
-        if not self._changed:
+        if not self.changed:
             return None
-        changed, self._changed = self._changed, {}
+        changed, self.changed = self.changed, {}
         return changed
 
 

@@ -382,22 +382,24 @@ class DiskStorage:
             self._log.truncate_behind(write.discard_from - 1)
 
     def _append(self, write: Write) -> None:
-        batches = [frames for frames in write.frames if frames.kinds]
-        if not batches:
-            return
-        for frames in batches:
+        batches, log = [], self._log
+        for frames in write.frames:
+            if frames.kinds:
+                batches.append(frames)
             if _SYSTEM in frames.kinds:
                 self._record_cluster_version(cluster_version_in(frames, f"{self.directory}: a new log entry"))
-        log = self._log
         if len(batches) == 1:
-            first_index = log.append_frames(batches[0].buffer, batches[0].ends)
-        else:
+            (frames,) = batches
+            first_index = log.append_frames(frames.buffer, frames.ends)
+            if frames.size_bytes in _FEW_BLOCKS_BYTES:
+                log.zero_ahead()
+        elif batches:
             assert all(before.last_index + 1 == after.first_index for before, after in pairwise(batches))
             first_index = log.next_sequence
             append_several(log, batches)
+        else:
+            return
         assert batches[0].first_index == first_index
-        if len(batches) == 1 and batches[0].size_bytes in _FEW_BLOCKS_BYTES:
-            log.zero_ahead()
         log.sync()
         if batches[-1].size_bytes >= _FEW_BLOCKS_BYTES.start and not write.will_be_read:
             log.release_memory()

@@ -48,6 +48,8 @@ class Inbox:
         self.turn_bytes_max = turn_bytes_max
         """The owner lowers this if the disk is slow."""
         self._grouped = 0
+        self.has_rest = False
+        """The last turn has left proposals behind. All other inputs call `wake`."""
         self.waiter: asyncio.Future[None] | None = None
         """The future that the idle owner awaits. None once it is woken."""
         self._room: deque[asyncio.Future[None]] = deque()
@@ -117,16 +119,14 @@ class Inbox:
         self.waiter = waiter
         return waiter
 
-    @property
-    def has_rest(self) -> bool:
-        """Whether the last turn left proposals behind. All other inputs call `wake`."""
-        return bool(self.inputs.payloads or self.inputs.groups)
-
     def drain(self) -> Inputs:
         """Take everything, but only as many proposals as fit a turn. The rest stays, in order."""
         taken = self.inputs
-        rest = Inputs()
-        if taken.payloads and sum(map(len, taken.payloads)) > self.turn_bytes_max:
+        self.inputs = rest = Inputs()
+        self.has_rest = False
+        if not (taken.payloads or taken.groups):
+            return taken
+        if sum(map(len, taken.payloads)) > self.turn_bytes_max:
             count = _fitting([len(payload) for payload in taken.payloads], self.turn_bytes_max)
             rest.payloads, rest.waiters = taken.payloads[count:], taken.waiters[count:]
             del taken.payloads[count:], taken.waiters[count:]
@@ -134,7 +134,7 @@ class Inbox:
             count = _fitting([sum(map(len, payloads)) for payloads, _, _ in taken.groups], self.turn_bytes_max)
             rest.groups = taken.groups[count:]
             del taken.groups[count:]
-        self.inputs = rest
+        self.has_rest = bool(rest.payloads or rest.groups)
         self._callers += len(taken.waiters)
         if self._grouped:
             self._grouped = sum([len(payloads) for payloads, _, _ in rest.groups])

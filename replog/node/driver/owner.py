@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from typing import Any, Final
 
+from replog.client.futures import set_results
 from replog.errors import (
     Busy,
     NodeStopped,
@@ -50,7 +51,6 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica
-from replog.storage.interface import Write
 from replog.text.loggers import named_logger
 from replog.transport.interface import PeerSender
 from replog.types import NodeId
@@ -87,7 +87,6 @@ class Owner:
         self.commit_waiters = CommitWaiters(replica.core, inbox)
         self.failure: Exception | None = None
         self.turns = 0
-        self.persisted_bytes = 0
         self.ticker = ticker
         self._transport = transport
         self.persister = persister
@@ -97,6 +96,7 @@ class Owner:
         node = replica.config.node
         target_seconds = cluster.heartbeat_ticks * cluster.tick_ms / 1000 / 2
         self._turn_size = TurnSize(node.turn_bytes_max, target_seconds)
+        persister.on_large_write = self._limit_turns
         self.windows = SendWindows(node.in_flight_bytes_max, target_seconds, messages_max=node.in_flight_messages_max)
         self._observers = observers
         self.snapshots = SnapshotThreads(replica, inbox, threads)
@@ -191,11 +191,8 @@ class Owner:
         self.disk.on_tick()
         self.gate.poll()
 
-    def _measure(self, write: Write) -> None:
-        """Record the size and duration of a durable write that had entries."""
-        size_bytes = write.size_bytes
-        self.persisted_bytes += size_bytes
-        self._turn_size.measured(size_bytes, self.persister.last_seconds)
+    def _limit_turns(self, size_bytes: int, seconds: float) -> None:
+        self._turn_size.measured(size_bytes, seconds)
         self.inbox.turn_bytes_max = self._turn_size.bytes
 
     def staleness_seconds(self) -> float:
@@ -283,7 +280,8 @@ class Owner:
         """Drain the inbox into a new turn, and proceed as in `_run_effects`."""
         inputs = self.inbox.drain()
         inputs.now_ticks, inputs.now_ms = self.ticker.now()
-        inputs.windows = self.windows.take_changed()
+        if self.windows.changed:
+            inputs.windows = self.windows.take_changed()
         inputs.wants_commits = self.commit_waiters.is_there
         self.turns += 1
         self._taken = inputs
@@ -300,10 +298,8 @@ class Owner:
             elif type(effect) is Persist:
                 if not self.persister.persist_inline(effect.write):
                     return effect
-                if effect.write.frames:
-                    self._measure(effect.write)
             elif type(effect) is Reply:
-                resolve(effect.waiters, effect.results, are_bytes=effect.are_bytes)
+                (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)
             elif type(effect) is ReplyGroup:
                 answer((effect.waiter,), effect.results)
             elif type(effect) is Answer:
@@ -323,8 +319,6 @@ class Owner:
     async def _carry_out_slowly(self, effect: SlowEffect) -> None:
         if isinstance(effect, Persist):
             await self.disk.persist(effect.write)
-            if effect.write.frames:
-                self._measure(effect.write)
         elif isinstance(effect, KeepState):
             await self.snapshots.keep(effect)
         else:

@@ -24,6 +24,7 @@ from typing import Any, TypeVar
 
 from replog.config import KIB
 from replog.errors import DiskFull
+from replog.replica.flow_control import TURN_BYTES_MIN
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage, Write
 
@@ -60,8 +61,10 @@ class Persister:
         """The typical duration of a small write."""
         self.last_seconds = 0.0
         self.persists = 0
+        self.persisted_bytes = 0
         self.inline_persists = 0
         self.on_duration: Callable[[float], None] | None = None
+        self.on_large_write: Callable[[int, float], None] = lambda _size_bytes, _seconds: None
         self.is_flushing: Callable[[], bool] | None = None
         """Whether the state machine is writing its files. None if it has none."""
         self._contended_until = -math.inf
@@ -78,7 +81,12 @@ class Persister:
     def persist_inline(self, write: Write) -> bool:
         """Write inline if the policy allows it. Returns whether it did."""
         size_bytes = write.size_bytes
-        if not self._is_inline(size_bytes):
+        if self._mode == "adaptive":
+            if self.typical_seconds >= _INLINE_SECONDS_MAX or size_bytes > _INLINE_BYTES_MAX:
+                return False
+            if self.is_flushing is not None and (self.is_flushing() or self._clock() < self._contended_until):
+                return False
+        elif self._mode != "inline":
             return False
         if write.applied is not None:  # it is not synced, so it says nothing about the disk's latency
             self._storage.persist(write)
@@ -101,6 +109,7 @@ class Persister:
         assert self._directory is not None
         await self._loop.run_in_executor(self._thread, self._directory.resume, write)
         await self._loop.run_in_executor(self._thread, self._timed, write)
+        self.persisted_bytes += write.size_bytes
 
     def _timed(self, write: Write) -> float:
         """Persist `write`; returns how many seconds that took."""
@@ -111,15 +120,11 @@ class Persister:
     def stop(self) -> None:
         self._thread.shutdown()
 
-    def _is_inline(self, size_bytes: int) -> bool:
-        if self._mode != "adaptive":
-            return self._mode == "inline"
-        if self.is_flushing is not None and (self.is_flushing() or self._clock() < self._contended_until):
-            return False
-        return self.typical_seconds < _INLINE_SECONDS_MAX and size_bytes <= _INLINE_BYTES_MAX
-
     def measured(self, seconds: float, size_bytes: int = 0) -> None:
         """Update the estimate with a write of `size_bytes` that took `seconds`."""
+        self.persisted_bytes += size_bytes
+        if size_bytes >= TURN_BYTES_MIN:
+            self.on_large_write(size_bytes, seconds)
         before, self.last_seconds = self.last_seconds, seconds
         if seconds >= _STALL_SECONDS:
             if before >= _STALL_SECONDS:

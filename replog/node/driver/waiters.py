@@ -4,18 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from replog.client.futures import set_results
 from replog.errors import CommandFailed
 from replog.replica.effects import Result, Waiter
 from replog.statemachine import CommandError
 from replog.types import Refusal
 
 
-def resolve(waiters: Sequence[Waiter], results: Sequence[Result], *, are_bytes: bool) -> None:
+def resolve(waiters: Sequence[Waiter], results: Sequence[Result]) -> None:
     """Give each future its result. A command that raised becomes `CommandFailed`."""
-    if are_bytes:
-        set_results(waiters, results)
-        return
     for future, result in zip(waiters, results, strict=True):
         if not future.done():
             if isinstance(result, CommandError):

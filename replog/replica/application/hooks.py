@@ -126,12 +126,6 @@ class Application:
     def is_turn_over(self) -> bool:
         return self.now() > self._turn_ends
 
-    def apply_some(
-        self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], start: int, end: int
-    ) -> tuple[list[Result], bool]:
-        """As `apply`, but there may be no result yet: a long command may take several turns."""
-        return self.apply(first, term, time, payloads, start, end, may_pause=self.hooks._can_pause)
-
     def apply(
         self,
         first: Index,
@@ -140,13 +134,12 @@ class Application:
         payloads: Sequence[bytes],
         start: int,
         end: int,
-        *,
-        may_pause: bool = False,
+        may_pause: bool = True,
     ) -> tuple[list[Result], bool]:
         """Apply `payloads[start:end]`, whose first command has index `first`.
 
         Returns the results, which cover only a prefix if the time budget runs out, and whether they
-        are all bytes.
+        are all bytes. With `may_pause` there may be none: a long command takes several turns.
         """
         machine, count = self.state_machine, end - start
         given = payloads[start:end]  # a copy, which the application may modify
@@ -157,7 +150,7 @@ class Application:
             count = len(results)
         else:
             try:
-                if may_pause:
+                if may_pause and self.hooks._can_pause:
                     results = self.hooks._apply_some(first, term, time, given, lambda: self.is_turn_over)
                     if not (count := len(results)):
                         self.paused_seconds += self.now() - began
@@ -184,7 +177,7 @@ class Application:
         """
         apply = getattr(self.state_machine, "_apply_format_1", None)
         if apply is None:
-            return self.apply(first, term, time, payloads, start, end)
+            return self.apply(first, term, time, payloads, start, end, may_pause=False)
         results = self._checked(first, apply(first, payloads[start:end]), end - start)
         # A subscriber to the log would decode them as commands of today: its history begins later.
         self.sessions.without_effect = Ranges(first + len(results) - 1)
@@ -203,7 +196,7 @@ class Application:
         self.failures.add("apply_batch", first, error)
         results: list[Result] = []
         for position in range(len(payloads)):
-            results += self.apply(first + position, term, time, payloads, position, position + 1)[0]
+            results += self.apply(first + position, term, time, payloads, position, position + 1, may_pause=False)[0]
         return results
 
     def _checked(self, first: Index, results: Any, count: int) -> list[Result]:

@@ -76,15 +76,22 @@ class Entries(EntrySource):
 
         New entries are cached now, because they are sent before they are written.
         """
-        if not ready.must_sync:
+        if not (ready.entries or ready.must_sync):
             return None
         if ready.snapshot is not None:
             self._cache.clear()
         if ready.discard_from is not None:
             self._cache.truncate_from(ready.discard_from)
-        frames = [self._frames_of(entries) for entries in ready.entries]
-        for batch in frames:
-            self.appended(batch)
+        frames = []
+        for entries in ready.entries:
+            batch = (
+                self._own_entry(entries)
+                if entries.frames is None
+                else entries.frames.slice(entries.first_index, entries.last_index)
+            )
+            frames.append(batch)
+            self._cache.append(batch)
+            self.clock.ends_with(batch.origins[-1].time)
         write = Write(
             hard_state=ready.hard_state,
             install=ready.snapshot,
@@ -95,18 +102,11 @@ class Entries(EntrySource):
         self.timeline.follow(write)
         return write
 
-    def appended(self, frames: EntryFrames) -> None:
-        """Cache a batch that was appended to the log, or is about to be."""
-        self._cache.append(frames)
-        self.clock.ends_with(frames.origins[-1].time)
-
-    def _frames_of(self, entries: EntriesToWrite) -> EntryFrames:
-        if entries.frames is None:
-            term = entries.terms[0][1]
-            payload = encode_membership(entries.membership) if entries.membership is not None else self.begin_term(term)
-            return self.encode(entries.first_index, term, entries.kind, [payload])
-        frames: EntryFrames = entries.frames
-        return frames.slice(entries.first_index, entries.last_index)
+    def _own_entry(self, entry: EntriesToWrite) -> EntryFrames:
+        """Encode an entry that the core has created."""
+        term = entry.terms[0][1]
+        payload = encode_membership(entry.membership) if entry.membership is not None else self.begin_term(term)
+        return self.encode(entry.first_index, term, entry.kind, [payload])
 
     def attach(self, messages: Sequence[CoreMessage]) -> list[Message]:
         """Attach the encoded entries to the appends that lack them.
