@@ -95,6 +95,7 @@ class Applier:
         self._committed_index = applied_index
         self._begun: EntryFrames | None = None
         """A batch that the previous turn applied only in part."""
+        self._begun_bytes = 0
 
     @property
     def is_at_rest(self) -> bool:
@@ -118,7 +119,7 @@ class Applier:
         self.membership = meta.membership
         self.bytes_since_snapshot = 0
         self.application.replay_seconds = self.application.paused_seconds = 0.0
-        self._begun = None
+        self._begun, self._begun_bytes = None, 0
         self.applied_time, self.last_command = self.sessions.time, 0
 
     def apply_some(self) -> None:
@@ -132,9 +133,10 @@ class Applier:
                 frames = self._begun or self._entries.piece(self.applied_index + 1, end, _READ_BYTES_MAX)
                 self._begun = frames
                 self._apply_frames(frames)
-                if self.applied_index == frames.last_index:
-                    self._begun = None
-                    self.bytes_since_snapshot += frames.size_bytes
+                count = self.applied_index - frames.first_index + 1
+                done_bytes = frames.ends[count - 1] if count else 0
+                self.bytes_since_snapshot += done_bytes - self._begun_bytes
+                self._begun, self._begun_bytes = (frames, done_bytes) if count < frames.count else (None, 0)
                 if self.applied_index >= end or self.is_stalled:
                     return
                 if self.bytes_since_snapshot >= end_bytes or self.application.is_turn_over:
