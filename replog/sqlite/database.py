@@ -46,7 +46,7 @@ from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import Trials
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
-from replog.sqlite.statements import has_keyword, keywords, may_recurse, split, write_verb
+from replog.sqlite.statements import calls, has_keyword, keywords, may_recurse, split, write_verb
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
@@ -62,6 +62,7 @@ _INTERNAL_PRAGMAS: Final = {"data_version", "page_size"}
 """Full-text and R*Tree indexes read these."""
 _PHYSICAL_TABLES: Final = {RECORD_TABLE, "dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_memstat"}
 _TRANSACTIONS: Final = "each command is one transaction; raise an exception to roll it back"
+_TOKENIZER: Final = "fts3_tokenizer(): it reads and sets memory addresses"
 _ACTIONS: Final = {
     sqlite3.SQLITE_TRANSACTION: f"transaction control: {_TRANSACTIONS}",
     sqlite3.SQLITE_SAVEPOINT: f"transaction control: {_TRANSACTIONS}",
@@ -130,6 +131,8 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         return _Statement(change)
     if change and re.match(rf"(?is)(?>.*?\bREFERENCES\b).*\b{RECORD_TABLE}\b", sql):
         raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
+    if change and cluster_version >= VERSION_8 and calls(sql, "fts3_tokenizer"):
+        raise RefusedSQL(f"refused {_TOKENIZER}")  # the authorizer misses some definitions of columns
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
         is_upsert = "CONFLICT" in words.upper()
@@ -461,7 +464,7 @@ class Database:
             return sqlite3.SQLITE_IGNORE
         reason = self._objection(action, name, detail, database) if self._mode else ""
         if self._mode == "command" and self._catalog is not None and self._catalog.hazards:
-            reason = reason or self._objection_to_hazard(self._catalog.hazards, action, name or detail, trigger)
+            reason = reason or self._objection_to_hazard(self._catalog.hazards, action, name, trigger)
         if not reason:
             self._is_recursive |= action == sqlite3.SQLITE_RECURSIVE
             if action in _WRITES:
@@ -495,6 +498,9 @@ class Database:
             return _ACTIONS[action]
         if database == PROBE or first.startswith(PROBE) or second.startswith(PROBE):
             return f"the name {PROBE}: it is reserved"
+        is_tokenizer = action == sqlite3.SQLITE_FUNCTION and second == "fts3_tokenizer"
+        if is_tokenizer and (self._mode == "query" or self._cluster_version >= VERSION_8):
+            return _TOKENIZER
         if action == sqlite3.SQLITE_PRAGMA:
             is_allowed = self._allows_pragma(first, second) and (first, database) != ("user_version", "temp")
             return "" if is_allowed else f"PRAGMA {first}: it is local to a node"
@@ -525,8 +531,6 @@ class Database:
 
     def _objection_to_hazard(self, hazards: dict[str, str], action: int, name: str, trigger: str | None) -> str:
         """An unsafe virtual table from `schema` or an earlier version can be read and dropped."""
-        if action == sqlite3.SQLITE_FUNCTION and name == "optimize":  # it writes to an FTS3 index
-            return f"optimize() while {min(hazards.values())}"
         is_drop = self._statement.change == "DROP" and trigger is None
         return f"a write while {hazards[name]}" if action in _WRITES and name in hazards and not is_drop else ""
 

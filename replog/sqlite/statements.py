@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final
 
 _NOT_KEYWORDS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
@@ -28,6 +29,10 @@ def has_keyword(sql: str, pattern: str) -> bool:
 def tokens(sql: str) -> list[str]:
     """In lower case, with their quotes, and without comments."""
     return [token.lower() for token in _TOKENS.findall(sql) if token]
+
+
+def calls(sql: str, function: str) -> bool:
+    return function in sql.lower() and (function, "(") in pairwise(token.strip('"`[]') for token in tokens(sql))
 
 
 def without_prefix(sql: str) -> str:

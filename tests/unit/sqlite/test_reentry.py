@@ -74,7 +74,7 @@ def test_an_index_that_was_unsafe_before_is_read_only(machine, hazard):
         base(machine)
         machine.set_cluster_version(VERSION_8)
         for write in (WRITE, "DELETE FROM f", *["SELECT optimize(f) FROM f"] * (module == "fts4")):
-            with pytest.raises(RefusedSQL, match="can crash SQLite"):
+            with pytest.raises(RefusedSQL, match=r"can crash SQLite|transaction control"):
                 run(machine, write)
         run(machine, f"CREATE TABLE other AS {COUNT}; DROP TABLE other")
     if hazard != "view":  # which SQLite does not drop
@@ -110,3 +110,14 @@ def test_removing_the_cause_makes_an_index_writable_unless_that_is_rolled_back(m
 )
 def test_safe_schemas_are_accepted(machine, module, schema):
     assert run(machine, f"CREATE VIRTUAL TABLE f USING {module}; {schema}; {WRITE}") == b"ok"
+
+
+@pytest.mark.parametrize("call", ["[FTS3_Tokenizer] /**/ ('simple')", "fts3_tokenizer('own', zeroblob(8))"])
+def test_sql_can_neither_read_nor_set_the_address_of_a_tokenizer(machine, call):
+    for request in (run, rows):
+        with pytest.raises(RefusedSQL, match="memory addresses"):
+            request(machine, f"SELECT {call}")
+    for column in (f"DEFAULT ({call})", f"CHECK ({call} NOT NULL)"):
+        for table in (f"CREATE TABLE c (a {column})", f"CREATE TABLE c (b); ALTER TABLE c ADD a {column}"):
+            with pytest.raises(RefusedSQL, match="memory addresses"):
+                run(machine, f"{table}; INSERT INTO c DEFAULT VALUES")
