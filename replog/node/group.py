@@ -66,7 +66,7 @@ from replog.storage.interface import Storage, Write
 from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
 from replog.transport.interface import PeerSender
-from replog.types import Index, NodeId, Numbers, Page, PageOfEpoch, Time
+from replog.types import EntryId, Index, NodeId, Numbers, Page, PageOfEpoch, SnapshotMeta, Time
 from replog.validation.arguments import SECONDS_MAX, check_seconds
 
 _T = TypeVar("_T")
@@ -362,17 +362,28 @@ class Group:
             raise owner.disk.error()
         return owner
 
-    async def request(self, kind: type[_T], timeout: float | None, add: Callable[[Inputs, Waiter], None]) -> _T:
-        """Queue a request for the owner with `add`, and await its result of type `kind`."""
+    async def in_turn(self, call: Callable[[], _T], timeout: float | None = None) -> _T:
+        """Run `call` in the owner's next turn, where it may use the core and the storage."""
+        return await self._request(timeout, lambda inputs, waiter: inputs.requests.append((call, waiter)))
+
+    async def commit_change(self, append: Callable[[], EntryId], timeout: float | None = None) -> EntryId:
+        """As `in_turn`, and wait until the entry that it appends is applied."""
+        return await self._request(timeout, lambda inputs, waiter: inputs.changes.append((append, waiter)))
+
+    async def take_snapshot(self, timeout: float | None = None) -> SnapshotMeta | None:
+        taken: list[SnapshotMeta | None] = await self._request(
+            timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
+        )
+        return taken[0]
+
+    async def _request(self, timeout: float | None, add: Callable[[Inputs, asyncio.Future[_T]], None]) -> _T:
         if timeout is not None:
             check_seconds("timeout", timeout)
         owner = self.writable()
         future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
         add(owner.inbox.inputs, future)
         owner.inbox.wake()
-        value = await (within(timeout, future, reads=True) if timeout is not None else future)
-        assert isinstance(value, kind)
-        return value
+        return await (within(timeout, future, reads=True) if timeout is not None else future)
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -482,7 +493,7 @@ class Group:
         if self.running().replica.core.leader is None:
             await self.until_leader_known()
         self.running().gate.admit(is_embedded=True)
-        return await self.request(int, None, lambda inputs, waiter: inputs.reads.append(waiter))
+        return await self._request(None, lambda inputs, waiter: inputs.reads.append(waiter))
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
         """See `replog.node.node.Node.lease_read`."""
@@ -491,7 +502,7 @@ class Group:
         if self.running().replica.core.leader is None:
             await self.until_leader_known()
         self.running().gate.admit(is_embedded=True)
-        return await self.request(int, None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
+        return await self._request(None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
 
     def read_for(self, waiter: Waiter, *, by_lease: bool = False) -> Index | None:
         """Like `read_barrier` or `lease_read`, with a waiter. It does not wait for an election.

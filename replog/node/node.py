@@ -513,10 +513,7 @@ class Node(ObjectAccess):
         If nothing was applied since the latest snapshot, returns that one's metadata. If nothing
         has ever been applied, returns None.
         """
-        taken: list[SnapshotMeta | None] = await self._group.request(
-            list, timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
-        )
-        return taken[0]
+        return await self._group.take_snapshot(timeout)
 
     async def scrub(self, *, timeout: float | None = None) -> ScrubReport:
         """Verify this node's log, snapshots and hard state on the disk, and repair corruption.

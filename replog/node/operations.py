@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from types import NoneType
 
 from replog.errors import Busy, MembershipChangePending, ReplogError, Unavailable
 from replog.node.deadlines import within
@@ -23,11 +22,7 @@ async def transfer_leadership(group: Group, target: NodeId | None, timeout: floa
     own_name = group.config.node_id
     if core.is_leader and target == own_name:
         return
-    await group.request(
-        NoneType,
-        timeout,
-        lambda inputs, waiter: inputs.requests.append((lambda: core.transfer_leadership(target), waiter)),
-    )
+    await group.in_turn(lambda: core.transfer_leadership(target), timeout)
     patience = timeout if timeout is not None else 2 * group.election_seconds_max
     try:
         left = await asyncio.wait_for(group.observations.leadership_left(core, own_name), patience)
@@ -77,13 +72,7 @@ async def change_membership(
     deadline = clock() + (timeout if timeout is not None else 2 * group.election_seconds_max)
     pause = group.cluster.tick_ms / 1000
     while True:
-        changed = group.request(
-            EntryId,
-            None,
-            lambda inputs, waiter: inputs.changes.append(
-                (lambda: core.change_membership(changes, force=force), waiter)
-            ),
-        )
+        changed = group.commit_change(lambda: core.change_membership(changes, force=force))
         try:
             return await (changed if timeout is None else within(max(pause, deadline - clock()), changed))
         except (MembershipChangePending, Busy):

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from io import BytesIO
-from typing import BinaryIO, Final, TypeVar, cast
+from typing import BinaryIO, Final, TypeVar
 
 from replog.backup.create import Block, Export
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
@@ -163,9 +163,7 @@ class Exporter:
         storage = self._replica.storage
         meta = None if fresh else self._usable_snapshot()
         if meta is None:
-            (meta,) = await self._group.request(
-                list, None, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
-            )
+            meta = await self._group.take_snapshot()
         assert meta is not None, "a read barrier has passed, so an entry is applied"
         checksum = storage.snapshot_checksum(meta)
         opening = asyncio.get_running_loop().run_in_executor(None, storage.open_snapshot, meta)
@@ -211,8 +209,7 @@ class Exporter:
 
     async def _in_turn(self, call: Callable[[], _T]) -> _T:
         """Only the owner may touch the log."""
-        result = await self._group.request(object, None, lambda inputs, waiter: inputs.requests.append((call, waiter)))
-        return cast("_T", result)
+        return await self._group.in_turn(call)
 
     def _manifest(self, base: Index, last: Index, snapshot: SnapshotMeta | None = None, checksum: int = 0) -> Manifest:
         self.sample_clock()

@@ -8,8 +8,6 @@ from typing import Protocol, TypeVar
 
 from replog.config import ClusterConfig
 from replog.node.driver.owner import Owner
-from replog.replica.effects import Waiter
-from replog.replica.inputs import Inputs
 from replog.types import Index
 
 _T = TypeVar("_T")
@@ -23,6 +21,6 @@ class RunningGroup(Protocol):
 
     def running(self) -> Owner: ...
 
-    async def request(self, kind: type[_T], timeout: float | None, add: Callable[[Inputs, Waiter], None]) -> _T: ...
+    async def in_turn(self, call: Callable[[], _T]) -> _T: ...
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index: ...

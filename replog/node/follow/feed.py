@@ -105,13 +105,7 @@ class Feed:
         async with self._disk:
             page = self._pages.get(since)  # another reader may have loaded it meanwhile
             if page is None:
-                page = await self._group.request(
-                    Page,
-                    None,
-                    lambda inputs, waiter: inputs.requests.append(
-                        (lambda: owner.replica.state.history.read(since), waiter)
-                    ),
-                )
+                page = await self._group.in_turn(lambda: owner.replica.state.history.read(since))
                 self._keep(since, page)
             return page
 

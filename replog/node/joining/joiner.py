@@ -14,7 +14,6 @@ import asyncio
 import random
 import secrets
 from collections.abc import Callable
-from types import NoneType
 from typing import Final
 
 from replog.codec import encode_membership
@@ -240,11 +239,7 @@ class Joiner:
                 if refusal:
                     return refusal
             membership = founding.first_membership(founders)
-            await self._group.request(
-                NoneType,
-                None,
-                lambda inputs, waiter: inputs.requests.append((lambda: self._found(proposal, membership), waiter)),
-            )
+            await self._group.in_turn(lambda: self._found(proposal, membership))
         finally:
             if not core.last_index:
                 self._proposal = 0

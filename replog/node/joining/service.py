@@ -100,7 +100,7 @@ class JoinService:
             return entry
 
         # If another change is pending, the joiner asks again.
-        await group.request(EntryId, seeds.REQUEST_SECONDS, lambda inputs, waiter: inputs.changes.append((add, waiter)))
+        await group.commit_change(add, seeds.REQUEST_SECONDS)
 
     def _check(self, joiner: Profile) -> None:
         replica = self._group.running().replica
