@@ -176,8 +176,8 @@ async def _service_metrics() -> list[Metric]:
     async with VirtualCluster(KeyValueStore, count=1, services=lambda node: EtcdApi(node, options)) as cluster:
         node = cluster.nodes[await cluster.leader()]
         await node.read_barrier()
-        assert node._host is not None
-        return [*node._host._service_metrics()]
+        assert node._endpoints is not None
+        return [*node._endpoints._service_metrics()]
 
 
 def wal_metrics() -> Iterator[str]:

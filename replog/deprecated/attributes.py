@@ -65,7 +65,9 @@ def _of_node(group: type, cls: _Class) -> _Class:
     add_property(cls, "audience", "it is internal; use changes()", lambda n: n._group.started().commit_waiters)
     advice = "it is internal; use status(), the metrics or Node(observers=...)"
     add_property(cls, "observations", advice, attrgetter("_group.observations"))
-    add_property(cls, "bound_http_address", "use bound_address", lambda n: n._host and n._host.bound_http_address)
+    add_property(
+        cls, "bound_http_address", "use bound_address", lambda n: n._endpoints and n._endpoints.bound_http_address
+    )
     for name, metric, path in (
         ("turns", "replog_turns", "turns"),
         ("persists", "replog_persists", "persister.persists"),

@@ -12,7 +12,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 from functools import cached_property, partial
@@ -96,7 +96,6 @@ class Group:
         """Set by `connect`, and kept after the owner has stopped or failed."""
         self.inbox: Inbox | None = None
         self.queries: Queries | None = None
-        self.persister: Persister | None = None
         self.scrubber: Scrubber | None = None
         self.ended = asyncio.Event()
         """The owner has stopped or failed."""
@@ -111,8 +110,6 @@ class Group:
         """The context of `open`, so that the node's connections inherit no caller's variables."""
         self.reads_here = 0
         """Counts reads that need not wait, in order to yield to the loop now and then."""
-        self._threads = ThreadPoolExecutor(max_workers=2, thread_name_prefix=f"replog-{config.node_id}")
-        """For slow disk work. The default executor's threads may all be waiting for this node."""
         self.loop_affinity = LoopAffinity(config.node_id)
         self.objects = NodeObjects(config.node_id, state_machine) if isinstance(state_machine, ObjectMachine) else None
         self.query_waiters = state_machine._query_waiters(config.caller_bytes_max)
@@ -120,14 +117,14 @@ class Group:
     # -- lifecycle --------------------------------------------------------------------------------
 
     async def open(
-        self, open_storage: OpenStorage | None, draw_timeout: Callable[[], int] | None
+        self, workers: Executor, open_storage: OpenStorage | None, draw_timeout: Callable[[], int] | None
     ) -> tuple[Replica, RepairLog]:
         """Recover the log and the state. Raises `StorageError` or `StateMachineFailed`.
 
         `open_storage` defaults to the data directory, and `draw_timeout` (election timeouts in
         ticks) to random values.
         """
-        self._context = copy_context()
+        self._context, self._threads = copy_context(), workers
         application = self._new_application()
         open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.check_snapshot)
         self._storage = storage = await self._opened_storage(open_storage)
@@ -175,13 +172,19 @@ class Group:
         )
 
     def connect(
-        self, replica: Replica, transport: PeerSender, ticker: Ticker, observe: Observer, observers: Sequence[Observer]
+        self,
+        replica: Replica,
+        transport: PeerSender,
+        ticker: Ticker,
+        writer: Executor,
+        observe: Observer,
+        observers: Sequence[Observer],
     ) -> Owner:
         """Create the owner. Errors in the application's `observers` are only logged."""
         self.inbox = inbox = Inbox(
             proposals_max=self.config.inbox_proposals_max, turn_bytes_max=self.config.turn_bytes_max
         )
-        self.persister = persister = Persister(replica.storage, self.config.sync_mode, self.clock)
+        persister = Persister(replica.storage, self.config.sync_mode, writer, self.clock)
         own = (self.observations.observe, log_events(self.config.node_id), observe)
         if self.objects is not None:
             observers = (*observers, self.objects.observe)
@@ -268,22 +271,21 @@ class Group:
             await self.reproposer.settle()
 
     async def close(self) -> None:
-        """Close the storage and the state machine. Every step runs even if another fails."""
+        """Close the storage. Every step runs even if another fails."""
         async with AsyncExitStack() as steps:  # runs in reverse order
-            if self._application is not None:
-                steps.callback(self._application.close)
-            # No thread may still be restoring the state when it is closed.
-            steps.push_async_callback(asyncio.to_thread, self._threads.shutdown)
             if self._storage is not None:
                 steps.push_async_callback(self._in_thread, self._storage.close)
                 steps.push_async_callback(self._write_final_mark, self._storage)
-            if self.persister is not None:
-                steps.callback(self.persister.stop)
             if self.owner is not None:
                 steps.push_async_callback(self._write_final_snapshot, self.owner)
                 steps.push_async_callback(self.owner.snapshots.settle)
             if self.scrubber is not None:
                 steps.push_async_callback(self.scrubber.stop)
+
+    def close_state_machine(self) -> None:
+        """Call it last, when no thread can still be restoring the state."""
+        if self._application is not None:
+            self._application.close()
 
     async def _write_final_snapshot(self, owner: Owner) -> None:
         """After a clean shutdown the next run has nothing to replay."""

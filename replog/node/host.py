@@ -1,403 +1,108 @@
-"""`Host`: the listeners, peer transport, clock and metrics that surround a group."""
+"""`Host`: a process's threads, ticker, listeners and peer connections. It knows no group."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import Metric
-
-from replog.config import ClusterConfig, NodeConfig, first_difference
-from replog.errors import ConfigError, NodeStopped
+from replog.config import ClusterConfig, NodeConfig
 from replog.net.certificates import Certificates
-from replog.net.grpc import Answer, GrpcMethods, UnaryCall
+from replog.net.grpc import GrpcMethods
+from replog.net.http1 import Handle, Upgrade
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
-from replog.net.slots import ConnectionSlots, slots_allowed
-from replog.node import http_address
-from replog.node.backup.exporter import Exporter
+from replog.net.slots import ConnectionSlots
 from replog.node.driver.owner import Owner
+from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.ticker import Ticker
-from replog.node.event_log import RepairLog
-from replog.node.group import Group
-from replog.node.metrics.collector import NodeCollector
-from replog.node.metrics.definitions import Counts
-from replog.node.pages import Pages
-from replog.node.services.admin import AdminService
-from replog.node.services.health import CHECK, WATCH, HealthService
-from replog.node.services.interfaces import MoreServices, ServedForOperators
-from replog.node.services.log import ClientService
-from replog.node.services.reflection import REFLECTION, ReflectionService
-from replog.node.services.request_metrics import request_metrics
-from replog.node.services.roles import Roles
-from replog.node.status import NodeStatus, machine_name
-from replog.node.status_page import StatusPage
-from replog.objects.evolution.versions import are_alike
-from replog.raft.events import LeaderChanged
-from replog.replica.effects import MessageRejected, Observe
-from replog.replica.replica import Replica
-from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.audit import AuditLog
-from replog.security.callers import STRANGER
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.text.loggers import named_logger, say_left_out
-from replog.transport import PeerTransport, WireLimits, format_1_peers
-from replog.transport.handshake import ReplicaHandshake
-from replog.types import NodeId
+from replog.transport import PeerTransport, WireLimits
+from replog.transport.interface import Handshake
 
-logger = named_logger("replog")
-
-_HEALTH_SECONDS: Final = 0.25
-"""Interval of housekeeping, including updates of the gRPC health status."""
 _SILENCE_TIMEOUTS: Final = 2
 """The keepalive timeout of peer connections, in election timeouts."""
 _SILENCE_SECONDS_MIN: Final = 1.0
 _REDIAL_SECONDS_MIN: Final = 0.15
 _REDIAL_SECONDS_MAX: Final = 0.5
 """Bounds on the longest pause between dials, which is a quarter of the longest election timeout."""
-_PEERS_PART: Final = 8
-"""A separate peer listener gets 1/n of the process's connection slots."""
-
-
-_ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
-
-
-def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeConfig) -> str:
-    """The advertised address, or empty for the bound one. Raises `ConfigError`."""
-    if config.advertise_address:
-        return config.advertise_address
-    bind_address = config.peer_bind_address or config.bind_address
-    if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
-        return ""
-    if replica is not None and (moved := replica.peers.relocation.addresses.get(config.node_id)):
-        return moved
-    member = replica.core.membership.members.get(config.node_id) if replica is not None else None
-    listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
-    if listed is None:
-        raise ConfigError("advertise_address", "", f"host:port, as others cannot reach this node at {bind_address}")
-    return listed
-
-
-def check_host(cluster: ClusterConfig, config: NodeConfig, *, has_data: bool) -> None:
-    """Raise the `ConfigError` that `Host` would, before the data directory is opened."""
-    WireLimits.of(cluster).check(config)
-    if not has_data:  # otherwise the stored membership may have the address
-        _advertised(cluster, None, config)
 
 
 class Host:
-    """Serves from `start` to `stop`. `stop` also cleans up after a failed start."""
+    """Use it on the loop on which it was created. `stop` also cleans up after a failed start."""
 
-    def __init__(
-        self,
-        node: ServedForOperators,
-        group: Group,
-        replica: Replica,
-        repair_log: RepairLog,
-        exporter: Exporter,
-        registry: CollectorRegistry,
-        services: MoreServices | None,
-        for_nodes: Mapping[str, Answer],
-    ) -> None:
-        """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
-        self._services = services
-        cluster, config, clock = group.cluster, group.config, group.clock
-        limits = WireLimits.of(cluster)
-        limits.check(config)
-        self.ticker = Ticker(cluster.tick_ms, clock)
-        self._node = node
-        self._group = group
-        self._exporter = exporter
-        self._replica = replica
-        versioned = replica.application.versioned
-        self._state_machines: dict[NodeId, str] = {}
-        """The state machine that each peer reported in its last handshake."""
-        self.identity = ReplicaHandshake(
-            replica,
-            _advertised(cluster, replica, config),
-            machine_name(group.state_machine),
-            versioned.known_commands() if versioned is not None else b"",
-            self._peer_seen,
-        )
-        self._repair_log = repair_log
+    def __init__(self, cluster: ClusterConfig, config: NodeConfig, clock: Callable[[], float]) -> None:
+        self._cluster = cluster
+        self._config = config
+        self._clock = clock
+        self.limits = WireLimits.of(cluster)
+        self.limits.check(config)
         files = config.certificate_files
-        self._certificates = certificates = Certificates(files, node=config.node_id) if files is not None else None
+        self.certificates = Certificates(files, node=config.node_id) if files is not None else None
+        self.audit = AuditLog(config.node_id, clock)
+        self.workers = ThreadPoolExecutor(max_workers=2, thread_name_prefix=f"replog-{config.node_id}")
+        """For slow disk work. The default executor's threads may all be waiting for this node."""
+        self.writer = OneThread("replog-persist", asyncio.get_running_loop())
+        self.listeners: list[Listener] = []
+        self._peers: tuple[PeerTransport, Ticker] | None = None
+
+    def connect(self, handshake: Handshake) -> tuple[PeerTransport, Ticker]:
+        """Create the connections to the peers, and the ticker, which counts from now."""
+        cluster = self._cluster
         election_seconds = cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
-        audit = self._audit = AuditLog(config.node_id, clock)
-        self.transport = PeerTransport(
-            self.identity,
+        transport = PeerTransport(
+            handshake,
             decode_frames=EntryFrameCodec.of(cluster).decode,
-            limits=limits,
-            outbox_bytes_max=config.outbox_bytes_max,
+            limits=self.limits,
+            outbox_bytes_max=self._config.outbox_bytes_max,
             silence_seconds_max=max(_SILENCE_SECONDS_MIN, _SILENCE_TIMEOUTS * election_seconds),
-            certificates=certificates,
-            audit=audit,
+            certificates=self.certificates,
+            audit=self.audit,
             redial_seconds_max=min(_REDIAL_SECONDS_MAX, max(_REDIAL_SECONDS_MIN, election_seconds / 4)),
         )
-        roles = self._roles = Roles(
-            audit,
-            lambda member: member in replica.core.membership.members,
-            services.needs if services is not None else None,
-            services.for_admins if services is not None else None,
-            services.missing_rights if services is not None else None,
+        self._peers = transport, Ticker(cluster.tick_ms, self._clock)
+        return self._peers
+
+    async def bind(
+        self,
+        address: str,
+        connections_max: int,
+        pages: Handle,
+        upgrades: Mapping[str, Upgrade],
+        methods: GrpcMethods | None,
+    ) -> str:
+        """Add a listener, and return its address with the actual port. Raises `PortTaken`."""
+        listener = Listener(
+            handle=pages,
+            upgrades=upgrades,
+            http2=None if methods is None else lambda slot: Http2(methods.serve, slot, methods.find_small),
+            certificates=self.certificates,
+            slots=ConnectionSlots(connections_max, self._config.caller_bytes_max),
+            audit=self.audit,
         )
-        self._client_service = ClientService(group, roles)
-        self._admin_service = AdminService(node, exporter.export, audit)
-        self._health_service = HealthService()
-        self._status_page = StatusPage(self._read, group.other_addresses, certificates)
-        pages = Pages(
-            registry,
-            alive=self._not_alive_reason,
-            ready=node.not_ready_reason,
-            more=self._status_page.pages,
-            roles=roles,
-            services=services,
-        )
-        reflection = ReflectionService(services.service_files if services is not None else tuple)
-        methods = GrpcMethods(
-            {
-                **self._admin_service.methods,
-                **for_nodes,
-                CHECK: self._check_health,
-                **(services.unary if services is not None else {}),
-            },
-            {
-                SESSION: self._client_service.converse,
-                format_1_peers.DELIVER: format_1_peers.refuse,
-                WATCH: self._health_service.watch,
-                **dict.fromkeys(REFLECTION, reflection.converse),
-                **(services.streaming if services is not None else {}),
-            },
-            pages.answer,
-            message_bytes_max=limits.envelope_bytes_max,
-            refusal=roles.refusal,
-        )
-        for_peers = roles.guard({PEER_PROTOCOL: self.transport.upgrade})
-        for_clients = roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade})
-        self._peer_listener: Listener | None = None
-        allowed = slots_allowed()
-        of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
-        if config.peer_bind_address:
-            of_nodes = GrpcMethods(
-                for_nodes, {}, pages.answer, message_bytes_max=limits.notice_bytes_max, refusal=roles.refusal
-            )
-            self._peer_listener = Listener(
-                handle=pages.answer,
-                upgrades=for_peers | roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade_for_node}),
-                http2=lambda slot: Http2(of_nodes.serve, slot, of_nodes.find_small),
-                certificates=certificates,
-                slots=ConnectionSlots(of_peers, config.caller_bytes_max),
-                audit=audit,
-            )
-        self._listener = Listener(
-            handle=pages.answer,
-            upgrades=for_clients if config.peer_bind_address else {**for_peers, **for_clients},
-            http2=lambda slot: Http2(methods.serve, slot, methods.find_small),
-            certificates=certificates,
-            slots=ConnectionSlots(allowed - of_peers, config.caller_bytes_max),
-            audit=audit,
-        )
-        self._http_listener = http_address.listener(
-            config, registry, self._not_alive_reason, node.not_ready_reason, roles, certificates
-        )
-        self.bound_http_address: str | None = None
-        self._registry = registry
-        self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics)
-        self._health: asyncio.Task[None] | None = None
-        self._owner: Owner | None = None
-        self.bound_address = ""
-        """`host:port` after `start`, with the actual port if port 0 was requested."""
-
-    def observe(self, observed: Observe) -> None:
-        """Record rejected peer messages in the audit log, and tell clients of a new leader."""
-        for event in observed.events:
-            if isinstance(event, MessageRejected):
-                member = self._replica.core.membership.members.get(event.source)
-                address = member.address if member is not None else ""
-                self._audit.refused(address, STRANGER, PEER_PROTOCOL, f"{event.source}: {event.reason}")
-            elif isinstance(event, LeaderChanged) and event.leader is not None:
-                self._client_service.announce_leader()
-
-    def peer_errors(self) -> dict[NodeId, str]:
-        """The last error of each disconnected peer."""
-        return {node: error for node in self._replica.core.peers if (error := self.transport.peer_error(node))}
-
-    @property
-    def services(self) -> MoreServices | None:
-        return self._services
-
-    @property
-    def revocation_error(self) -> str:
-        """As in `NodeStatus`."""
-        return self._certificates.revocation_error if self._certificates is not None else ""
-
-    @property
-    def certificate_seconds_left(self) -> int | None:
-        """As in `NodeStatus`."""
-        return int(self._certificates.seconds_left) if self._certificates is not None else None
-
-    def silent_seconds(self) -> dict[NodeId, float]:
-        """How long each disconnected peer has been unreachable."""
-        return {node: self.transport.silent_seconds(node) for node in self.peer_errors()}
+        self.listeners.append(listener)
+        return await listener.bind(address)
 
     async def start(self, owner: Owner) -> None:
-        """Bind the listeners, then start serving. Raises `PortTaken`."""
-        self._owner = owner
-        owner.persister.on_duration = self.collector.observe_persist
-        self.bound_address = at = await self._listener.bind(self._node.config.bind_address)
-        if self._peer_listener is not None:
-            at = await self._peer_listener.bind(self._node.config.peer_bind_address)
-            await self._peer_listener.start()
-        if self._http_listener is not None:
-            self.bound_http_address = await self._http_listener.bind(http_address.of(self._node.config))
-            await self._http_listener.start()
-        if not self.identity.address:
-            self.identity.address = at
-        await self._listener.start()
-        await self.transport.start(owner.receive, owner.peer_lost, owner.peer_down)
-        self.ticker.start(owner.on_tick)
-        if self._services is not None:
-            self._services.start(self._audit)
-        self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")
+        """Accept connections, and deliver messages and ticks to `owner`."""
+        assert self._peers is not None
+        transport, ticker = self._peers
+        for listener in reversed(self.listeners):
+            await listener.start()
+        await transport.start(owner.receive, owner.peer_lost, owner.peer_down)
+        ticker.start(owner.on_tick)
 
     async def stop(self) -> None:
-        self.ticker.stop()
-        self.collector.close()
-        if self._health is not None:
-            self._health.cancel()
-            await asyncio.wait([self._health])
-        if self._owner is not None:
-            self._health_service.set_serving(serving=False)
-            self._status_page.close()
-            self._client_service.close()
-            if self._services is not None:
-                await self._services.stop()
-            await self._admin_service.close()
-            await self.transport.stop()
-            for listener in self._listeners:
-                await listener.stop()
+        """Finish the last write, and close all connections. The workers are still needed."""
+        self.writer.shutdown()
+        if self._peers is not None:
+            transport, ticker = self._peers
+            ticker.stop()
+            await transport.stop()
+        for listener in self.listeners:
+            await listener.stop()
 
-    @property
-    def _listeners(self) -> list[Listener]:
-        return [each for each in (self._listener, self._peer_listener, self._http_listener) if each is not None]
-
-    def _peer_seen(self, node: NodeId, settings: ClusterConfig | None, state_machine: str, commands: bytes) -> None:
-        if settings is not None:
-            self._settings_seen(node, settings)
-        self._application_seen(node, state_machine, commands)
-
-    def _settings_seen(self, node: NodeId, theirs: ClusterConfig) -> None:
-        settings, ours = self._replica.peers.settings, self._node.cluster
-        was_different = node in settings.differing
-        settings.seen(node, theirs)
-        if not was_different and theirs.fingerprint() != ours.fingerprint():
-            name, found, own = first_difference("settings", theirs.fingerprint(), ours.fingerprint())
-            logger.warning(
-                "%s: %s has %s = %s, and this node has %s; that is expected only during a rolling restart",
-                self._node.config.node_id,
-                node,
-                name,
-                found,
-                own,
-            )
-
-    def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
-        """Warn once about a different state machine. Do not refuse it: it may be a renamed
-        class.
-        """
-        self._replica.peers.announcer.commands_seen(node, commands)
-        ours = machine_name(self._replica.application.state_machine)
-        if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
-            logger.warning(
-                "%s: different state machines: this node has %s, but %s has %s, so their results differ; unless an"
-                " upgrade renamed the class, restart the misconfigured node with the right one",
-                self._node.config.node_id,
-                ours,
-                node,
-                theirs,
-            )
-        self._state_machines[node] = theirs
-
-    async def _renew_health(self) -> None:
-        while True:
-            self._repair_log.report()
-            self._exporter.sample_clock()
-            self._audit.say_left_out()
-            say_left_out()
-            if self._certificates is not None:
-                self._certificates.poll()
-                removed = self._roles.removed()
-                for listener in self._listeners:
-                    listener.poll(removed)
-            self._update_health()
-            await asyncio.sleep(_HEALTH_SECONDS)
-
-    def _update_health(self) -> None:
-        self._health_service.set_serving(serving=not self._node.not_ready_reason())
-
-    def _check_health(self, call: UnaryCall, data: bytes) -> None:
-        """Answer with the current health, not that of the last housekeeping round."""
-        self._update_health()
-        self._health_service.check(call, data)
-
-    def _not_alive_reason(self) -> str:
-        failure = self._node.failure
-        return f"failed: {failure}" if failure is not None else ""
-
-    def _service_metrics(self) -> Iterator[Metric]:
-        services = self._services
-        more = services.requests if services is not None else {}
-        yield from request_metrics({"native": self._client_service.requests, **more})
-        if services is not None:
-            yield from services.metrics()
-
-    def _read(self) -> tuple[NodeStatus, Counts]:
-        node, replica, counters, owner = self._node, self._replica, self.transport.counters, self._owner
-        if owner is None:
-            raise NodeStopped("the node has not been started")
-        seen = self._group.observations
-        slots = [listener.slots for listener in self._listeners]
-        refused_for_room = (
-            sum(each.requests_refused for each in slots)
-            + self._client_service.refused_for_room
-            + self._admin_service.calls.refused_for_room
-            + self._status_page.refused_for_room
-            + (self._services.refused_for_room if self._services is not None else 0)
-        )
-        return node.status(), Counts(
-            turns=owner.turns,
-            persists=owner.persister.persists,
-            inline_persists=owner.persister.inline_persists,
-            persisted_bytes=owner.persister.persisted_bytes,
-            pending_proposals=len(replica.state.applier.pending),
-            refusals=self._audit.refusals,
-            rejected_messages=replica.rejected_messages + counters.malformed + counters.refused,
-            elections_started=seen.elections_started,
-            leader_changes=seen.leader_changes,
-            conflicts=seen.conflicts,
-            snapshots_taken=replica.state.snapshots.taken,
-            snapshots_installed=seen.snapshots_installed,
-            snapshot_chunks_sent=replica.state.snapshots.streams.chunks_sent,
-            snapshot_chunks_received=replica.state.snapshots.streams.chunks_received,
-            messages_sent=counters.messages_sent,
-            messages_received=counters.messages_received,
-            messages_dropped=counters.messages_dropped,
-            bytes_sent=counters.bytes_sent,
-            bytes_received=counters.bytes_received,
-            connects=counters.connects,
-            connections=sum(map(len, slots)),
-            connections_closed_for_room=sum(each.refused for each in slots),
-            unfinished_bytes=sum(each.unfinished.used for each in slots),
-            requests_refused_for_room=refused_for_room,
-            requests_refused_for_backlog=owner.inbox.refused,
-            deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
-            status_pages=self._status_page.watchers,
-            divergences=replica.state.repair.divergences,
-            peers_with_other_settings=len(replica.peers.settings.differing),
-            commands_refused_for_disk=replica.space.refused,
-            state_repairs=replica.state.repair.repaired,
-            scrubs=replica.corruption.scrubs,
-            is_ready=not node.not_ready_reason(),
-        )
+    async def stop_workers(self) -> None:
+        await asyncio.to_thread(self.workers.shutdown)

@@ -37,6 +37,7 @@ from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
 from replog.node.deadlines import within
 from replog.node.driver.owner import Observer
+from replog.node.endpoints import Endpoints
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
@@ -133,6 +134,7 @@ class Node(ObjectAccess):
         self._exporter = Exporter(self._group, state_machine)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
         self._host: Host | None = None
+        self._endpoints: Endpoints | None = None
         self._joiner = Joiner(self._group)
         self._join_service: JoinService | None = None
         self._stop: asyncio.Task[None] | None = None
@@ -180,8 +182,9 @@ class Node(ObjectAccess):
             raise NodeStopped(f"{self.config.node_id} was stopped during startup")
 
     async def _start(self) -> None:
+        self._host = host = Host(self.cluster, self.config, self._group.clock)
         try:
-            replica, repair_log = await self._group.open(self._open_storage, self._draw_timeout)
+            replica, repair_log = await self._group.open(host.workers, self._open_storage, self._draw_timeout)
         except DirectoryLocked as error:
             if type(error) is DirectoryLocked:
                 raise DirectoryLocked(error.path, error.pid, _ONE_NODE_PER_DIRECTORY) from None
@@ -190,13 +193,15 @@ class Node(ObjectAccess):
             _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner)
-        self._host = host = Host(
-            self, self._group, replica, repair_log, self._exporter, self.registry, services, joins.methods
+        self._endpoints = endpoints = Endpoints(
+            self, host, self._group, replica, repair_log, self._exporter, self.registry, services, joins.methods
         )
-        joins.audit = host._audit
-        self._joiner.open(replica.storage, lambda: host.identity.address)
-        owner = self._group.connect(replica, host.transport, host.ticker, host.observe, self._observers)
-        await host.start(owner)
+        joins.audit = host.audit
+        self._joiner.open(replica.storage, lambda: endpoints.identity.address)
+        owner = self._group.connect(
+            replica, endpoints.transport, endpoints.ticker, host.writer, endpoints.observe, self._observers
+        )
+        await endpoints.start(owner)
         self._group.start()
         self._joiner.start()
         if self._shipper is not None:
@@ -227,6 +232,9 @@ class Node(ObjectAccess):
             if self._group.is_running:
                 await operations.hand_over(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
+                steps.callback(self._group.close_state_machine)
+                if self._host is not None:
+                    steps.push_async_callback(self._host.stop_workers)
                 steps.push_async_callback(self._group.close)
                 if self._shipper is not None:
                     steps.push_async_callback(self._shipper.upload_rest)
@@ -234,6 +242,8 @@ class Node(ObjectAccess):
                     steps.push_async_callback(self._join_service.calls.close)
                 if self._host is not None:
                     steps.push_async_callback(self._host.stop)
+                if self._endpoints is not None:
+                    steps.push_async_callback(self._endpoints.stop)
                 steps.push_async_callback(self._group.end)
         finally:
             on_sigterm.forget(self.stop)
@@ -559,11 +569,15 @@ class Node(ObjectAccess):
 
     def status(self) -> NodeStatus:
         """Return the node's current status. This also works after it has stopped or failed."""
-        owner, host = self._group.started(), self._host
-        if host is None:
+        owner, endpoints = self._group.started(), self._endpoints
+        if endpoints is None:
             return describe(owner, {}, {})
         status = describe(
-            owner, host.peer_errors(), host.silent_seconds(), host.certificate_seconds_left, host.revocation_error
+            owner,
+            endpoints.peer_errors(),
+            endpoints.silent_seconds(),
+            endpoints.certificate_seconds_left,
+            endpoints.revocation_error,
         )
         if self._joiner.waiting_for:
             status = replace(status, bootstrap_pending=self._joiner.waiting_for)
@@ -571,9 +585,9 @@ class Node(ObjectAccess):
 
     def not_ready_reason(self) -> str:
         """Return why the node is not ready for requests, as `/readyz` does; empty if it is."""
-        if self._group.owner is None or self._host is None or self._stop is not None:
+        if self._group.owner is None or self._endpoints is None or self._stop is not None:
             return "not running"
-        reason = not_ready_reason(self._group.owner, self._host.peer_errors())
+        reason = not_ready_reason(self._group.owner, self._endpoints.peer_errors())
         return "; ".join(filter(None, (reason, self._joiner.waiting_for))) if reason else ""
 
     @property
@@ -601,8 +615,8 @@ class Node(ObjectAccess):
     @property
     def bound_address(self) -> str:
         """The `host:port` that the node listens on, with the actual port if port 0 was given."""
-        assert self._host is not None
-        return self._host.bound_address
+        assert self._endpoints is not None
+        return self._endpoints.bound_address
 
 
 def _check_is_initial_member(cluster: ClusterConfig, config: NodeConfig) -> None:

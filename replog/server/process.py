@@ -40,7 +40,7 @@ from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
-from replog.node.host import check_host
+from replog.node.endpoints import check_host
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
@@ -279,6 +279,6 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
         "app": configuration.process.app,
         "started_unix": time.time(),
     }
-    if node._host is not None and node._host.bound_http_address:
-        content["http_address"] = node._host.bound_http_address
+    if node._endpoints is not None and node._endpoints.bound_http_address:
+        content["http_address"] = node._endpoints.bound_http_address
     write_atomically(path, json.dumps(content) + "\n")

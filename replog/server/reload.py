@@ -66,7 +66,7 @@ class Reloader:
         replica.reconfigure(running.node)
         if self._node._join_service is not None:
             self._node._join_service.accepts_joins = running.node.accept_joins
-        if self._node._host is not None and isinstance(api := self._node._host.services, EtcdApi):
+        if self._node._endpoints is not None and isinstance(api := self._node._endpoints.services, EtcdApi):
             api.options = running.etcd
         node_id = running.node.node_id
         logger.info("%s: reloaded the configuration: %s", node_id, ", ".join(applied) or "nothing to apply")

@@ -28,7 +28,7 @@ from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
 from replog.net.http1 import Request
-from replog.node import host
+from replog.node import endpoints
 from replog.node.metrics.collector import NodeCollector
 from replog.security.callers import TRUSTED
 from replog.server import config_file
@@ -128,12 +128,12 @@ def _recording(cls, made):
         made.append(cls(*args, **kwargs))
         return made[-1]
 
-    return mock.patch.object(host, cls.__name__, make)
+    return mock.patch.object(endpoints, cls.__name__, make)
 
 
 async def of_a_running_node():
     pages, grpc = [], []
-    with _recording(host.Pages, pages), _recording(host.GrpcMethods, grpc):
+    with _recording(endpoints.Pages, pages), _recording(endpoints.GrpcMethods, grpc):
         async with VirtualCluster(
             KeyValueStore, services=lambda node: EtcdApi(node, EtcdOptions(etcd_metrics=True))
         ) as cluster:
@@ -145,7 +145,7 @@ async def of_a_running_node():
             for path in {*pages[0]._roles._needs, *pages[0]._more}:
                 if (await pages[0].answer(Request(method="GET", path=path, caller=TRUSTED))).status != 404:
                     names.add(f"http {path}")
-            status, counts = node._host._read()
+            status, counts = node._endpoints._read()
             names |= set(metrics(node.registry))
 
     with_certificate = dataclasses.replace(status, certificate_seconds_left=1)

@@ -3,7 +3,7 @@
 from replog.cli import kv
 from replog.deprecated import settings
 from replog.kv.etcd import pages
-from replog.node import host
+from replog.node import endpoints
 from replog.node.metrics import collector
 from tests.compat import surface
 
@@ -26,7 +26,7 @@ def test_a_removal_of_each_kind_is_noticed(monkeypatch):
     monkeypatch.delitem(settings.KINDS, "direct_port")
     monkeypatch.setattr(collector, "METRICS", [row for row in collector.METRICS if row.name != "replog_term"])
     monkeypatch.setattr(pages, "_PREFIXES", ("/v3/",))
-    monkeypatch.setattr(host, "CHECK", "/renamed.Health/Check")
+    monkeypatch.setattr(endpoints, "CHECK", "/renamed.Health/Check")
 
     assert surface.listed() - surface.collect() >= {
         "command replog kv cas",

@@ -58,14 +58,14 @@ def test_a_rolling_restart_changes_settings_without_a_failed_write(change, caplo
                     await cluster.advance(0.5)
                     assert not writer.done(), writer.exception()
                 if name == "n1":
-                    assert cluster.nodes[name]._host._replica.peers.settings.differing == ["n2", "n3"]
+                    assert cluster.nodes[name]._endpoints._replica.peers.settings.differing == ["n2", "n3"]
             is_done = True
             await writer
             for node in cluster.nodes.values():
                 await node.read_barrier()
                 assert len(node.state_machine) == written
-                assert node._host._replica.peers.settings.differing == []
-                assert node._host._replica.state.repair.divergences == 0
+                assert node._endpoints._replica.peers.settings.differing == []
+                assert node._endpoints._replica.state.repair.divergences == 0
 
     run(main(), seed=1)
 
@@ -87,7 +87,7 @@ def test_a_change_that_is_not_safe_is_refused(version, settings, words):
             await cluster.leader()
             await cluster.advance(1.0)
             await restart(cluster, "n1", **settings)
-            return cluster.nodes["n1"]._host.peer_errors()
+            return cluster.nodes["n1"]._endpoints.peer_errors()
 
     errors = run(main(), seed=1)
 

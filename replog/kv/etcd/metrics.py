@@ -40,9 +40,9 @@ def store_metrics(api: Backend) -> Iterator[Metric]:
 
 def etcd_metrics(api: Backend) -> Iterator[Metric]:
     """The node's own values under etcd's names. The types are etcd's too."""
-    host = api.node._host
-    assert host is not None
-    status, counts = host._read()
+    endpoints = api.node._endpoints
+    assert endpoints is not None
+    status, counts = endpoints._read()
     gauges = [
         ("server_has_leader", "1 while a leader is known", status.leader is not None),
         ("server_is_leader", "1 on the leader", api.node.is_leader),
@@ -65,7 +65,7 @@ def etcd_metrics(api: Backend) -> Iterator[Metric]:
         ("network_peer_received_bytes", "Bytes received from all peers", counts.bytes_received),
     ):
         yield CounterMetricFamily(f"etcd_{name}", text, value=value)
-    yield host.collector.persist_durations("etcd_disk_wal_fsync_duration_seconds")
+    yield endpoints.collector.persist_durations("etcd_disk_wal_fsync_duration_seconds")
 
 
 def grpc_metrics(api: Backend, methods: Sequence[Method]) -> Iterator[Metric]:

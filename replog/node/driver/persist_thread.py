@@ -48,15 +48,17 @@ _SYNC_BYTES = 128 * KIB
 
 
 class Persister:
-    """Runs `storage.persist`, one at a time, in a thread of its own or inline."""
+    """Runs `storage.persist`, one at a time, in `thread` or inline."""
 
-    def __init__(self, storage: Storage, mode: str, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, storage: Storage, mode: str, thread: Executor, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self._storage = storage
         self._directory = data_directory_of(storage)
         self._mode = mode
         self._clock = clock
         self._loop = asyncio.get_running_loop()
-        self._thread = OneThread("replog-persist", self._loop)
+        self._thread = thread
         self.typical_seconds = _INLINE_SECONDS_MAX / 4
         """The typical duration of a small write."""
         self.last_seconds = 0.0
@@ -116,9 +118,6 @@ class Persister:
         began = self._clock()
         self._storage.persist(write)
         return self._clock() - began
-
-    def stop(self) -> None:
-        self._thread.shutdown()
 
     def measured(self, seconds: float, size_bytes: int = 0) -> None:
         """Update the estimate with a write of `size_bytes` that took `seconds`."""

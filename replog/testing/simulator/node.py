@@ -94,7 +94,7 @@ class _Group(Group):
             return storage
 
         try:
-            self.open(opened, draw_timeout).send(None)
+            self.open(Executor(), opened, draw_timeout).send(None)
         except StopIteration as done:
             return cast("Replica", done.value[0])
         raise AssertionError("Group.open waits for something other than a thread")
@@ -240,7 +240,9 @@ class SimulatedNode:
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
 
         ticker = Ticker(cluster.tick_ms, self._seconds)
-        self._owner = owner = group.connect(replica, self, ticker, partial(world.observe, self), ())
+        self._owner = owner = group.connect(
+            replica, self, ticker, OneThread("", self._loop), partial(world.observe, self), ()
+        )
         # There is no client port to forward commands to, so the simulated clients retry instead.
         owner.propose_again = lambda waiters, _, error: fail(waiters, error)
         ticker.start(owner.on_tick)

@@ -52,7 +52,7 @@ async def test_the_checks_respond_as_those_of_etcd(etcd):
     async def get(target):
         path, _, query = target.partition("?")
         request = Request(method="GET", path=path, query=query)
-        assert not etcd.api.node._host._roles.page_refusal(request)  # without a certificate
+        assert not etcd.api.node._endpoints._roles.page_refusal(request)  # without a certificate
         response = await etcd.api.page(request)
         return response and (response.status, response.body.decode())
 

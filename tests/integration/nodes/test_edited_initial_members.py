@@ -8,7 +8,7 @@ import pytest
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
-from replog.node.host import _advertised
+from replog.node.endpoints import _advertised
 from replog.replica.start import base_membership
 from replog.types import Member, Membership
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until

@@ -61,7 +61,7 @@ async def converged(scene, *names):
 
 
 def refusal(scene, node, peer):
-    return scene.cluster.nodes[node]._host.peer_errors().get(peer, "")
+    return scene.cluster.nodes[node]._endpoints.peer_errors().get(peer, "")
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -194,7 +194,7 @@ def test_a_smaller_cluster_never_dials_the_old_members_and_can_grow_and_recover(
             await restore(scene, history, "n1")
             scene.leader = await cluster.leader()
             await put(scene)
-            assert cluster.nodes["n1"]._host.transport._peers == {}
+            assert cluster.nodes["n1"]._endpoints.transport._peers == {}
 
             cluster.config = replace(cluster.config, initial_members={})
             cluster.disks["n2"].wipe()

@@ -15,7 +15,7 @@ import pytest
 from replog.errors import DiskFull
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Owner
-from replog.node.driver.persist_thread import Persister
+from replog.node.driver.persist_thread import OneThread, Persister
 from replog.node.driver.ticker import Ticker
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from replog.replica.messages import Message, SnapshotChunk
@@ -49,16 +49,15 @@ async def running(
     node: LocalNode, sync_mode: str, clock: Callable[[], float] = time.monotonic
 ) -> AsyncIterator[tuple[Owner, Sent, asyncio.Task[None]]]:
     """An owner that waits for its inbox."""
-    transport, persister = Sent(), Persister(node.storage, sync_mode)
     inbox = Inbox(proposals_max=100, turn_bytes_max=1 << 20)
-    with ThreadPoolExecutor(1) as threads:
+    with ThreadPoolExecutor(1) as threads, OneThread("", asyncio.get_running_loop()) as writer:
+        transport, persister = Sent(), Persister(node.storage, sync_mode, writer)
         owner = Owner(node.replica, transport, Ticker(20, clock), persister, inbox, [], threads)
         task = asyncio.create_task(owner.run())
         await asyncio.sleep(0)
         yield owner, transport, task
         owner.stop()
         await task
-        persister.stop()
 
 
 def append_for(cluster: LocalCluster, target: str) -> AppendEntries:

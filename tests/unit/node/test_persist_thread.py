@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.node.driver.persist_thread import Persister
+from replog.node.driver.persist_thread import OneThread, Persister
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
@@ -16,12 +17,11 @@ from replog.types import EntryKind
 
 @pytest.fixture
 async def persister() -> AsyncIterator[Persister]:
-    made = Persister(
-        MemoryStorage.open(MemoryDisk(), ClusterConfig(cluster_id="c"), NodeConfig(node_id="n1", data_dir="memory")),
-        "adaptive",
+    storage = MemoryStorage.open(
+        MemoryDisk(), ClusterConfig(cluster_id="c"), NodeConfig(node_id="n1", data_dir="memory")
     )
-    yield made
-    made.stop()
+    with OneThread("replog-persist", asyncio.get_running_loop()) as writer:
+        yield Persister(storage, "adaptive", writer)
 
 
 async def persisted_inline(persister: Persister, write: Write | None = None) -> bool:

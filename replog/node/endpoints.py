@@ -1,0 +1,363 @@
+"""`Endpoints`: offers a group's services, pages, metrics and handshake on a host."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.metrics_core import Metric
+
+from replog.config import ClusterConfig, NodeConfig, first_difference
+from replog.deprecated import settings as old_settings
+from replog.errors import ConfigError, NodeStopped
+from replog.net.grpc import Answer, GrpcMethods, UnaryCall
+from replog.net.http1 import Response
+from replog.net.slots import slots_allowed
+from replog.node.backup.exporter import Exporter
+from replog.node.driver.owner import Owner
+from replog.node.event_log import RepairLog
+from replog.node.group import Group
+from replog.node.host import Host
+from replog.node.metrics.collector import NodeCollector
+from replog.node.metrics.definitions import Counts
+from replog.node.pages import Pages
+from replog.node.services.admin import AdminService
+from replog.node.services.health import CHECK, WATCH, HealthService
+from replog.node.services.interfaces import MoreServices, ServedForOperators
+from replog.node.services.log import ClientService
+from replog.node.services.reflection import REFLECTION, ReflectionService
+from replog.node.services.request_metrics import request_metrics
+from replog.node.services.roles import Roles
+from replog.node.status import NodeStatus, machine_name
+from replog.node.status_page import StatusPage
+from replog.objects.evolution.versions import are_alike
+from replog.raft.events import LeaderChanged
+from replog.replica.effects import MessageRejected, Observe
+from replog.replica.replica import Replica
+from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
+from replog.security.callers import STRANGER
+from replog.text.loggers import named_logger, say_left_out
+from replog.transport import WireLimits, format_1_peers
+from replog.transport.handshake import ReplicaHandshake
+from replog.types import NodeId
+
+logger = named_logger("replog")
+
+_HEALTH_SECONDS: Final = 0.25
+"""Interval of housekeeping, including updates of the gRPC health status."""
+_MONITORING_CONNECTIONS_MAX: Final = 64
+_PEERS_PART: Final = 8
+"""A separate peer listener gets 1/n of the process's connection slots."""
+
+
+_ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
+
+
+def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeConfig) -> str:
+    """The advertised address, or empty for the bound one. Raises `ConfigError`."""
+    if config.advertise_address:
+        return config.advertise_address
+    bind_address = config.peer_bind_address or config.bind_address
+    if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
+        return ""
+    if replica is not None and (moved := replica.peers.relocation.addresses.get(config.node_id)):
+        return moved
+    member = replica.core.membership.members.get(config.node_id) if replica is not None else None
+    listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
+    if listed is None:
+        raise ConfigError("advertise_address", "", f"host:port, as others cannot reach this node at {bind_address}")
+    return listed
+
+
+def check_host(cluster: ClusterConfig, config: NodeConfig, *, has_data: bool) -> None:
+    """Raise the `ConfigError` that a start would, before the data directory is opened."""
+    WireLimits.of(cluster).check(config)
+    if not has_data:  # otherwise the stored membership may have the address
+        _advertised(cluster, None, config)
+
+
+class Endpoints:
+    """Serves from `start` to `stop`. `stop` also cleans up after a failed start."""
+
+    def __init__(
+        self,
+        node: ServedForOperators,
+        host: Host,
+        group: Group,
+        replica: Replica,
+        repair_log: RepairLog,
+        exporter: Exporter,
+        registry: CollectorRegistry,
+        services: MoreServices | None,
+        for_nodes: Mapping[str, Answer],
+    ) -> None:
+        """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
+        self._services = services
+        self._for_nodes = for_nodes
+        self._host = host
+        self._node = node
+        self._group = group
+        self._exporter = exporter
+        self._replica = replica
+        versioned = replica.application.versioned
+        self._state_machines: dict[NodeId, str] = {}
+        """The state machine that each peer reported in its last handshake."""
+        self.identity = ReplicaHandshake(
+            replica,
+            _advertised(group.cluster, replica, group.config),
+            machine_name(group.state_machine),
+            versioned.known_commands() if versioned is not None else b"",
+            self._peer_seen,
+        )
+        self._repair_log = repair_log
+        self._certificates, self._audit = certificates, audit = host.certificates, host.audit
+        self.transport, self.ticker = host.connect(self.identity)
+        roles = self._roles = Roles(
+            audit,
+            lambda member: member in replica.core.membership.members,
+            services.needs if services is not None else None,
+            services.for_admins if services is not None else None,
+            services.missing_rights if services is not None else None,
+        )
+        self._client_service = ClientService(group, roles)
+        self._admin_service = AdminService(node, exporter.export, audit)
+        self._health_service = HealthService()
+        self._status_page = StatusPage(self._read, group.other_addresses, certificates)
+        self._pages = pages = Pages(
+            registry,
+            alive=self._not_alive_reason,
+            ready=node.not_ready_reason,
+            more=self._status_page.pages,
+            roles=roles,
+            services=services,
+        )
+        reflection = ReflectionService(services.service_files if services is not None else tuple)
+        self._methods = GrpcMethods(
+            {
+                **self._admin_service.methods,
+                **for_nodes,
+                CHECK: self._check_health,
+                **(services.unary if services is not None else {}),
+            },
+            {
+                SESSION: self._client_service.converse,
+                format_1_peers.DELIVER: format_1_peers.refuse,
+                WATCH: self._health_service.watch,
+                **dict.fromkeys(REFLECTION, reflection.converse),
+                **(services.streaming if services is not None else {}),
+            },
+            pages.answer,
+            message_bytes_max=host.limits.envelope_bytes_max,
+            refusal=roles.refusal,
+        )
+        self.bound_http_address: str | None = None
+        self._registry = registry
+        self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics)
+        self._health: asyncio.Task[None] | None = None
+        self._owner: Owner | None = None
+        self.bound_address = ""
+        """`host:port` after `start`, with the actual port if port 0 was requested."""
+
+    def observe(self, observed: Observe) -> None:
+        """Record rejected peer messages in the audit log, and tell clients of a new leader."""
+        for event in observed.events:
+            if isinstance(event, MessageRejected):
+                member = self._replica.core.membership.members.get(event.source)
+                address = member.address if member is not None else ""
+                self._audit.refused(address, STRANGER, PEER_PROTOCOL, f"{event.source}: {event.reason}")
+            elif isinstance(event, LeaderChanged) and event.leader is not None:
+                self._client_service.announce_leader()
+
+    def peer_errors(self) -> dict[NodeId, str]:
+        """The last error of each disconnected peer."""
+        return {node: error for node in self._replica.core.peers if (error := self.transport.peer_error(node))}
+
+    @property
+    def services(self) -> MoreServices | None:
+        return self._services
+
+    @property
+    def revocation_error(self) -> str:
+        """As in `NodeStatus`."""
+        return self._certificates.revocation_error if self._certificates is not None else ""
+
+    @property
+    def certificate_seconds_left(self) -> int | None:
+        """As in `NodeStatus`."""
+        return int(self._certificates.seconds_left) if self._certificates is not None else None
+
+    def silent_seconds(self) -> dict[NodeId, float]:
+        """How long each disconnected peer has been unreachable."""
+        return {node: self.transport.silent_seconds(node) for node in self.peer_errors()}
+
+    async def start(self, owner: Owner) -> None:
+        """Bind the listeners, then start serving. Raises `PortTaken`."""
+        self._owner = owner
+        owner.persister.on_duration = self.collector.observe_persist
+        peer_address = await self._bind()
+        self.identity.address = self.identity.address or peer_address
+        await self._host.start(owner)
+        if self._services is not None:
+            self._services.start(self._audit)
+        self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")
+
+    async def _bind(self) -> str:
+        """Returns the address for peers."""
+        host, config, roles, pages = self._host, self._node.config, self._roles, self._pages.answer
+        for_peers = roles.guard({PEER_PROTOCOL: self.transport.upgrade})
+        upgrades = ({} if config.peer_bind_address else for_peers) | roles.guard(
+            {CLIENT_PROTOCOL: self._client_service.upgrade}
+        )
+        allowed = slots_allowed()
+        of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
+        self.bound_address = at = await host.bind(
+            config.bind_address, allowed - of_peers, pages, upgrades, self._methods
+        )
+        if config.peer_bind_address:
+            upgrades = for_peers | roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade_for_node})
+            methods = GrpcMethods(
+                self._for_nodes, {}, pages, message_bytes_max=host.limits.notice_bytes_max, refusal=roles.refusal
+            )
+            at = await host.bind(config.peer_bind_address, of_peers, pages, upgrades, methods)
+        if address := str(old_settings.value("http_address", config)):
+            # Operators expose it as monitoring only, so it has no status page or JSON gateway.
+            index = {"/": lambda: Response(200, b"/metrics\n/livez\n/readyz\n")}
+            only = Pages(
+                self._registry, alive=self._not_alive_reason, ready=self._node.not_ready_reason, more=index, roles=roles
+            )
+            self.bound_http_address = await host.bind(address, _MONITORING_CONNECTIONS_MAX, only.answer, {}, None)
+        return at
+
+    async def stop(self) -> None:
+        self.collector.close()
+        if self._health is not None:
+            self._health.cancel()
+            await asyncio.wait([self._health])
+        if self._owner is not None:
+            self._health_service.set_serving(serving=False)
+            self._status_page.close()
+            self._client_service.close()
+            if self._services is not None:
+                await self._services.stop()
+            await self._admin_service.close()
+
+    def _peer_seen(self, node: NodeId, settings: ClusterConfig | None, state_machine: str, commands: bytes) -> None:
+        if settings is not None:
+            self._settings_seen(node, settings)
+        self._application_seen(node, state_machine, commands)
+
+    def _settings_seen(self, node: NodeId, theirs: ClusterConfig) -> None:
+        settings, ours = self._replica.peers.settings, self._node.cluster
+        was_different = node in settings.differing
+        settings.seen(node, theirs)
+        if not was_different and theirs.fingerprint() != ours.fingerprint():
+            name, found, own = first_difference("settings", theirs.fingerprint(), ours.fingerprint())
+            logger.warning(
+                "%s: %s has %s = %s, and this node has %s; that is expected only during a rolling restart",
+                self._node.config.node_id,
+                node,
+                name,
+                found,
+                own,
+            )
+
+    def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
+        """Warn once about a different state machine. Do not refuse it: it may be a renamed
+        class.
+        """
+        self._replica.peers.announcer.commands_seen(node, commands)
+        ours = machine_name(self._replica.application.state_machine)
+        if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
+            logger.warning(
+                "%s: different state machines: this node has %s, but %s has %s, so their results differ; unless an"
+                " upgrade renamed the class, restart the misconfigured node with the right one",
+                self._node.config.node_id,
+                ours,
+                node,
+                theirs,
+            )
+        self._state_machines[node] = theirs
+
+    async def _renew_health(self) -> None:
+        while True:
+            self._repair_log.report()
+            self._exporter.sample_clock()
+            self._audit.say_left_out()
+            say_left_out()
+            if self._certificates is not None:
+                self._certificates.poll()
+                removed = self._roles.removed()
+                for listener in self._host.listeners:
+                    listener.poll(removed)
+            self._update_health()
+            await asyncio.sleep(_HEALTH_SECONDS)
+
+    def _update_health(self) -> None:
+        self._health_service.set_serving(serving=not self._node.not_ready_reason())
+
+    def _check_health(self, call: UnaryCall, data: bytes) -> None:
+        """Answer with the current health, not that of the last housekeeping round."""
+        self._update_health()
+        self._health_service.check(call, data)
+
+    def _not_alive_reason(self) -> str:
+        failure = self._node.failure
+        return f"failed: {failure}" if failure is not None else ""
+
+    def _service_metrics(self) -> Iterator[Metric]:
+        services = self._services
+        more = services.requests if services is not None else {}
+        yield from request_metrics({"native": self._client_service.requests, **more})
+        if services is not None:
+            yield from services.metrics()
+
+    def _read(self) -> tuple[NodeStatus, Counts]:
+        node, replica, counters, owner = self._node, self._replica, self.transport.counters, self._owner
+        if owner is None:
+            raise NodeStopped("the node has not been started")
+        seen = self._group.observations
+        slots = [listener.slots for listener in self._host.listeners]
+        refused_for_room = (
+            sum(each.requests_refused for each in slots)
+            + self._client_service.refused_for_room
+            + self._admin_service.calls.refused_for_room
+            + self._status_page.refused_for_room
+            + (self._services.refused_for_room if self._services is not None else 0)
+        )
+        return node.status(), Counts(
+            turns=owner.turns,
+            persists=owner.persister.persists,
+            inline_persists=owner.persister.inline_persists,
+            persisted_bytes=owner.persister.persisted_bytes,
+            pending_proposals=len(replica.state.applier.pending),
+            refusals=self._audit.refusals,
+            rejected_messages=replica.rejected_messages + counters.malformed + counters.refused,
+            elections_started=seen.elections_started,
+            leader_changes=seen.leader_changes,
+            conflicts=seen.conflicts,
+            snapshots_taken=replica.state.snapshots.taken,
+            snapshots_installed=seen.snapshots_installed,
+            snapshot_chunks_sent=replica.state.snapshots.streams.chunks_sent,
+            snapshot_chunks_received=replica.state.snapshots.streams.chunks_received,
+            messages_sent=counters.messages_sent,
+            messages_received=counters.messages_received,
+            messages_dropped=counters.messages_dropped,
+            bytes_sent=counters.bytes_sent,
+            bytes_received=counters.bytes_received,
+            connects=counters.connects,
+            connections=sum(map(len, slots)),
+            connections_closed_for_room=sum(each.refused for each in slots),
+            unfinished_bytes=sum(each.unfinished.used for each in slots),
+            requests_refused_for_room=refused_for_room,
+            requests_refused_for_backlog=owner.inbox.refused,
+            deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
+            status_pages=self._status_page.watchers,
+            divergences=replica.state.repair.divergences,
+            peers_with_other_settings=len(replica.peers.settings.differing),
+            commands_refused_for_disk=replica.space.refused,
+            state_repairs=replica.state.repair.repaired,
+            scrubs=replica.corruption.scrubs,
+            is_ready=not node.not_ready_reason(),
+        )
