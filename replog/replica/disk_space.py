@@ -29,6 +29,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from replog.config import MIB, ClusterConfig, NodeConfig
@@ -36,7 +37,7 @@ from replog.errors import DiskFull, ReplogError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
 from replog.replica.agenda import Agenda
-from replog.replica.effects import Effect, Send
+from replog.replica.effects import DiskWork, Effect, Send
 from replog.replica.inputs import Inputs
 from replog.replica.memory import Memory
 from replog.replica.messages import LowSpace, Message, SnapshotChunk
@@ -340,15 +341,15 @@ class SpaceGuard:
             self._reclaiming_since = None
         missing_bytes = space.reserve_bytes - space.held_bytes
         if missing_bytes and space.free_bytes >= missing_bytes + space.reserve_bytes // 8:
-            directory.hold(space.reserve_bytes)
+            yield DiskWork(partial(directory.hold, space.reserve_bytes))
             return
         snapshot_bytes = self._snapshot_bytes_max(space)
         is_disk_short = self._surplus_bytes - space.passing_bytes < snapshot_bytes // 2 + self._unit_bytes
         # A full snapshot of files takes the space of the next one, until a checkpoint replaces it.
         is_in_the_way = space.snapshot_bytes > 0 and self._files_bytes > space.free_bytes
         if self._takes_snapshots and (is_disk_short or self._files_bytes > space.free_bytes):
-            directory.drop_fallbacks()
-            if snapshots.compact_fully():
+            yield DiskWork(directory.drop_fallbacks)
+            if (yield from snapshots.compact_fully()):
                 return  # the next measurement shows whether that was enough
         if self.is_low or self.refused != self._shed_refused:  # a large command is refused before a node is low
             if snapshots.has_state and self._application.shed():
@@ -365,7 +366,7 @@ class SpaceGuard:
         )
         if is_worthwhile and is_allowed and applied_index > snapshots.index:
             if space.free_bytes < snapshot_bytes and space.held_bytes > space.reserve_bytes // 2:
-                directory.hold(space.reserve_bytes // 2)
+                yield DiskWork(partial(directory.hold, space.reserve_bytes // 2))
             self._reclaiming_since, self._reclaimed_index = self._now_ticks, applied_index
             yield from snapshots.take()
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
@@ -14,6 +14,7 @@ from replog.statemachine import CommandError
 from replog.storage.interface import Write
 from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
+_T = TypeVar("_T")
 Waiter = Any
 """An opaque handle for a waiting caller, such as a future."""
 Result = bytes | CommandError
@@ -72,6 +73,19 @@ class Persist(Struct, frozen=True):
     """Call `storage.persist(write)` before resuming the turn. An error is fatal to the node."""
 
     write: Write
+
+
+class DiskWork(Struct, frozen=True):
+    """Call `work`, which changes files, as a `Persist` would run. An error is fatal to the node."""
+
+    work: Callable[[], object]
+
+
+def on_disk(work: Callable[[], _T]) -> Generator[DiskWork, None, _T]:
+    """Have the driver call `work`, and return its result."""
+    results: list[_T] = []
+    yield DiskWork(lambda: results.append(work()))
+    return results[0]
 
 
 class RestoreState(Struct, frozen=True):
@@ -148,6 +162,6 @@ class Observe(Struct, frozen=True):
     applied_index: Index
 
 
-SlowEffect = Persist | RestoreState | KeepState
+SlowEffect = Persist | DiskWork | RestoreState | KeepState
 """The turn waits for these."""
 Effect = SlowEffect | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Answer | Fail | SetPeers | Observe

@@ -426,9 +426,9 @@ class DiskStorage:
     def read_frames(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
         """See `Storage.read_frames`. It also stops at a segment's end, and works after a failure.
 
-        Raises `WalDamaged`, `WalFailed` or `WalClosed`.
+        Raises `WalDamaged`, `WalFailed`, `WalClosed`, or `WalSequenceUnknown` after a compaction.
         """
-        assert self.first_index <= first <= last <= self.last_index
+        assert first <= last <= self.last_index
         found = self._log.read_frames(first, last, bytes_max)
         try:
             return self._codec.from_wal(found)

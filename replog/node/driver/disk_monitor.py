@@ -17,7 +17,7 @@ from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail
-from replog.replica.effects import Fail
+from replog.replica.effects import DiskWork, Fail, Persist
 from replog.replica.replica import Replica
 from replog.storage.interface import Write
 from replog.storage.repairs import RepairKind
@@ -65,16 +65,19 @@ class DiskMonitor:
         self._successor: NodeId | None = None
         """The node to which leadership was offered because of the stall."""
 
-    async def persist(self, write: Write) -> None:
+    async def run(self, effect: Persist | DiskWork) -> None:
         self._waited_ticks = 0
         self._next_warning_ticks = max(1, 1000 // self._replica.config.cluster.tick_ms)
         self._next_keepalive_ticks = 1
         try:
-            await self._persister.persist(write)
+            if isinstance(effect, Persist):
+                await self._persister.persist(effect.write)
+            else:
+                await self._persister.in_thread(effect.work)
         except DiskFull as error:
-            if not self._persister.can_resume:
+            if not (isinstance(effect, Persist) and self._persister.can_resume):
                 raise
-            await self._wait_for_space(write, error)
+            await self._wait_for_space(effect.write, error)
         finally:
             self._waited_ticks = self.full = None
             self.stalls = False

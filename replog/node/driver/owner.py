@@ -31,6 +31,7 @@ from replog.node.gate import Gate
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.effects import (
     Answer,
+    DiskWork,
     Effect,
     Fail,
     Flush,
@@ -304,6 +305,10 @@ class Owner:
                 answer((effect.waiter,), effect.results)
             elif type(effect) is Answer:
                 answer(effect.waiters, effect.value)
+            elif type(effect) is DiskWork:
+                if not self.persister.is_inline():
+                    return effect
+                effect.work()
             elif type(effect) is RestoreState:
                 self.restored.clear()
                 return effect
@@ -317,8 +322,8 @@ class Owner:
         return None
 
     async def _carry_out_slowly(self, effect: SlowEffect) -> None:
-        if isinstance(effect, Persist):
-            await self.disk.persist(effect.write)
+        if isinstance(effect, Persist | DiskWork):
+            await self.disk.run(effect)
         elif isinstance(effect, KeepState):
             await self.snapshots.keep(effect)
         else:

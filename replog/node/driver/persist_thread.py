@@ -83,12 +83,7 @@ class Persister:
     def persist_inline(self, write: Write) -> bool:
         """Write inline if the policy allows it. Returns whether it did."""
         size_bytes = write.size_bytes
-        if self._mode == "adaptive":
-            if self.typical_seconds >= _INLINE_SECONDS_MAX or size_bytes > _INLINE_BYTES_MAX:
-                return False
-            if self.is_flushing is not None and (self.is_flushing() or self._clock() < self._contended_until):
-                return False
-        elif self._mode != "inline":
+        if not self.is_inline(size_bytes):
             return False
         if write.applied is not None:  # it is not synced, so it says nothing about the disk's latency
             self._storage.persist(write)
@@ -118,6 +113,16 @@ class Persister:
         began = self._clock()
         self._storage.persist(write)
         return self._clock() - began
+
+    def is_inline(self, size_bytes: int = 0) -> bool:
+        if self._mode != "adaptive":
+            return self._mode == "inline"
+        if self.is_flushing is not None and (self.is_flushing() or self._clock() < self._contended_until):
+            return False
+        return self.typical_seconds < _INLINE_SECONDS_MAX and size_bytes <= _INLINE_BYTES_MAX
+
+    async def in_thread(self, work: Callable[[], object]) -> None:
+        await self._loop.run_in_executor(self._thread, work)
 
     def measured(self, seconds: float, size_bytes: int = 0) -> None:
         """Update the estimate with a write of `size_bytes` that took `seconds`."""

@@ -9,7 +9,7 @@ from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
 from replog.replica.agenda import Agenda
-from replog.replica.effects import Effect, Persist, Send
+from replog.replica.effects import DiskWork, Effect, Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.messages import RepairReply, RepairRequest
@@ -260,7 +260,7 @@ class CorruptionRepair:
                         snapshots.lose()
                         self._replace_from = meta.index
                     else:
-                        repairer.prune_evidence()
+                        yield DiskWork(repairer.prune_evidence)
                 case _:
                     pass
         if not self._replace_from:
@@ -271,7 +271,7 @@ class CorruptionRepair:
                 text, self._is_state_missing = f"received the state at index {snapshots.index} from a peer.", False
             report(RepairKind.SNAPSHOT_REPLACED, text)
             self._replace_from = 0
-            repairer.prune_evidence()
+            yield DiskWork(repairer.prune_evidence)
         elif self._quarantine.restore_error is not None:
             yield from fetch.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
         elif self._applier.applied_index >= self._replace_from:

@@ -12,7 +12,7 @@ from functools import partial
 from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.effects import Effect, KeepState, Send
+from replog.replica.effects import Effect, KeepState, Send, on_disk
 from replog.replica.messages import (
     SnapshotChunk,
 )
@@ -59,7 +59,9 @@ class SnapshotReceiver:
         behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.index
         if wanted := self._corruption.snapshot_wanted:
             behind = min(behind, wanted - 1)
-        outcome = state.snapshots.streams.receive(chunk, committed_index=behind, term=core.term)
+        outcome = yield from on_disk(
+            partial(state.snapshots.streams.receive, chunk, committed_index=behind, term=core.term)
+        )
         if outcome.messages:
             yield Send(outcome.messages)
         if not (chunk.requested or chunk.offset) and chunk.meta.index <= core.committed_index:

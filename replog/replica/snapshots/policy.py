@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from typing import BinaryIO, Final
 
@@ -13,7 +13,7 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
-from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter
+from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter, on_disk
 from replog.replica.log.entries import Entries
 from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
 from replog.replica.quarantine import Quarantine
@@ -343,7 +343,7 @@ class Snapshots:
         if error is None and self._is_useful(meta.index, is_full=not meta.is_checkpoint):
             self.meta = meta
             self.taken += 1
-            self._compact(meta, self._trailing_index())
+            yield from self._compact(meta, self._trailing_index())
         yield from self._answer_waiters(error)
         if self._installs or self._requests:
             yield from self._resume_transfers()
@@ -361,20 +361,21 @@ class Snapshots:
             size_bytes = max(size_bytes, intervals * config.snapshot_bytes or INDEX_MAX)
         return max(self._applier.applied_index - entries, self._storage.trailing_index(size_bytes))
 
-    def compact_fully(self) -> bool:
+    def compact_fully(self) -> Generator[Effect, None, bool]:
         """Compact without keeping trailing entries. Returns whether that removed any."""
         first_index = self._storage.first_index
         self.streams.stop_waiting()
         if self.meta is not None and first_index <= self.meta.index and not self.is_lost:
-            self._compact(self.meta, self.meta.index)
+            yield from self._compact(self.meta, self.meta.index)
         return self._storage.first_index != first_index
 
-    def _compact(self, meta: SnapshotMeta, upto: Index) -> None:
+    def _compact(self, meta: SnapshotMeta, upto: Index) -> Iterator[Effect]:
         """Remove the entries up to `upto` that `meta` covers and no transfer needs."""
         core = self._core
         matches = {peer.node: peer.match_index for peer in core.status().peers}
         upto = min(meta.index, upto, self.streams.keep_behind(matches), core.retain_index - 1)
-        core.compacted(self._storage.compact(upto), meta)
+        first_index = yield from on_disk(partial(self._storage.compact, upto))
+        core.compacted(first_index, meta)
 
     def _is_useful(self, index: Index, *, is_full: bool) -> bool:
         return index > self.index or (index == self.index and (self.is_lost or (is_full and self._is_checkpoint)))

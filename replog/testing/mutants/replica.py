@@ -273,8 +273,8 @@ OWNER: tuple[Mutant, ...] = (
             Edit(
                 _OWNER,
                 "Owner._carry_out_slowly",
-                "await self.disk.persist(effect.write)",
-                "asyncio.ensure_future(self.disk.persist(effect.write))",
+                "await self.disk.run(effect)",
+                "asyncio.ensure_future(self.disk.run(effect))",
             ),
         ),
         kills=(Seed(profile="calm", seed=1, breaks=("S8",)),),
@@ -286,8 +286,8 @@ OWNER: tuple[Mutant, ...] = (
             Edit(
                 _OWNER,
                 "Owner._carry_out_slowly",
-                "await self.disk.persist(effect.write)",
-                "await asyncio.gather(self.disk.persist(effect.write), return_exceptions=True)",
+                "await self.disk.run(effect)",
+                "await asyncio.gather(self.disk.run(effect), return_exceptions=True)",
             ),
         ),
         kills=(Seed(profile="failing-disks", seed=1, breaks=("S7", "S8")),),

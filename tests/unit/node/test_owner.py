@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+import zlib
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -224,3 +225,64 @@ async def test_only_the_newest_messages_wait_for_a_stalled_disk(monkeypatch: pyt
 
     assert [len(each) for each in kept] == [1_024, 63]
     assert kept[0][-1] is beats[-1]
+
+
+def hold(monkeypatch, storage, method):
+    """Make `method` wait until the second event is set. On the event loop it fails instead."""
+    entered, gate, call, loop_thread = (
+        threading.Event(),
+        threading.Event(),
+        getattr(storage, method),
+        threading.get_ident(),
+    )
+
+    def held(*arguments, **options):
+        entered.set()
+        assert threading.get_ident() != loop_thread
+        gate.wait(60)
+        return call(*arguments, **options)
+
+    monkeypatch.setattr(storage, method, held)
+    return entered, gate
+
+
+async def test_a_leader_sends_heartbeats_during_a_slow_compaction(monkeypatch) -> None:
+    leader = LocalCluster().elect()
+    entered, gate = hold(monkeypatch, leader.storage, "compact")
+
+    async with running(leader, "thread") as (owner, sent, _):
+        owner.inbox.inputs.snapshot_requests.append(taken := asyncio.get_running_loop().create_future())
+        owner.inbox.wake()
+        await asyncio.to_thread(entered.wait, 60)
+        owner.on_tick(1)
+        beats = {each.target for each in sent.messages if isinstance(each, Heartbeat)}
+        gate.set()
+
+        assert await taken == [leader.storage.newest_snapshot()]
+        assert beats == {"n2", "n3"}
+
+
+async def test_a_chunk_is_stored_off_the_loop_before_it_is_answered(monkeypatch) -> None:
+    cluster = LocalCluster()
+    core = cluster.elect().replica.core
+    meta = SnapshotMeta(index=99, term=core.term, membership=core.membership, size_bytes=2)
+    chunk = SnapshotChunk(
+        source="n1",
+        target="n2",
+        term=core.term,
+        meta=meta,
+        offset=0,
+        data=b"x",
+        checksum=zlib.crc32(b"x"),
+        body_checksum=0,
+        done=False,
+    )
+    entered, gate = hold(monkeypatch, cluster["n2"].storage, "receive_chunk")
+
+    async with running(cluster["n2"], "thread") as (owner, sent, _):
+        owner.receive([chunk])
+        await asyncio.to_thread(entered.wait, 60)
+        early = list(sent.messages)
+        gate.set()
+
+    assert (early, [reply.next_offset for reply in sent.messages]) == ([], [1])

@@ -10,7 +10,18 @@ from typing import BinaryIO
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.replica.application import Application, Failures
-from replog.replica.effects import Answer, Effect, Fail, Persist, Reply, ReplyGroup, RestoreState, Send, TakeSnapshot
+from replog.replica.effects import (
+    Answer,
+    DiskWork,
+    Effect,
+    Fail,
+    Persist,
+    Reply,
+    ReplyGroup,
+    RestoreState,
+    Send,
+    TakeSnapshot,
+)
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
@@ -95,6 +106,8 @@ class LocalNode:
                         sent += messages
                     case Persist(write):
                         self.storage.persist(write)
+                    case DiskWork(work):
+                        work()
                     case RestoreState(meta):
                         self.replica.application.restore(meta.index, self.storage.open_snapshot(meta))
                     case TakeSnapshot(meta, writer):
