@@ -61,7 +61,7 @@ from replog.replica.peers.preferred_leader import PreferredLeader
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.repair.coordinator import CorruptionRepair
-from replog.replica.repair.receiver import SnapshotReceiver
+from replog.replica.repair.receiver import IncomingSnapshots
 from replog.replica.start import initial_applied_index, start_core
 from replog.replica.state import ReplicatedState
 from replog.statemachine import StateMachine
@@ -118,7 +118,7 @@ class Replica:
         self.peers = peers = Peers(cluster, node, core, log, state, self._proposals, agenda, journal, draw_entropy)
         self.admission, space.understands = peers.admission, peers.knows_version_4
         self.corruption = CorruptionRepair(node.node_id, cluster, core, log, state, peers, agenda, journal)
-        self.receiver = SnapshotReceiver(node.node_id, core, storage, state, space, self.corruption, self._deliver)
+        self.receiver = IncomingSnapshots(node.node_id, core, storage, state, space, self.corruption, self._deliver)
         self.read_rounds = ReadRounds(core, state, peers.admission)
         self._preferred_leader = PreferredLeader(cluster, node, core, agenda, may_request=self._may_lead)
         if application.start_problem:

@@ -13,19 +13,19 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from replog.client.admin import AdminClient
 from replog.client.client import ReplogClient
 from replog.config import CertificateFiles
-from replog.errors import OperatorError, UnknownNode
+from replog.errors import OperatorError, ReplogError, UnknownNode
 from replog.filesystem import private
-from replog.security.discovery import CLUSTER_FILE
+from replog.security.discovery import CLUSTER_FILE, Tls
 from replog.server.local_certificates import certify, client_files, renew
 from replog.server.local_files import LocalNode, free_ports, plan_nodes, read_cluster, write_cluster, write_node
-from replog.server.status_poller import StatusPoller
 from replog.system import platform
 from replog.types import NodeId
 
@@ -34,6 +34,7 @@ SERVE: Final = (sys.executable, "-m", "replog_program", "serve")
 START_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 15.0
 _POLL_SECONDS = 0.02
+ANSWER_SECONDS_MAX = 1.0
 
 
 class NodeNotStarted(OperatorError):
@@ -314,3 +315,40 @@ class LocalCluster:
 
 
 __all__ = ["CLUSTER_FILE", "LocalCluster", "LocalNode", "NodeNotStarted", "free_ports"]
+
+
+class StatusPoller:
+    """The statuses of nodes by address (fields as in `replog.node.status.NodeStatus`).
+
+    Close it on the loop on which it was used.
+    """
+
+    def __init__(self, tls: Callable[[], Tls] = lambda: None) -> None:
+        """`tls`: as for `AdminClient`; asked for each new connection."""
+        self._tls = tls
+        self._clients: dict[str, AdminClient] = {}
+
+    async def status(self, address: str) -> dict[str, Any] | None:
+        """The status of the node at `address`; None when it does not answer within a second."""
+        client = self._clients.get(address)
+        if client is None:
+            client = self._clients[address] = AdminClient(address, timeout=ANSWER_SECONDS_MAX, tls=self._tls())
+        try:
+            return await client.status()
+        except ReplogError:
+            return None
+
+    async def statuses(self, addresses: Iterable[str]) -> list[dict[str, Any] | None]:
+        """Query all `addresses` concurrently, and return the statuses in order."""
+        return list(await asyncio.gather(*map(self.status, addresses)))
+
+    async def close(self) -> None:
+        clients, self._clients = self._clients, {}
+        for client in clients.values():
+            await client.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

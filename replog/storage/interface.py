@@ -15,8 +15,7 @@ from msgspec import Struct
 from replog.cluster_version import VERSION_2
 from replog.history import NO_RECORD, NO_STAMP, HistoryRecord, Stamp
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
-from replog.storage.repair_steps import RepairStep
-from replog.storage.repairs import Repair
+from replog.storage.repairs import Repair, RepairStep
 from replog.types import (
     NO_NUMBERS,
     EntryFrames,

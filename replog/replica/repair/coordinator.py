@@ -24,8 +24,7 @@ from replog.replica.state import ReplicatedState
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Write
-from replog.storage.repair_steps import RewriteHardState, SetAside
-from replog.storage.repairs import RepairJournal, RepairKind
+from replog.storage.repairs import RepairJournal, RepairKind, RewriteHardState, SetAside
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, SnapshotMeta, Term
 

@@ -33,8 +33,7 @@ from replog.replica.repair.donor import Donor
 from replog.storage.corruption.lineage import run_ends
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Storage, Write
-from replog.storage.repair_steps import KeepSalvage, RemoveSalvage
-from replog.storage.repairs import RepairKind, name_entries
+from replog.storage.repairs import KeepSalvage, RemoveSalvage, RepairKind, name_entries
 from replog.types import EntryFrames, EntryId, EntryKind, Index, NodeId
 
 

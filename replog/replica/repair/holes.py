@@ -31,8 +31,7 @@ from replog.replica.snapshots.policy import Snapshots
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.corruption.repairer import Hole, Repairer
 from replog.storage.interface import Storage, Write
-from replog.storage.repair_steps import DropThrough, Patch
-from replog.storage.repairs import RepairKind, name_entries
+from replog.storage.repairs import DropThrough, Patch, RepairKind, name_entries
 from replog.types import Index
 
 

@@ -32,8 +32,7 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Write
-from replog.storage.repair_steps import CloseSalvage
-from replog.storage.repairs import RepairKind, name_entries
+from replog.storage.repairs import CloseSalvage, RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
 _NOTHING: Final = EntryId(0, 0)

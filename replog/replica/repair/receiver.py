@@ -27,7 +27,7 @@ from replog.types import NodeId, SnapshotMeta
 logger = named_logger("replog")
 
 
-class SnapshotReceiver:
+class IncomingSnapshots:
     def __init__(
         self,
         node_id: NodeId,

@@ -14,7 +14,7 @@ from replog.replica.messages import SnapshotRequest
 from replog.replica.state import ReplicatedState
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.interface import Write
-from replog.storage.repair_steps import PublishReceived
+from replog.storage.repairs import PublishReceived
 from replog.types import EntryId, Index, NodeId, SnapshotMeta
 
 _ASK_TICKS: Final = 25

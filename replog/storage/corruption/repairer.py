@@ -20,7 +20,7 @@ from replog.storage.corruption.salvage import Salvage
 from replog.storage.corruption.scrub import Step
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import HardStateFile
-from replog.storage.repair_steps import (
+from replog.storage.repairs import (
     CloseSalvage,
     DropThrough,
     KeepSalvage,

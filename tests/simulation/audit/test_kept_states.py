@@ -245,10 +245,10 @@ _KEEPER, _AUDITOR = "replog.replica.repair.receiver", "replog.replica.audit.audi
             Edit(_AUDITOR, "Auditor.reason_to_keep", "return Reason.UNCOMPARED", "pass"),
         ),
         (the_only_peer_is_corrupt, Edit(_AUDITOR, "Auditor.reason_to_keep", "trust.has_other_majority", "True")),
-        (the_node_dies_in_its_repair, Edit(_KEEPER, "SnapshotReceiver._keep_state", "files.has(reason)", "False")),
+        (the_node_dies_in_its_repair, Edit(_KEEPER, "IncomingSnapshots._keep_state", "files.has(reason)", "False")),
         (
             the_node_dies_after_the_checkpoint_of_a_wrong_replay,
-            Edit(_KEEPER, "SnapshotReceiver._keep_state", "repair.outvoted(", "repair.diverged("),
+            Edit(_KEEPER, "IncomingSnapshots._keep_state", "repair.outvoted(", "repair.diverged("),
         ),
     ],
 )

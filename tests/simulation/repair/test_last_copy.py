@@ -15,7 +15,7 @@ from replog.storage.corruption.blocks import frames_in
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.interface import Write
-from replog.storage.repair_steps import CloseSalvage, KeepSalvage
+from replog.storage.repairs import CloseSalvage, KeepSalvage
 from replog.storage.snapshots.format import snapshot_name
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import CODEC
