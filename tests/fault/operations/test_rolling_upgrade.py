@@ -23,6 +23,7 @@ from replog.server.local_files import plan_nodes
 from tests import ROOT
 from tests.compat.format_1 import files_in
 from tests.fault.conftest import MakeCluster
+from tests.sweeps import exhaustive
 
 FORMAT_1: Final = "37cadf2"
 FORMAT_2: Final = "62e0f62"
@@ -93,9 +94,7 @@ async def versions(cluster: LocalCluster, key: str = "cluster_version") -> set[i
     return found
 
 
-@pytest.mark.parametrize(
-    "commit", [FORMAT_7, FORMAT_6, FORMAT_4, pytest.param(FORMAT_3, marks=pytest.mark.exhaustive), FORMAT_2, OLDEST]
-)
+@pytest.mark.parametrize("commit", [FORMAT_7, FORMAT_4, FORMAT_2, *map(exhaustive, (FORMAT_6, FORMAT_3, OLDEST))])
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
     new, old = cluster.command, (*old_cli, "serve")

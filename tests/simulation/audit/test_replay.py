@@ -25,6 +25,7 @@ from tests.simulation.audit.support import (
     same,
 )
 from tests.simulation.disks.support import FAST, cluster_of, until, virtual, whole, wipe
+from tests.sweeps import sweep
 
 each_kind = pytest.mark.parametrize("kind", KINDS)
 
@@ -106,7 +107,7 @@ def test_a_majority_that_applies_a_command_late_does_not_outvote_the_leader_that
 
 
 @each_kind
-@pytest.mark.parametrize("entries", range(2, 8))
+@pytest.mark.parametrize("entries", sweep(range(2, 8), always=[2, 5], in_ci=0))
 def test_a_snapshot_that_falls_due_does_not_store_an_unverified_state(kind, entries):
     run(only_the_leader_has_applied_it(kind, snapshot_entries=entries, is_clean=True), seed=1)
 
