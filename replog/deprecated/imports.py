@@ -48,7 +48,7 @@ MODULES: Final = {
     "replog.storage.memory": "replog.testing.disks.memory_storage",
     "replog.storage.recovery_offline": "replog.storage.quorum_recovery",
     "replog.testing.machine_suite": "replog.testing.machines.suite",
-    "replog.testing.simulator.world": "replog.testing.simulator.shared",
+    "replog.testing.simulator.world": "replog.testing.simulator.workload",
     "replog.testing.simulator.world.faults": "replog.testing.simulator.profiles",
     "replog.testing.simulator.world.kv_workload": "replog.testing.simulator.workload",
     "replog.testing.storage_suite": "replog.testing.disks.storage_suite",

@@ -14,7 +14,6 @@ import pytest
 from replog import wal
 from replog.errors import DiskFull
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
 
@@ -49,10 +48,10 @@ def test_a_node_without_room_for_a_snapshot_stays_and_takes_it_when_there_is_roo
     behind = next(node for node in simulator.nodes.values() if node is not leader)
     behind.stop(power=False)
     for number in range(1, 401):
-        leader.propose(f"{number} put k v{number:0200}".encode(), AdminRequest("put"))
+        leader.propose(f"{number} put k v{number:0200}".encode())
         simulator.seconds(0.005)
         if number % 100 == 0:
-            leader.take_snapshot(AdminRequest("snapshot"))
+            leader.take_snapshot()
             simulator.seconds(0.2)
     assert leader.replica is not None
     assert leader.replica.core.first_index > behind.record.log.last_index + 1, "it needs a snapshot"

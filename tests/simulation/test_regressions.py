@@ -22,7 +22,6 @@ from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.mutants import Edit, Mutant, planted
 from replog.testing.mutants import log as log_scenarios
 from replog.testing.simulator import liveness
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Simulator
@@ -75,7 +74,7 @@ def snapshot_in_the_turn_that_commits_a_membership() -> None:
     simulator.add_node("n2", joins=True)
     simulator.start_node("n1")
     simulator.seconds(1)
-    node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:1")]), AdminRequest(""))
+    node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:1")]))
     simulator.seconds(0.2)
 
     assert "n2" in node.replica.state.snapshots.meta.membership.nodes

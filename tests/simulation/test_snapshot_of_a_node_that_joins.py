@@ -8,7 +8,6 @@ from it would have been in a cluster of nobody.
 from __future__ import annotations
 
 from replog.raft.rules.membership import AddLearner
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
@@ -28,7 +27,7 @@ def joined_before_its_first_membership(seed: int) -> Simulator | None:
     simulator.start_node("n2")
     leader = first.replica
     assert leader is not None
-    first.change(lambda: leader.core.change_membership([AddLearner(node="n2", address="n2:1")]), AdminRequest("change"))
+    first.change(lambda: leader.core.change_membership([AddLearner(node="n2", address="n2:1")]))
     for _ in range(4000):
         simulator.seconds(0.00005)
         assert joining.replica is not None
@@ -46,19 +45,19 @@ def test_no_snapshot_is_taken_before_a_membership_is_known() -> None:
     simulator = next(found for seed in range(1, 30) if (found := joined_before_its_first_membership(seed)) is not None)
     joining = simulator.nodes["n2"]
     assert joining.replica is not None
-    asked = AdminRequest("snapshot")
+    responses = []
 
     simulator.network.part([["n1"], ["n2"]])
-    joining.take_snapshot(asked)
+    joining.take_snapshot(responses.append)
     simulator.seconds(0.01)
     simulator.network.heal()
     simulator.seconds(1)
 
-    assert asked.outcome == "ok", "it is answered, with what there is: nothing"
+    assert [each.exception() for each in responses] == [None], "it is answered, with what there is: nothing"
     assert newest_snapshot(joining) is None
     assert "n2" in joining.replica.core.membership.nodes
 
-    joining.take_snapshot(AdminRequest("snapshot"))
+    joining.take_snapshot()
     simulator.seconds(1)
 
     taken = newest_snapshot(joining)

@@ -27,7 +27,6 @@ from replog.testing.disks.storage_script import (
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import Weather
 from replog.testing.simulator.simulator import Plan, Simulator
@@ -253,9 +252,8 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
 def _commit_batch(simulator: Simulator, leader: SimulatedNode) -> None:
     """Commit one batch of entries, over many sectors, on all nodes that are reached."""
     payloads = [f"{number} put k{number % 5} v{number}{'.' * 60}".encode() for number in range(1, 41)]
-    asked = AdminRequest("batch")
     before = simulator.ledger.committed_index
-    leader.propose_group(payloads, asked)
+    leader.propose_group(payloads)
     simulator.seconds(1)
     assert simulator.ledger.committed_index == before + len(payloads)
 

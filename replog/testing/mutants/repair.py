@@ -14,7 +14,6 @@ from replog.storage.corruption import survey
 from replog.testing.mutants.kills import Scenario
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.testing.mutants.replica import idle_cluster
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.liveness import settle
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
@@ -34,7 +33,7 @@ _TO_THE_PREVIOUS_ENTRY: Final = 50
 
 
 def _put(simulator: Simulator, leader: SimulatedNode, *numbers: int, seconds: float = 0.02) -> None:
-    leader.propose_group([b"%d put k value%d" % (number, number) for number in numbers], AdminRequest("put"))
+    leader.propose_group([b"%d put k value%d" % (number, number) for number in numbers])
     simulator.seconds(seconds)
 
 
@@ -159,7 +158,7 @@ def snapshot_is_corrupt_on_arrival() -> None:
     leader = simulator.leader
     for number in range(200):
         _put(simulator, leader, number, seconds=0.005)
-    leader.take_snapshot(AdminRequest("snapshot"))
+    leader.take_snapshot()
     simulator.seconds(1)
     rename = lagging.disk.rename
 
@@ -174,7 +173,7 @@ def snapshot_is_corrupt_on_arrival() -> None:
     simulator.seconds(1)
     replica = leader.replica
     assert replica is not None
-    leader.request(lambda: replica.core.transfer_leadership(lagging.node), AdminRequest("transfer"))
+    leader.request(lambda: replica.core.transfer_leadership(lagging.node))
     simulator.seconds(1)
 
 

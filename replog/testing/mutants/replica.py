@@ -12,7 +12,6 @@ from replog.replica.sessions.format import Change, Operation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.liveness import hold_quiet
 from replog.testing.simulator.node import SimulatedNode
@@ -37,7 +36,7 @@ def _replaced_leader() -> tuple[Simulator, SimulatedNode, SimulatedNode]:
     """A leader that is partitioned with uncommitted entries, and its successor."""
     simulator, old = idle_cluster()
     simulator.network.part([[old.node], [name for name in simulator.nodes if name != old.node]])
-    old.propose_group([b"1 put k a", b"2 put k b"], AdminRequest("put"))
+    old.propose_group([b"1 put k a", b"2 put k b"])
     simulator.seconds(1)
     new = simulator.leader
     assert new is not None
@@ -48,7 +47,7 @@ def _replaced_leader() -> tuple[Simulator, SimulatedNode, SimulatedNode]:
 def all_crash_before_the_next_mark() -> None:
     """A node applies a command behind its mark, crashes, and comes back without a quorum."""
     simulator, leader = idle_cluster()
-    leader.propose_group([b"1 put k v"], AdminRequest("put"))
+    leader.propose_group([b"1 put k v"])
     simulator.seconds(0.02)
     for node in simulator.nodes.values():
         node.stop(power=False)
@@ -77,7 +76,7 @@ def replaced_leader_leads_again() -> None:
     simulator.network.heal()
     simulator.seconds(0.2)
     assert new.replica is not None
-    new.request(partial(new.replica.core.transfer_leadership, old.node), AdminRequest("transfer"))
+    new.request(partial(new.replica.core.transfer_leadership, old.node))
     simulator.seconds(0.2)
     assert simulator.leader is old
 
@@ -86,7 +85,7 @@ def replaced_leader_returns_during_a_slow_sync() -> None:
     """The first messages that the old leader gets from the new one are keepalives."""
     simulator, _, new = _replaced_leader()
     new.sync_us_max = 1000 * SECOND
-    new.propose_group([b"3 put k c"], AdminRequest("put"))
+    new.propose_group([b"3 put k c"])
     simulator.seconds(0.02)
     simulator.network.heal()
     simulator.seconds(0.1)
@@ -96,19 +95,19 @@ def replaced_leader_returns_during_a_slow_sync() -> None:
 def lock_expires_in_an_idle_cluster() -> None:
     """No command follows the one that takes a lock for 100 ms."""
     simulator, leader = idle_cluster()
-    leader.propose_group([b"1 hold k 100"], AdminRequest("hold"))
+    leader.propose_group([b"1 hold k 100"])
     hold_quiet(simulator)
 
 
 def leaders_change_while_a_lock_is_held() -> None:
     """No command follows the one that takes a lock for a minute. Terms are short and long."""
     simulator, leader = idle_cluster()
-    leader.propose_group([b"1 hold k 60000"], AdminRequest("hold"))
+    leader.propose_group([b"1 hold k 60000"])
     simulator.seconds(0.1)
     for seconds in (0.3, 0.3, 0.8, 3):
         before = leader.cluster_time
         assert leader.replica is not None
-        leader.request(partial(leader.replica.core.transfer_leadership, None), AdminRequest("transfer"))
+        leader.request(partial(leader.replica.core.transfer_leadership, None))
         simulator.seconds(seconds)
         assert simulator.leader is not None
         assert simulator.leader is not leader

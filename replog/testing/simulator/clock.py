@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from threading import get_ident
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVarTuple, cast
 
 from replog.testing.disks.virtual import PowerCut
 from replog.testing.shell.loop import VirtualLoop
@@ -22,7 +22,7 @@ from replog.text.loggers import named_logger
 MILLISECOND: Final = 1_000
 SECOND: Final = 1_000_000
 
-Action = Callable[[Any], None]
+_Ts = TypeVarTuple("_Ts")
 
 
 class VirtualClock:
@@ -43,17 +43,17 @@ class VirtualClock:
         """The number of callbacks that have run."""
         return self.loop.callbacks
 
-    def after(self, delay_us: int, action: Action, argument: Any = None) -> None:
-        """Call ``action(argument)`` after `delay_us`."""
-        self.loop.call_at(self.loop.time() + delay_us / SECOND, action, argument, context=self._context)
+    def after(self, delay_us: int, action: Callable[[*_Ts], object], *arguments: *_Ts) -> None:
+        """Call ``action(*arguments)`` after `delay_us`."""
+        self.loop.call_at(self.loop.time() + delay_us / SECOND, action, *arguments, context=self._context)
 
-    def at(self, time_us: int, action: Action, argument: Any = None) -> None:
-        self.loop.call_at(START_SECONDS + time_us / SECOND, action, argument, context=self._context)
+    def at(self, time_us: int, action: Callable[[*_Ts], object], *arguments: *_Ts) -> None:
+        self.loop.call_at(START_SECONDS + time_us / SECOND, action, *arguments, context=self._context)
 
     def run_until(self, time_us: int) -> None:
         """Run the loop up to `time_us`. Raises the first exception of a callback, or of `abort`."""
         if self._error is None:
-            self.at(time_us, VirtualLoop.stop, self.loop)
+            self.at(time_us, self.loop.stop)
             with self.entered(None):
                 self.loop.run_forever()
         if self._error is not None:

@@ -13,7 +13,6 @@ from typing import Any
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
-from replog.testing.simulator.clients import AdminRequest
 from replog.testing.simulator.clock import MILLISECOND, SECOND
 from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.node import SimulatedNode
@@ -294,12 +293,12 @@ class Storm:
             target = self._random.choice(others)
             self._simulator.coverage.add("transfers")
             self._simulator.trace(f"{leader.node} is asked to transfer leadership to {target}")
-            leader.request(lambda: core.transfer_leadership(target), AdminRequest("transfer"))
+            leader.request(lambda: core.transfer_leadership(target))
 
     def _snapshot(self) -> None:
         node = self._pick(self._running())
         if node is not None:
-            node.take_snapshot(AdminRequest("snapshot"))
+            node.take_snapshot()
 
     def _change(self) -> None:
         """Ask the leader for a change of the membership. It may be impossible."""
@@ -329,7 +328,7 @@ class Storm:
         core = leader.replica.core
         self._simulator.coverage.add("membership changes asked")
         self._simulator.trace(f"{leader.node} is asked for {changes}")
-        leader.change(lambda: core.change_membership(changes), AdminRequest("change"))
+        leader.change(lambda: core.change_membership(changes))
 
     def _new_node(self) -> NodeId:
         """Start a machine with a new name. It waits until the cluster adds it."""

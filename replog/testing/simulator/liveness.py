@@ -10,7 +10,7 @@ from __future__ import annotations
 from replog.cluster_version import NEWEST_VERSION
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import PropertyBroken
-from replog.testing.simulator.clients import Request
+from replog.testing.simulator.clients import ClientRequest
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 
@@ -140,7 +140,7 @@ def demand_operations(simulator: Simulator) -> None:
         if leader is None:
             simulator.seconds(0.1)
             continue
-        request = simulator.clients.ask(1_000_000 + attempts, leader.node)
+        request = simulator.clients.send(1_000_000 + attempts, leader.node)
         _wait(simulator, request)
         if request.done and simulator.clients.history and simulator.clients.history[-1].client == str(request.client):
             done["read" if request.step.payload is None else "write"] += simulator.clients.history[-1].outcome == "ok"
@@ -151,7 +151,7 @@ def demand_operations(simulator: Simulator) -> None:
         )
 
 
-def _wait(simulator: Simulator, request: Request) -> None:
+def _wait(simulator: Simulator, request: ClientRequest) -> None:
     for _ in range(400):
         if request.done:
             return

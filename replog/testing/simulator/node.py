@@ -22,7 +22,7 @@ from typing import Any, Protocol, cast
 
 from replog.cluster_version import VERSION_2
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import CommandFailed, DiskFull, ReplogError, SessionExpired, StorageError
+from replog.errors import DiskFull, ReplogError, StorageError
 from replog.node.driver.owner import Owner
 from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.ticker import Ticker
@@ -39,24 +39,34 @@ from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.interface import Storage, Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
-from replog.testing.properties.ledger import NodeRecord, PropertyBroken
+from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
+from replog.testing.properties.monitor import Monitor
 from replog.testing.shell.hosts import HOST, Host
-from replog.testing.simulator.clients import SimulatedClients
-from replog.testing.simulator.clock import SECOND
-from replog.testing.simulator.shared import WatchedMachine, World
-from replog.types import CommandError, Index, NodeId, Numbers, Refusal, SnapshotMeta, SnapshotWriter, Term, Time
+from replog.testing.simulator.clock import SECOND, VirtualClock
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.workload import WatchedMachine, Workload
+from replog.types import Index, NodeId, Numbers, SnapshotMeta, SnapshotWriter, Term, Time
 
 OpenStorage = Callable[[VirtualDisk, ReplicaConfig], Storage]
+Done = Callable[[asyncio.Future[Any]], object]
+"""Receives the completed future of a request, unless the node crashes first."""
+_DISCARD: Done = asyncio.Future.exception
 
 _SYNC_US_MIN = 60
 _LEASE_PHASE_US = 400_000
 _SNAPSHOT_SECONDS_MAX = 0.05
 
 
-class NodeWorld(World, Protocol):
-    """What a node needs from the simulator."""
+class World(Protocol):
+    """What nodes and clients need from the simulator."""
 
-    clients: SimulatedClients
+    clock: VirtualClock
+    coverage: Coverage
+    ledger: Ledger
+    properties: Monitor
+    weather: Weather
+    workload: Workload
     open_storage: OpenStorage
     check_core: bool
 
@@ -154,9 +164,7 @@ class _ObservedStorage:
 class SimulatedNode:
     """A machine with a disk and, while it is `up`, a node process. It is that node's transport."""
 
-    def __init__(
-        self, world: NodeWorld, node: NodeId, config: ReplicaConfig, random: Random, disk_random: Random
-    ) -> None:
+    def __init__(self, world: World, node: NodeId, config: ReplicaConfig, random: Random, disk_random: Random) -> None:
         self.world = world
         self.node = node
         self.config = config
@@ -444,22 +452,17 @@ class SimulatedNode:
         else:
             self._context.run(function, *arguments)
 
-    # --- Requests. Each outcome goes to `SimulatedClients`, with the given `waiter`.
+    # --- Requests
 
-    def propose(self, payload: bytes, waiter: Any) -> None:
+    def propose(self, payload: bytes, done: Done = _DISCARD) -> None:
         """Propose one command, as `Node.propose` does."""
+        self._submit(lambda: self._group.writable().inbox.add(payload), done)
 
-        def add() -> asyncio.Future[bytes]:
-            return self._group.writable().inbox.add(payload)
-
-        self._in_process(self._submit, add, waiter, self.world.clients.answered)
-
-    def propose_group(self, payloads: list[bytes], waiter: Any, numbers: Numbers | None = None) -> None:
+    def propose_group(self, payloads: list[bytes], done: Done = _DISCARD, numbers: Numbers | None = None) -> None:
         """Propose commands together, as the client service does."""
-        add = partial(self._group.propose_local, payloads, numbers)
-        self._in_process(self._submit, add, waiter, self.world.clients.answered_group)
+        self._submit(partial(self._group.propose_local, payloads, numbers), done)
 
-    def read(self, waiter: Any) -> None:
+    def read(self, done: Done) -> None:
         """Begin a linearizable read.
 
         Under `Weather.resets` it uses the lease for a third of the time, so that leases are taken
@@ -467,60 +470,44 @@ class SimulatedNode:
         """
         weather, phase = self.world.weather, self.world.clock.now_us // _LEASE_PHASE_US
         if self._uses_leases and (weather.retimings or phase % 3 == 2):
-            self._ask(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), waiter, self._release_read)
+            self._enqueue(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), done)
         else:
-            self._ask(Owner.read, waiter, self._release_read)
+            self._enqueue(Owner.read, done)
 
-    def request(self, call: Callable[[], Any], waiter: Any) -> None:
-        self._ask(lambda owner, future: owner.inbox.inputs.requests.append((call, future)), waiter)
+    def request(self, call: Callable[[], Any], done: Done = _DISCARD) -> None:
+        self._enqueue(lambda owner, future: owner.inbox.inputs.requests.append((call, future)), done)
 
-    def change(self, call: Callable[[], Any], waiter: Any) -> None:
-        self._ask(lambda owner, future: owner.inbox.inputs.changes.append((call, future)), waiter)
+    def change(self, call: Callable[[], Any], done: Done = _DISCARD) -> None:
+        self._enqueue(lambda owner, future: owner.inbox.inputs.changes.append((call, future)), done)
 
-    def take_snapshot(self, waiter: Any) -> None:
-        self._ask(lambda owner, future: owner.inbox.inputs.snapshot_requests.append(future), waiter)
+    def take_snapshot(self, done: Done = _DISCARD) -> None:
+        self._enqueue(lambda owner, future: owner.inbox.inputs.snapshot_requests.append(future), done)
 
     def scrub(self) -> None:
         """Begin a scrub, as an operator does."""
         if self.up and (scrubber := self._group.scrubber) is not None:
             self._in_process(lambda: self._loop.create_task(scrubber.scrub_now()))
 
-    def _ask(
-        self,
-        enqueue: Callable[[Owner, asyncio.Future[Any]], object],
-        waiter: Any,
-        on_result: Callable[[Any, Any], None] | None = None,
-    ) -> None:
+    def read_refusal(self) -> Exception | None:
+        """Why the gate does not let a read see the state now."""
+        return self._owner.gate.refusal()
+
+    def _enqueue(self, enqueue: Callable[[Owner, asyncio.Future[Any]], object], done: Done) -> None:
         def add() -> asyncio.Future[Any]:
             owner, future = self._group.writable(), self._loop.create_future()
             if not enqueue(owner, future):
                 owner.inbox.wake()
             return future
 
-        self._in_process(self._submit, add, waiter, on_result or partial(self.world.clients.released, self))
+        self._submit(add, done)
 
-    def _release_read(self, waiter: Any, index: Index) -> None:
-        self.world.clients.released(self, waiter, index, self._owner.gate.refusal())
+    def _submit(self, add: Callable[[], asyncio.Future[Any]], done: Done) -> None:
+        def submit() -> None:
+            try:
+                add().add_done_callback(done)
+            except ReplogError as error:
+                refused = asyncio.Future[Any](loop=self._loop)
+                refused.set_exception(error)
+                done(refused)
 
-    def _submit(
-        self, add: Callable[[], asyncio.Future[Any]], waiter: Any, on_result: Callable[[Any, Any], None]
-    ) -> None:
-        try:
-            add().add_done_callback(partial(self._settle, waiter, on_result))
-        except ReplogError as error:
-            self.world.clients.failed(waiter, error)
-
-    def _settle(self, waiter: Any, on_result: Callable[[Any, Any], None], future: asyncio.Future[Any]) -> None:
-        clients = self.world.clients
-        match future.exception():
-            case None:
-                on_result(waiter, future.result())
-            case CommandFailed(kind=kind, detail=message):
-                clients.answered(waiter, CommandError(kind, message))
-            case SessionExpired() as error:
-                clients.answered(waiter, Refusal(error))
-            case Interrupted() as error:
-                clients.failed(waiter, error, error.numbers_of(future))
-            case error:
-                assert isinstance(error, Exception)
-                clients.failed(waiter, error)
+        self._in_process(submit)

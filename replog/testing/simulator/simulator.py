@@ -32,14 +32,13 @@ from replog.replica.sessions.table import Sessions
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.monitor import Monitor
-from replog.testing.simulator.clients import Resending, SimulatedClients, draw_limits
+from replog.testing.simulator.clients import SimulatedClients, draw_limits
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.network import LinkFaults, VirtualNetwork, Wire, received_by_value
 from replog.testing.simulator.node import OpenStorage, SimulatedNode
 from replog.testing.simulator.profiles import Weather, draw_weather
-from replog.testing.simulator.shared import WatchedMachine
-from replog.testing.simulator.workload import KvWorkload, Workload
+from replog.testing.simulator.workload import KvWorkload, WatchedMachine, Workload
 from replog.types import Index, Member, Membership, NodeId, Role
 
 TRACE_LINES_MAX = 60
@@ -136,12 +135,7 @@ class Simulator:
         self.network = VirtualNetwork(self.clock, self.stream("network"), self._deliver, self._lost)
         self.nodes: dict[NodeId, SimulatedNode] = {}
         self.session_limits = draw_limits(self.stream("session limits"))
-        self.clients = SimulatedClients(
-            self,
-            self.stream("workload"),
-            self.weather.clients,
-            Resending(self, self.stream("sessions"), self.session_limits),
-        )
+        self.clients = SimulatedClients(self, self.stream("workload"), self.stream("sessions"), self.session_limits)
         self.digest = 0
         self.traced: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.on_trace: Callable[[str], None] | None = None
@@ -264,10 +258,6 @@ class Simulator:
             if node.disk.room_bytes is not None:
                 node.disk.room_bytes = None
             self.start_node(name)
-
-    def serving_names(self) -> list[NodeId]:
-        """Names of the nodes that clients know, without retired ones."""
-        return [name for name, node in self.nodes.items() if not node.retired]
 
     @property
     def leader(self) -> SimulatedNode | None:
