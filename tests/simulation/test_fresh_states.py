@@ -10,7 +10,7 @@ from replog.replica.replica import Replica
 from replog.testing.properties.ledger import NodeRecord
 from replog.testing.properties.monitor import Monitor
 from replog.testing.simulator.clock import MILLISECOND, SECOND
-from replog.testing.simulator.faults import Storm
+from replog.testing.simulator.faults import SimulatorFaults
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import Index, NodeId
 from tests.sweeps import sweep
@@ -71,7 +71,7 @@ def test_no_state_is_older_than_its_node_says(profile: str) -> None:
             simulator.add_node(f"n{number}")
             simulator.start_node(f"n{number}")
         simulator.clients.begin()
-        Storm(simulator, STORM_SECONDS * SECOND).begin()
+        SimulatorFaults(simulator, STORM_SECONDS * SECOND).begin()
 
         simulator.seconds(STORM_SECONDS)
         simulator.heal()

@@ -47,7 +47,7 @@ def test_no_snapshot_is_taken_before_a_membership_is_known() -> None:
     assert joining.replica is not None
     responses = []
 
-    simulator.network.part([["n1"], ["n2"]])
+    simulator.network.part(["n1"], ["n2"])
     joining.take_snapshot(responses.append)
     simulator.seconds(0.01)
     simulator.network.heal()

@@ -199,9 +199,13 @@ class VirtualDisk(MemoryFileSystem):
         """Replace the disk with an empty one."""
         self.inodes, self._durable_names, self._pending_names, self.directories = {}, {}, [], {""}
         self.bytes_rotted = 0
-        self.room_bytes = None
-        self.fail_syncs = self.fail_writes = self.fail_opens = 0
+        self.heal()
         self.process_exit()
+
+    def heal(self) -> None:
+        """End all injected faults. Lost and corrupt data stay so."""
+        self.room_bytes = self.fuse = None
+        self.fail_syncs = self.fail_writes = self.fail_opens = 0
 
     def _file(self, path: str, inode: Inode, *, writable: bool) -> File:
         return _VirtualFile(self, path, inode, writable=writable)

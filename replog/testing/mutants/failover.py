@@ -219,19 +219,17 @@ def _slow_cluster() -> tuple[Simulator, SimulatedNode, list[SimulatedNode]]:
 
 
 def _partition_during_a_lease(simulator: Simulator, leader: SimulatedNode, followers: list[SimulatedNode]) -> None:
-    assert leader.replica is not None
-    leader.replica.core.is_newest(0, 0)  # counts as a lease read, so the leader takes a lease
+    leader.core.is_newest(0, 0)  # counts as a lease read, so the leader takes a lease
     simulator.seconds(0.1)
-    assert leader.replica.core.lease_is_valid()
-    simulator.network.part([[leader.node], [node.node for node in followers]])
+    assert leader.core.lease_is_valid()
+    simulator.network.part([leader.node], [node.node for node in followers])
 
 
 def _check_succession(simulator: Simulator, old: SimulatedNode) -> None:
-    assert old.replica is not None
     for _ in range(500):
         simulator.seconds(_STEP_SECONDS)
         if (new := simulator.leader) not in (old, None):
-            assert not old.replica.core.lease_is_valid(), f"S12: {old.node} has a lease, but {new.node} was elected"
+            assert not old.core.lease_is_valid(), f"S12: {old.node} has a lease, but {new.node} was elected"
             return
     raise AssertionError("L1: no leader after the partition")
 

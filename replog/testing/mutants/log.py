@@ -236,7 +236,7 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
     leader = simulator.leader
     assert leader is not None
     holder, third = (node for node in simulator.nodes.values() if node is not leader)
-    simulator.network.part([[leader.node, holder.node], [third.node]])
+    simulator.network.part([leader.node, holder.node], [third.node])
     _commit_batch(simulator, leader)
     for node in (leader, holder):
         node.stop(power=False)

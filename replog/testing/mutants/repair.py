@@ -90,7 +90,7 @@ def last_entry_is_corrupt() -> None:
 def peer_has_other_entries_at_those_indexes() -> None:
     """The only peer that answers is a replaced leader, with entries that were never committed."""
     simulator, old = idle_cluster()
-    simulator.network.part([[old.node], [other.node for other in _others(simulator, old)]])
+    simulator.network.part([old.node], [other.node for other in _others(simulator, old)])
     _put(simulator, old, 1, 2, 3, 4, seconds=1)
     new = simulator.leader
     assert new is not None
@@ -171,9 +171,7 @@ def snapshot_is_corrupt_on_arrival() -> None:
     lagging.disk.rename = rename_and_flip  # type: ignore[method-assign]
     simulator.start_node(lagging.node)
     simulator.seconds(1)
-    replica = leader.replica
-    assert replica is not None
-    leader.request(lambda: replica.core.transfer_leadership(lagging.node))
+    leader.transfer_leadership(lagging.node)
     simulator.seconds(1)
 
 

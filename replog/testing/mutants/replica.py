@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 from replog.node.driver.owner import Owner
@@ -35,7 +34,7 @@ def idle_cluster(*, without: tuple[str, ...] = ()) -> tuple[Simulator, Simulated
 def _replaced_leader() -> tuple[Simulator, SimulatedNode, SimulatedNode]:
     """A leader that is partitioned with uncommitted entries, and its successor."""
     simulator, old = idle_cluster()
-    simulator.network.part([[old.node], [name for name in simulator.nodes if name != old.node]])
+    simulator.network.part([old.node], [name for name in simulator.nodes if name != old.node])
     old.propose_group([b"1 put k a", b"2 put k b"])
     simulator.seconds(1)
     new = simulator.leader
@@ -63,7 +62,7 @@ def leader_is_frozen() -> None:
     simulator, leader = idle_cluster()
     next(node for node in simulator.nodes.values() if node is not leader).stop(power=False)
     before = leader.cluster_time
-    leader.pause(5 * SECOND)
+    simulator.clock.pause(leader.node, 5 * SECOND)
     simulator.seconds(5.05)
     assert simulator.leader is leader
     passed = leader.cluster_time - before
@@ -75,8 +74,7 @@ def replaced_leader_leads_again() -> None:
     simulator, old, new = _replaced_leader()
     simulator.network.heal()
     simulator.seconds(0.2)
-    assert new.replica is not None
-    new.request(partial(new.replica.core.transfer_leadership, old.node))
+    new.transfer_leadership(old.node)
     simulator.seconds(0.2)
     assert simulator.leader is old
 
@@ -106,8 +104,7 @@ def leaders_change_while_a_lock_is_held() -> None:
     simulator.seconds(0.1)
     for seconds in (0.3, 0.3, 0.8, 3):
         before = leader.cluster_time
-        assert leader.replica is not None
-        leader.request(partial(leader.replica.core.transfer_leadership, None))
+        leader.transfer_leadership(None)
         simulator.seconds(seconds)
         assert simulator.leader is not None
         assert simulator.leader is not leader

@@ -11,6 +11,7 @@ import errno
 import socket
 from collections.abc import Callable, Iterable
 from contextvars import Context, copy_context
+from itertools import combinations, permutations, product
 from random import Random
 from typing import Any, Final
 
@@ -101,24 +102,25 @@ class VirtualNetwork:
             link = self._links[source, target] = Link(self._random, shared=True)
         return link
 
-    def part(self, *groups: Iterable[str]) -> None:
-        """Cut all links between machines of different groups."""
-        self._between(groups, cut=True)
+    def part(self, *groups: Iterable[str], one_way: bool = False) -> None:
+        """Cut the links between hosts of different groups. A host in no group still reaches all.
+
+        With `one_way`, cut only the links from an earlier group to a later one.
+        """
+        sides = [list(group) for group in groups]
+        for sources, targets in combinations(sides, 2) if one_way else permutations(sides, 2):
+            for source, target in product(sources, targets):
+                self.link(source, target).change(cut=True)
+
+    def cuts(self) -> list[tuple[str, str]]:
+        """The source and target of each link that is cut, sorted."""
+        return sorted(ends for ends, link in self._links.items() if link.cut)
 
     def heal(self) -> None:
         """Restore all links that were cut."""
         for link in self._links.values():
             if link.cut:
                 link.change(cut=False)
-
-    def _between(self, groups: Iterable[Iterable[str]], **fields: Any) -> None:
-        sides = [list(group) for group in groups]
-        for side in sides:
-            for other in sides:
-                if side is not other:
-                    for source in side:
-                        for target in other:
-                            self.link(source, target).change(**fields)
 
     def connections(self, source: str | None = None, target: str | None = None) -> list[Connection]:
         """The connections with an open end, oldest first. `source` is the host that connected."""

@@ -26,11 +26,10 @@ _Ts = TypeVarTuple("_Ts")
 
 
 class VirtualClock:
-    """Drives a `VirtualLoop` from synchronous code."""
+    """Schedules actions on a `VirtualLoop`, and can drive it from synchronous code."""
 
-    def __init__(self, seed: int | str = 0) -> None:
-        self.loop = VirtualLoop(seed)
-        self.loop.set_exception_handler(self._on_exception)
+    def __init__(self, loop: VirtualLoop) -> None:
+        self.loop = loop
         self._context = Context()
         self._error: BaseException | None = None
 
@@ -50,9 +49,16 @@ class VirtualClock:
     def at(self, time_us: int, action: Callable[[*_Ts], object], *arguments: *_Ts) -> None:
         self.loop.call_at(START_SECONDS + time_us / SECOND, action, *arguments, context=self._context)
 
+    def pause(self, name: str, duration_us: int) -> None:
+        """Freeze the process on a host, as SIGSTOP does."""
+        host = self.loop.network.host(name)
+        self.loop.pause(name)
+        self.after(duration_us, lambda: None if host.crashed else self.loop.resume(name))
+
     def run_until(self, time_us: int) -> None:
         """Run the loop up to `time_us`. Raises the first exception of a callback, or of `abort`."""
         if self._error is None:
+            self.loop.set_exception_handler(self._on_exception)
             self.at(time_us, self.loop.stop)
             with self.entered(None):
                 self.loop.run_forever()

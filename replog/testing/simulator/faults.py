@@ -1,20 +1,24 @@
 """Fault injection. Each enabled kind of fault occurs at random times.
 
-Wiped disks and `rot` affect only a minority, because no protocol survives the loss of a majority's
-disks; `replog.testing.simulator.corruption` goes further. Membership changes are requested from the
+Wiped disks and bit flips affect only a minority, because no protocol survives the loss of a
+majority's disks; `corruption` goes further. Membership changes are requested from the
 leader, as an operator would.
 """
 
 from __future__ import annotations
 
+import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from random import Random
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
-from replog.testing.simulator.clock import MILLISECOND, SECOND
+from replog.testing.disks.virtual import VirtualDisk
+from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.corruption import Corruption
+from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 from replog.types import NodeId
@@ -22,337 +26,314 @@ from replog.types import NodeId
 _VOTERS_MAX = 7
 
 
-class Storm:
-    """Schedules the faults of one run until `end_us`."""
+class FaultInjector(ABC):
+    """Schedules faults on a virtual loop, and has those of its network, processes and disks.
 
-    def __init__(self, simulator: Simulator, end_us: int) -> None:
-        self._simulator = simulator
-        self._random = simulator.stream("faults")
-        limit = simulator.plan.faults_until_us
-        self._end_us = min(end_us, limit) if limit is not None else end_us
-        self.corruption = Corruption(simulator)
-        self._next_name = simulator.weather.nodes + 1
+    A subclass describes one kind of cluster, and adds the faults that only it can have.
+    """
 
-    def begin(self) -> None:
-        weather = self._simulator.weather
-        kinds: list[tuple[str, float, Callable[[], None]]] = [
-            ("partitions", weather.partitions, self._partition),
-            ("crashes", weather.crashes, self._crash),
-            ("blackouts", weather.blackouts, self._blackout),
-            ("pauses", weather.pauses, self._pause),
-            ("slow_disks", weather.slow_disks, self._slow_disk),
-            ("sync_failures", weather.sync_failures, self._sync_failure),
-            ("full_disks", weather.full_disks, self._full_disk),
-            ("rot", weather.rot, self._rot),
-            ("transfers", weather.transfers, self._transfer),
-            ("changes", weather.changes, self._change),
-            ("replacements", weather.replacements, self._replace),
-            ("snapshots", weather.snapshots, self._snapshot),
-            ("slow_applies", weather.slow_applies, self._slow_apply),
-        ]
-        self._simulator.set_link_faults()
-        for _, rate, strike in kinds:
-            # A kind that is off draws a number as well. So turning one off does not move the
-            # others.
-            seed = self._random.random()
-            if rate:
-                self._again(rate, strike, seed)
-        if weather.corruption:
-            self._again(weather.corruption, self.corruption.strike)
-        if weather.upgrades:
-            self._again(weather.upgrades, self._upgrade)
-        if weather.resets:
-            self._again(weather.resets, self._reset)
-        if weather.retimings:
-            self._again(weather.retimings, self._retime)
+    overlaps = True
+    """Whether a kind of fault may recur before its last occurrence has ended."""
 
-    def _again(self, rate: float, strike: Callable[[], None], first: float | None = None) -> None:
-        drawn = first if first is not None else self._random.random()
-        wait_us = int(drawn * 2 * SECOND / rate)
-        self._simulator.clock.after(wait_us, self._strike, (rate, strike))
+    def __init__(self, clock: VirtualClock, random: Random, coverage: Coverage, trace: Callable[[str], None]) -> None:
+        self.clock, self.random, self.coverage, self.trace = clock, random, coverage, trace
+        self.network = clock.loop.network
+        self.end_us = math.inf
+        """No fault begins after this time."""
+        self._lasts_us = 0
 
-    def _strike(self, argument: tuple[float, Callable[[], None]]) -> None:
-        rate, strike = argument
-        if self._simulator.clock.now_us < self._end_us:
-            strike()
-            self._again(rate, strike)
+    @abstractmethod
+    def hosts(self) -> list[str]:
+        """The hosts that a partition divides."""
 
-    def _later(self, low_us: int, high_us: int, action: Callable[[Any], None], argument: Any = None) -> None:
-        self._simulator.clock.after(self._random.randint(low_us, max(low_us, high_us)), action, argument)
+    @abstractmethod
+    def targets(self) -> list[NodeId]:
+        """The nodes that a fault may hit. One that is listed twice is hit twice as often."""
 
-    def _pick(self, nodes: list[SimulatedNode]) -> SimulatedNode | None:
-        return nodes[int(self._random.random() * len(nodes))] if nodes else None
+    @abstractmethod
+    def leader(self) -> NodeId | None: ...
 
-    def _running(self) -> list[SimulatedNode]:
-        return [node for node in self._simulator.nodes.values() if node.up]
+    @abstractmethod
+    def disk(self, name: NodeId) -> VirtualDisk: ...
 
-    # --- Network
+    def repeat(self, rate: float, fault: Callable[[], object], after_us: int = 0) -> None:
+        """Inject `fault` at random times, about `rate` times per second."""
+        drawn = self.random.random()  # also if it is disabled, so that the other faults do not move
+        if rate:
+            self.clock.after(after_us + int(drawn * 2 * SECOND / rate), self._inject, rate, fault)
 
-    def _partition(self) -> None:
-        simulator, random = self._simulator, self._random
-        names = [name for name, node in simulator.nodes.items() if not node.retired]
+    def _inject(self, rate: float, fault: Callable[[], object]) -> None:
+        if self.clock.now_us < self.end_us:
+            self._lasts_us = 0
+            fault()
+            self.repeat(rate, fault, 0 if self.overlaps else self._lasts_us)
+
+    def on_a_node(self, fault: Callable[[NodeId], object]) -> Callable[[], object]:
+        """A fault that applies `fault` to one of the `targets`, if there is one."""
+        return lambda: (name := self.pick(self.targets())) and fault(name)
+
+    def pick(self, names: list[NodeId]) -> NodeId | None:
+        return names[int(self.random.random() * len(names))] if names else None
+
+    def duration_us(self, low_ms: float, high_ms: float) -> int:
+        """Choose how long the current fault lasts."""
+        self._lasts_us = self.random.randint(round(low_ms * MILLISECOND), round(max(low_ms, high_ms) * MILLISECOND))
+        return self._lasts_us
+
+    def note(self, kind: str, text: str) -> None:
+        self.coverage.add(kind)
+        self.trace(text)
+
+    def partition(self, high_ms: int = 1500) -> None:
+        random, names, leader = self.random, self.hosts(), self.leader()
         if len(names) < 2:
             return
         random.shuffle(names)
         kind = random.choice(("halves", "leader", "bridge", "one way"))
-        leader = simulator.leader
         middle = random.randint(1, len(names) - 1)
         if kind == "leader" and leader is not None:
-            others = [name for name in names if name != leader.node]
-            simulator.network.part([[leader.node], others], one_way=random.random() < 0.3)
+            self.network.part([leader], [name for name in names if name != leader], one_way=random.random() < 0.3)
         elif kind == "bridge" and len(names) > 2:
-            simulator.network.part([names[:1] + names[1 : middle + 1], names[:1] + names[middle + 1 :]])
+            self.network.part(names[1 : middle + 1], names[middle + 1 :])
         else:
-            simulator.network.part([names[:middle], names[middle:]], one_way=kind == "one way")
-        simulator.coverage.add("partitions")
-        simulator.trace(f"partition ({kind}): {', '.join(f'{a}->{b}' for a, b in sorted(simulator.network.cuts))}")
-        self._later(50 * MILLISECOND, 1500 * MILLISECOND, self._mend)
+            self.network.part(names[:middle], names[middle:], one_way=kind == "one way")
+        self.note("partitions", f"partition ({kind}): {', '.join(f'{a}->{b}' for a, b in self.network.cuts())}")
+        self.clock.after(self.duration_us(50, high_ms), self._heal_partition)
+
+    def _heal_partition(self) -> None:
+        if self.network.cuts():
+            self.network.heal()
+            self.trace("the partition heals")
+
+    def pause(self, name: NodeId, high_ms: int = 2000) -> int:
+        """Returns the duration in microseconds."""
+        duration_us = self.duration_us(10, high_ms)
+        self.note("pauses", f"{name} pauses for {duration_us / SECOND:.3f} s")
+        self.clock.pause(name, duration_us)
+        return duration_us
+
+    def fail_disk(self, name: NodeId, sync_share: float = 0.7) -> None:
+        if self.random.random() < sync_share:
+            self.disk(name).fail_syncs, kind = 1, "sync"
+        else:
+            self.disk(name).fail_writes, kind = 1, "write"
+        self.note(f"{kind} failures set", f"the disk of {name} will fail")
+
+    def fill_disk(self, name: NodeId) -> None:
+        disk = self.disk(name)
+        disk.room_bytes = self.random.choice((0, 100, 5000))
+        self.note("disks filled", f"the disk of {name} has {disk.room_bytes} bytes left")
+        self.clock.after(self.duration_us(100, 2000), setattr, disk, "room_bytes", None)
+
+
+class SimulatorFaults(FaultInjector):
+    """The faults of one simulated run, until `end_us`."""
+
+    def __init__(self, simulator: Simulator, end_us: int) -> None:
+        super().__init__(simulator.clock, simulator.stream("faults"), simulator.coverage, simulator.trace)
+        self._simulator, self._nodes, self._rates = simulator, simulator.nodes, simulator.weather
+        limit = simulator.plan.faults_until_us
+        self.end_us = min(end_us, limit) if limit is not None else end_us
+        self.corruption = Corruption(simulator)
+
+    def begin(self) -> None:
+        rates = self._simulator.messages.rates = self._rates
+        self.repeat(rates.partitions, self.partition)
+        self.repeat(rates.crashes, self.on_a_node(self._crash_soon))
+        self.repeat(rates.blackouts, self._blackout)
+        self.repeat(rates.pauses, self.on_a_node(self.pause))
+        self.repeat(rates.slow_disks, self.on_a_node(self._slow_disk))
+        self.repeat(rates.sync_failures, self.on_a_node(self.fail_disk))
+        self.repeat(rates.full_disks, self.on_a_node(self.fill_disk))
+        self.repeat(rates.rot, self._flip_bits)
+        self.repeat(rates.transfers, self._transfer)
+        self.repeat(rates.changes, self._change)
+        self.repeat(rates.replacements, self._replace)
+        self.repeat(rates.snapshots, self.on_a_node(lambda name: self._nodes[name].take_snapshot()))
+        self.repeat(rates.slow_applies, self.on_a_node(self._slow_apply))
+        for rate, fault in (
+            (rates.corruption, self.corruption.strike),
+            (rates.upgrades, self.on_a_node(self._upgrade)),
+            (rates.resets, self._reset),
+            (rates.retimings, self.on_a_node(self._retime)),
+        ):
+            if rate:  # add new kinds here, where they leave the seeds of other profiles unchanged
+                self.repeat(rate, fault)
+
+    def hosts(self) -> list[str]:
+        return [name for name, node in self._nodes.items() if not node.retired]
+
+    def targets(self) -> list[NodeId]:
+        return [name for name, node in self._nodes.items() if node.up]
+
+    def leader(self) -> NodeId | None:
+        return leader.node if (leader := self._simulator.leader) is not None else None
+
+    def disk(self, name: NodeId) -> VirtualDisk:
+        return self._nodes[name].disk
+
+    # --- Network
 
     def _reset(self) -> None:
         """Tell followers that the leader is down. It may be cut off, and still serve clients."""
-        simulator, random = self._simulator, self._random
-        leader = simulator.leader
-        if leader is None:
+        if (leader := self.leader()) is None:
             return
-        followers = [node for node in self._running() if node is not leader and random.random() < 0.8]
-        simulator.coverage.add("resets")
-        simulator.trace(f"the connections of {leader.node} to {[node.node for node in followers]} are reset")
-        if random.random() < 0.7:
-            simulator.network.part([[leader.node], [node.node for node in followers]])
-            self._later(20 * MILLISECOND, 300 * MILLISECOND, self._mend)
+        followers = [name for name in self.targets() if name != leader and self.random.random() < 0.8]
+        self.note("resets", f"the connections of {leader} to {followers} are reset")
+        if self.random.random() < 0.7:
+            self.network.part([leader], followers)
+            self.clock.after(self.duration_us(20, 300), self._heal_partition)
         self._report_down(leader, followers)
 
-    def _report_down(self, node: SimulatedNode, peers: list[SimulatedNode]) -> None:
+    def _report_down(self, name: NodeId, peers: list[NodeId]) -> None:
         for peer in peers:
-            self._later(0, 5 * MILLISECOND, peer.peer_down, node.node)
-
-    def _mend(self, _: Any) -> None:
-        if self._simulator.network.cuts:
-            self._simulator.network.cuts.clear()
-            self._simulator.trace("the partition heals")
+            self.clock.after(self.duration_us(0, 5), self._nodes[peer].peer_down, name)
 
     # --- Processes
 
-    def _crash(self) -> None:
-        node = self._pick(self._running())
-        if node is None:
-            return
-        if self._random.random() < 0.5:
-            node.doomed = partial(self._crash_node, node)
+    def _crash_soon(self, name: NodeId) -> None:
+        if self.random.random() < 0.5:
+            self._nodes[name].doomed = partial(self._crash, name)
         else:
-            self._crash_node(node)
+            self._crash(name)
 
-    def _crash_node(self, node: SimulatedNode) -> None:
-        self._take_down(node, power=self._random.random() < 0.7)
-        self._later(
-            self._simulator.weather.restart_us_min, self._simulator.weather.restart_us_max, self._bring_back, node.node
-        )
-
-    def _retime(self) -> None:
-        """Restart a node with other timers, as a rolling change of the configuration does."""
-        node = self._pick(self._running())
-        if node is not None and node.replica is not None and node.replica.application.cluster_version >= VERSION_4:
-            tick_ms, ticks = self._random.choice(((5, 12), (10, 15), (10, 100), (15, 40)))
-            self._simulator.coverage.add("changed timers")
-            self._simulator.trace(f"{node.node} gets an election timeout of {ticks} ticks of {tick_ms} ms")
-            timers = {"tick_ms": tick_ms, "election_timeout_ticks_min": ticks, "election_timeout_ticks_max": 2 * ticks}
-            node.configure(timers)
-            self._crash_node(node)
-
-    def _upgrade(self) -> None:
-        """Restart a node with the newest release, or now and then with the one before."""
-        node = self._pick(self._running())
-        if node is not None:
-            version = VERSION_2 if self._random.random() < 0.15 else NEWEST_VERSION
-            self._simulator.coverage.add("rollbacks" if version == VERSION_2 else "upgrades")
-            self._simulator.trace(f"{node.node} is upgraded to a release with cluster version {version}")
-            node.install(version)
-            self._crash_node(node)
-
-    def _take_down(self, node: SimulatedNode, *, power: bool) -> None:
-        self._simulator.coverage.add("crashes")
-        self._simulator.trace(
-            f"{node.node} {'loses power' if power else 'is killed'}{' in the middle of a write' if node.busy else ''}"
-        )
-        node.stop(power=power)
-        if self._simulator.weather.resets and not power:
-            self._report_down(node, self._running())
-
-    def _bring_back(self, name: NodeId) -> None:
-        simulator = self._simulator
-        node = simulator.nodes[name]
-        if node.up or node.retired:
-            return
-        if simulator.stormy and self._random.random() < 0.1:
-            node.disk.fuse = self._random.randint(0, 20)
-        if not simulator.start_node(name) and not node.retired:
-            self._later(1 * MILLISECOND, 50 * MILLISECOND, self._bring_back, name)
-        node.disk.fuse = None
+    def _crash(self, name: NodeId) -> None:
+        self._kill(name, power=self.random.random() < 0.7)
+        self._restart_later(name)
 
     def _blackout(self) -> None:
-        self._simulator.coverage.add("blackouts")
-        self._simulator.trace("all nodes go down")
-        for node in self._running():
-            self._take_down(node, power=True)
-            self._later(
-                self._simulator.weather.restart_us_min,
-                self._simulator.weather.restart_us_max,
-                self._bring_back,
-                node.node,
-            )
+        self.note("blackouts", "all nodes go down")
+        for name in self.targets():
+            self._kill(name, power=True)
+            self._restart_later(name)
 
-    def _pause(self) -> None:
-        node = self._pick(self._running())
-        if node is not None:
-            duration_us = self._random.randint(10 * MILLISECOND, 2 * SECOND)
-            self._simulator.coverage.add("pauses")
-            self._simulator.trace(f"{node.node} pauses for {duration_us / SECOND:.3f} s")
-            node.pause(duration_us)
+    def _retime(self, name: NodeId) -> None:
+        """Restart a node with other timers, as a rolling change of the configuration does."""
+        node = self._nodes[name]
+        if node.replica is not None and node.replica.application.cluster_version >= VERSION_4:
+            tick_ms, ticks = self.random.choice(((5, 12), (10, 15), (10, 100), (15, 40)))
+            self.note("changed timers", f"{name} gets an election timeout of {ticks} ticks of {tick_ms} ms")
+            timers = {"tick_ms": tick_ms, "election_timeout_ticks_min": ticks, "election_timeout_ticks_max": 2 * ticks}
+            node.configure(timers)
+            self._crash(name)
 
-    def _slow_apply(self) -> None:
-        node = self._pick(self._running())
-        if node is not None:
-            node.apply_us = self._random.choice((1, 5, 30)) * MILLISECOND
-            self._simulator.coverage.add("slow applies")
-            self._later(100 * MILLISECOND, SECOND, self._quick_apply, node)
+    def _upgrade(self, name: NodeId) -> None:
+        """Restart a node with the newest release, or occasionally with an old one."""
+        kind, version = ("rollbacks", VERSION_2) if self.random.random() < 0.15 else ("upgrades", NEWEST_VERSION)
+        self.note(kind, f"{name} is upgraded to a release with cluster version {version}")
+        self._nodes[name].install(version)
+        self._crash(name)
 
-    def _quick_apply(self, node: SimulatedNode) -> None:
-        node.apply_us = 0
+    def _kill(self, name: NodeId, *, power: bool) -> None:
+        when = " in the middle of a write" if self._nodes[name].busy else ""
+        self.note("crashes", f"{name} {'loses power' if power else 'is killed'}{when}")
+        self._nodes[name].stop(power=power)
+        if self._rates.resets and not power:
+            self._report_down(name, self.targets())
+
+    def _restart_later(self, name: NodeId) -> None:
+        down_us = self.duration_us(self._rates.restart_us_min / MILLISECOND, self._rates.restart_us_max / MILLISECOND)
+        self.clock.after(down_us, self._restart, name)
+
+    def _restart(self, name: NodeId) -> None:
+        node = self._nodes[name]
+        if node.up or node.retired:
+            return
+        if self._simulator.stormy and self.random.random() < 0.1:
+            node.disk.fuse = self.random.randint(0, 20)
+        if not self._simulator.start_node(name) and not node.retired:
+            self.clock.after(self.duration_us(1, 50), self._restart, name)
+        node.disk.fuse = None
+
+    def _slow_apply(self, name: NodeId) -> None:
+        self._nodes[name].apply_us = self.random.choice((1, 5, 30)) * MILLISECOND
+        self.coverage.add("slow applies")
+        self.clock.after(self.duration_us(100, 1000), setattr, self._nodes[name], "apply_us", 0)
 
     # --- Disks
 
-    def _slow_disk(self) -> None:
-        node = self._pick(self._running())
-        if node is not None:
-            node.sync_us_max = self._random.choice((20, 200, 2000)) * MILLISECOND
-            self._simulator.coverage.add("slow disks")
-            self._simulator.trace(f"the disk of {node.node} takes up to {node.sync_us_max / SECOND:.3f} s per sync")
-            self._later(200 * MILLISECOND, 2 * SECOND, self._quick_disk, node)
+    def _slow_disk(self, name: NodeId) -> None:
+        node = self._nodes[name]
+        node.sync_us_max = self.random.choice((20, 200, 2000)) * MILLISECOND
+        self.note("slow disks", f"the disk of {name} takes up to {node.sync_us_max / SECOND:.3f} s per sync")
+        self.clock.after(self.duration_us(200, 2000), setattr, node, "sync_us_max", self._rates.sync_us_max)
 
-    def _quick_disk(self, node: SimulatedNode) -> None:
-        node.sync_us_max = self._simulator.weather.sync_us_max
-
-    def _sync_failure(self) -> None:
-        node = self._pick(self._running())
-        if node is None:
+    def _flip_bits(self) -> None:
+        """Kill a node and flip bits on its disk."""
+        intact = [name for name in self.targets() if not self._nodes[name].damaged]
+        if not self._can_lose_a_disk() or (name := self.pick(intact)) is None:
             return
-        if self._random.random() < 0.7:
-            node.disk.fail_syncs = 1
-            self._simulator.coverage.add("sync failures set")
-        else:
-            node.disk.fail_writes = 1
-            self._simulator.coverage.add("write failures set")
-        self._simulator.trace(f"the disk of {node.node} will fail")
-
-    def _full_disk(self) -> None:
-        node = self._pick(self._running())
-        if node is not None:
-            node.disk.room_bytes = self._random.choice((0, 100, 5000))
-            self._simulator.coverage.add("disks filled")
-            self._simulator.trace(f"the disk of {node.node} has {node.disk.room_bytes} bytes left")
-            self._later(100 * MILLISECOND, 2 * SECOND, self._empty_disk, node)
-
-    def _empty_disk(self, node: SimulatedNode) -> None:
-        node.disk.room_bytes = None
-
-    def _rot(self) -> None:
-        """Take down a node and flip bits on its disk.
-
-        This happens to a minority of the voters at most.
-        """
-        simulator = self._simulator
-        if self._harmed() + 1 > (simulator.weather.nodes - 1) // 2:
-            return
-        node = self._pick([node for node in self._running() if not node.damaged])
-        if node is None:
-            return
-        self._take_down(node, power=False)
+        self._kill(name, power=False)
+        node = self._nodes[name]
         paths = [path for path in node.disk.paths() if node.disk.size(path)]
-        for _ in range(self._random.randint(1, 3)):
+        for _ in range(self.random.randint(1, 3)):
             if paths:
-                path = self._random.choice(paths)
-                node.disk.rot(path, self._random.randrange(node.disk.size(path)), 1 << self._random.randrange(8))
-                simulator.trace(f"a bit flips in {path}")
+                path = self.random.choice(paths)
+                node.disk.rot(path, self.random.randrange(node.disk.size(path)), 1 << self.random.randrange(8))
+                self.trace(f"a bit flips in {path}")
         node.damaged = node.record.rotten = True
-        simulator.coverage.add("rot")
-        self._later(simulator.weather.restart_us_min, simulator.weather.restart_us_max, self._bring_back, node.node)
+        self.coverage.add("rot")
+        self._restart_later(name)
 
-    def _harmed(self) -> int:
-        """How many disks may no longer hold what they promised."""
-        return sum(1 for node in self._simulator.nodes.values() if node.damaged or node.retired)
+    def _can_lose_a_disk(self) -> bool:
+        """Whether a majority of the disks would still hold what they promised."""
+        return sum(node.damaged or node.retired for node in self._nodes.values()) < (self._rates.nodes - 1) // 2
 
-    # --- The cluster's own work
+    # --- Administration
 
     def _transfer(self) -> None:
         leader = self._simulator.leader
-        if leader is None or leader.replica is None:
-            return
-        core = leader.replica.core
-        others = [name for name in core.membership.voters if name != leader.node]
-        if others:
-            target = self._random.choice(others)
-            self._simulator.coverage.add("transfers")
-            self._simulator.trace(f"{leader.node} is asked to transfer leadership to {target}")
-            leader.request(lambda: core.transfer_leadership(target))
-
-    def _snapshot(self) -> None:
-        node = self._pick(self._running())
-        if node is not None:
-            node.take_snapshot()
+        if leader is not None and (others := [name for name in leader.core.membership.voters if name != leader.node]):
+            target = self.random.choice(others)
+            self.note("transfers", f"{leader.node} is asked to transfer leadership to {target}")
+            leader.transfer_leadership(target)
 
     def _change(self) -> None:
-        """Ask the leader for a change of the membership. It may be impossible."""
-        leader = self._simulator.leader
-        if leader is None or leader.replica is None:
+        """Request a membership change. It may be impossible."""
+        if (leader := self._simulator.leader) is None:
             return
-        membership = leader.replica.core.membership
+        membership = leader.core.membership
         voters, learners = list(membership.voters), list(membership.learners)
-        drawn = self._random.random()
+        drawn = self.random.random()
         changes: list[MembershipChange]
         if drawn < 0.35 and len(membership.nodes) < _VOTERS_MAX:
-            changes = [AddLearner(node=(name := self._new_node()), address=f"{name}:1")]
+            changes = [self._new_learner()]
         elif drawn < 0.7 and learners:
-            changes = [AddVoter(node=self._random.choice(learners))]
+            changes = [AddVoter(node=self.random.choice(learners))]
         elif drawn < 0.85 and len(voters) > 1:
-            changes = [AddLearner(node=self._random.choice(voters))]
+            changes = [AddLearner(node=self.random.choice(voters))]
         elif len(voters) > 2:
-            changes = [RemoveNode(node=self._random.choice(voters))]
-            if learners and self._random.random() < 0.5:
-                changes.append(AddVoter(node=self._random.choice(learners)))
+            changes = [RemoveNode(node=self.random.choice(voters))]
+            if learners and self.random.random() < 0.5:
+                changes.append(AddVoter(node=self.random.choice(learners)))
         else:
             return
-        self._ask(leader, changes)
+        self._request(leader, changes)
 
-    def _ask(self, leader: SimulatedNode, changes: list[MembershipChange]) -> None:
-        assert leader.replica is not None
-        core = leader.replica.core
-        self._simulator.coverage.add("membership changes asked")
-        self._simulator.trace(f"{leader.node} is asked for {changes}")
-        leader.change(lambda: core.change_membership(changes))
+    def _request(self, leader: SimulatedNode, changes: list[MembershipChange]) -> None:
+        self.note("membership changes asked", f"{leader.node} is asked for {changes}")
+        leader.change(partial(leader.core.change_membership, changes))
 
-    def _new_node(self) -> NodeId:
-        """Start a machine with a new name. It waits until the cluster adds it."""
-        name = f"n{self._next_name}"
-        self._next_name += 1
+    def _new_learner(self) -> AddLearner:
+        """Start a node with a new name, and return the change that adds it."""
+        name = f"n{len(self._nodes) + 1}"
         self._simulator.add_node(name, joins=True)
         self._simulator.start_node(name)
-        return name
+        return AddLearner(node=name, address=f"{name}:1")
 
     def _replace(self) -> None:
-        """Wipe a node. Then ask for a new learner, and for the removal of the old name."""
-        simulator = self._simulator
-        leader = simulator.leader
-        if leader is None or leader.replica is None or self._harmed() + 1 > (simulator.weather.nodes - 1) // 2:
+        """Wipe a node. Then request a new learner, and the removal of the old name."""
+        if (leader := self._simulator.leader) is None or not self._can_lose_a_disk():
             return
-        voters = [simulator.nodes[name] for name in leader.replica.core.membership.voters if name != leader.node]
-        node = self._pick([node for node in voters if not node.retired])
-        if node is None:
+        name = self.pick(
+            [each for each in leader.core.membership.voters if each != leader.node and each in self.hosts()]
+        )
+        if name is None:
             return
+        node = self._nodes[name]
         if node.up:
-            self._take_down(node, power=True)
+            self._kill(name, power=True)
         node.disk.wipe()
         node.retired = True
-        simulator.coverage.add("nodes wiped and replaced")
-        simulator.trace(f"the disk of {node.node} is wiped")
-        name = self._new_node()
-        self._ask(leader, [AddLearner(node=name, address=f"{name}:1"), RemoveNode(node=node.node)])
+        self.note("nodes wiped and replaced", f"the disk of {name} is wiped")
+        self._request(leader, [self._new_learner(), RemoveNode(node=name)])

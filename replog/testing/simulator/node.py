@@ -28,6 +28,7 @@ from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import fail
 from replog.node.group import Group
+from replog.raft import RaftCore
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
 from replog.replica.announcer import Announcer
@@ -41,7 +42,7 @@ from replog.storage.interface import Storage, Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
 from replog.testing.properties.monitor import Monitor
-from replog.testing.shell.hosts import HOST, Host
+from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.profiles import Weather
@@ -190,6 +191,11 @@ class SimulatedNode:
         return self.replica is not None
 
     @property
+    def core(self) -> RaftCore:
+        assert self.replica is not None, f"{self.node} is down"
+        return self.replica.core
+
+    @property
     def cluster_time(self) -> Time:
         return self.replica.cluster_time if self.replica is not None else 0
 
@@ -275,15 +281,6 @@ class SimulatedNode:
     def configure(self, settings: Mapping[str, Any]) -> None:
         """From its next start on, the node has these cluster settings."""
         self.config = replace(self.config, cluster=replace(self.config.cluster, **settings))
-
-    def pause(self, duration_us: int) -> None:
-        """Freeze the process, as SIGSTOP does."""
-        self._loop.pause(self.node)
-        self.world.clock.after(duration_us, self._resume, self._host)
-
-    def _resume(self, host: Host) -> None:
-        if not host.crashed:
-            self._loop.resume(self.node)
 
     def stop(self, *, power: bool) -> None:
         """Kill the process. With `power`, the disk loses what was not synced."""
@@ -474,7 +471,8 @@ class SimulatedNode:
         else:
             self._enqueue(Owner.read, done)
 
-    def request(self, call: Callable[[], Any], done: Done = _DISCARD) -> None:
+    def transfer_leadership(self, target: NodeId | None, done: Done = _DISCARD) -> None:
+        call = partial(self.core.transfer_leadership, target)
         self._enqueue(lambda owner, future: owner.inbox.inputs.requests.append((call, future)), done)
 
     def change(self, call: Callable[[], Any], done: Done = _DISCARD) -> None:

@@ -29,7 +29,9 @@ class Weather:
     drop: float = 0.0
     duplicate: float = 0.0
     reorder: float = 0.0
+    """A message gets up to 30 ms of extra delay, so that later ones overtake it."""
     replay: float = 0.0
+    """An old message is delivered again with a new one."""
     delay_us_max: int = 600
     partitions: float = 0.0
     resets: float = 0.0

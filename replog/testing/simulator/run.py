@@ -9,7 +9,7 @@ from replog.testing.histories.history import Operation
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.corruption import Corruption
-from replog.testing.simulator.faults import Storm
+from replog.testing.simulator.faults import SimulatorFaults
 from replog.testing.simulator.liveness import demand_operations, demand_progress, settle
 from replog.testing.simulator.node import OpenStorage
 from replog.testing.simulator.simulator import Plan, Report, Simulator
@@ -61,8 +61,8 @@ def _play(simulator: Simulator) -> None:
         simulator.start_node(f"n{number}")
     simulator.clients.operations_max = plan.operations_max
     simulator.clients.begin()
-    storm = Storm(simulator, int(plan.storm_seconds * SECOND))
-    storm.begin()
+    faults = SimulatorFaults(simulator, int(plan.storm_seconds * SECOND))
+    faults.begin()
     simulator.seconds(plan.storm_seconds)
     if not plan.heals:
         return
@@ -70,7 +70,7 @@ def _play(simulator: Simulator) -> None:
     simulator.heal()
     simulator.clients.operations_max = None
     if simulator.weather.corruption:
-        _demand_recovery(simulator, storm.corruption)
+        _demand_recovery(simulator, faults.corruption)
     else:
         demand_progress(simulator)
     simulator.properties.all.on_end(simulator.clients.close())
@@ -100,12 +100,9 @@ def _where(error: AssertionError) -> str:
 
 
 def _count(simulator: Simulator) -> None:
-    coverage, network = simulator.coverage, simulator.network
-    coverage.add("messages sent", network.sent)
-    coverage.add("messages dropped", network.dropped + network.cut_off)
-    coverage.add("messages duplicated", network.duplicated)
-    coverage.add("messages reordered", network.reordered)
-    coverage.add("messages replayed", network.replayed)
+    coverage = simulator.coverage
+    for name, count in simulator.messages.counts.items():
+        coverage.add(f"messages {name}", count)
     coverage.add("events", simulator.clock.events)
     coverage.add("virtual seconds", simulator.clock.now_us // SECOND)
     coverage.add("operations answered", simulator.clients.completed)

@@ -32,10 +32,11 @@ from replog.replica.sessions.table import Sessions
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.monitor import Monitor
+from replog.testing.shell.loop import VirtualLoop
 from replog.testing.simulator.clients import SimulatedClients, draw_limits
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
-from replog.testing.simulator.network import LinkFaults, VirtualNetwork, Wire, received_by_value
+from replog.testing.simulator.messages import MessageLayer, Wire, received_by_value
 from replog.testing.simulator.node import OpenStorage, SimulatedNode
 from replog.testing.simulator.profiles import Weather, draw_weather
 from replog.testing.simulator.workload import KvWorkload, WatchedMachine, Workload
@@ -125,14 +126,15 @@ class Simulator:
         self.plan = plan
         self.check_core = plan.check_core
         self.weather = plan.weather if plan.weather is not None else draw_weather(self.stream("weather"), plan.profile)
-        self.clock = VirtualClock(plan.seed)
+        self.clock = VirtualClock(VirtualLoop(plan.seed))
         self.coverage = Coverage()
         self.ledger = Ledger()
         self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.weather.drift)
         self.workload: Workload = workload if workload is not None else self._draw_workload()
         self.properties = Monitor(self.ledger, model=self.workload.model, without=plan.without)
         self.open_storage = open_storage
-        self.network = VirtualNetwork(self.clock, self.stream("network"), self._deliver, self._lost)
+        self.network = self.clock.loop.network
+        self.messages = MessageLayer(self.clock, self.stream("network"), self._deliver, self._lost)
         self.nodes: dict[NodeId, SimulatedNode] = {}
         self.session_limits = draw_limits(self.stream("session limits"))
         self.clients = SimulatedClients(self, self.stream("workload"), self.stream("sessions"), self.session_limits)
@@ -255,8 +257,7 @@ class Simulator:
     def _restart_failed(self, name: NodeId) -> None:
         node = self.nodes[name]
         if not node.up and not node.retired:
-            if node.disk.room_bytes is not None:
-                node.disk.room_bytes = None
+            node.disk.room_bytes = None
             self.start_node(name)
 
     @property
@@ -272,7 +273,7 @@ class Simulator:
         assert replica is not None
         for message in messages:
             self.properties.all.on_send(node.record, replica, message)
-        self.network.send(messages)
+        self.messages.send(messages)
 
     def _deliver(self, message: Message) -> None:
         target = self.nodes.get(message.target)
@@ -360,10 +361,10 @@ class Simulator:
         """End all faults, and start every node that can start."""
         self.stormy = False
         self.network.heal()
+        self.messages.rates = Weather()
         for name, node in list(self.nodes.items()):
             node.sync_us_max, node.apply_us, node.doomed = 400, 0, None
-            node.disk.room_bytes, node.disk.fuse = None, None
-            node.disk.fail_syncs = node.disk.fail_writes = 0
+            node.disk.heal()
             if node.config.node.cluster_version_max < NEWEST_VERSION:
                 node.stop(power=False)
                 node.install(NEWEST_VERSION)
@@ -374,13 +375,3 @@ class Simulator:
     def seconds(self, duration: float) -> None:
         """Let virtual time pass."""
         self.clock.run_until(self.clock.now_us + int(duration * SECOND))
-
-    def set_link_faults(self) -> None:
-        weather = self.weather
-        self.network.faults = LinkFaults(
-            delay_us_max=weather.delay_us_max,
-            drop=weather.drop,
-            duplicate=weather.duplicate,
-            reorder=weather.reorder,
-            replay=weather.replay,
-        )

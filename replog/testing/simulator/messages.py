@@ -1,14 +1,12 @@
-"""A network that drops, delays, repeats, reorders and cuts off messages.
+"""Carries whole messages over the links of the `VirtualNetwork`.
 
-Each direction between two nodes has its own faults. Messages are handed over as values, because
-their encoding has its own tests. Without faults messages keep their order, as the transport
-promises.
+It injects the faults that TCP would hide: messages are dropped, duplicated, reordered and replayed.
+Without faults they keep their order, as the transport promises.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
@@ -22,6 +20,7 @@ from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import MILLISECOND, VirtualClock
+from replog.testing.simulator.profiles import Weather
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_one
 from replog.types import EntryKind, NodeId
@@ -32,25 +31,8 @@ _REMEMBERED_MAX: Final = 16
 """So many old messages of each direction are kept for a replay."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LinkFaults:
-    """How strong the faults of messages are. Probabilities are for each message."""
-
-    delay_us_max: int = 600
-    drop: float = 0.0
-    duplicate: float = 0.0
-    reorder: float = 0.0
-    """The message gets up to 30 ms of extra delay, so that later ones overtake it."""
-    replay: float = 0.0
-    """With the message, an old one is delivered again."""
-
-
-class VirtualNetwork:
-    """All connections between the nodes.
-
-    `deliver` is called with each message that arrives, `lost` with the direction of each message
-    that a cut swallowed.
-    """
+class MessageLayer:
+    """Calls `deliver` with each arrival, and `lost` with the link of a message that is cut off."""
 
     def __init__(
         self,
@@ -60,52 +42,43 @@ class VirtualNetwork:
         lost: Callable[[NodeId, NodeId], None],
     ) -> None:
         self._clock, self._random, self._deliver, self._lost = clock, random, deliver, lost
-        self.faults = LinkFaults()
-        self.cuts: set[tuple[NodeId, NodeId]] = set()
-        """Directions in which nothing gets through.
-
-        Messages that are on their way are lost, too.
-        """
-        self.sent = self.dropped = self.cut_off = self.duplicated = self.reordered = self.replayed = 0
+        self._link = clock.loop.network.link
+        self.rates = Weather()
+        self.counts = dict.fromkeys(("sent", "dropped", "duplicated", "reordered", "replayed"), 0)
         self._arrival_us: dict[tuple[NodeId, NodeId], int] = {}
         self._remembered: dict[tuple[NodeId, NodeId], list[Message]] = {}
 
     def send(self, messages: Sequence[Message]) -> None:
         """Take messages in order. Each arrives later: once, never, or several times."""
-        faults, random, clock = self.faults, self._random.random, self._clock
-        span = faults.delay_us_max - _DELAY_US_MIN
-        faulty = faults.drop or faults.duplicate or faults.reorder or faults.replay
+        rates, random, clock = self.rates, self._random.random, self._clock
+        span = rates.delay_us_max - _DELAY_US_MIN
+        faulty = rates.drop or rates.duplicate or rates.reorder or rates.replay
         for message in messages:
-            self.sent += 1
+            self.counts["sent"] += 1
             link = (message.source, message.target)
-            if link in self.cuts:
-                self.cut_off += 1
-                self._lost(*link)
+            if self._is_cut_off(message):
                 continue
             time_us = clock.now_us + _DELAY_US_MIN + int(random() * span)
             if faulty:
-                if random() < faults.drop:
-                    self.dropped += 1
+                if random() < rates.drop:
+                    self.counts["dropped"] += 1
                     continue
-                if random() < faults.duplicate:
-                    self.duplicated += 1
+                if random() < rates.duplicate:
+                    self.counts["duplicated"] += 1
                     clock.at(time_us + int(random() * 20 * MILLISECOND), self._arrive, message)
-                if faults.replay:
+                if rates.replay:
                     self._replay(link, message)
-                if random() < faults.reorder:
-                    self.reordered += 1
+                if random() < rates.reorder:
+                    self.counts["reordered"] += 1
                     clock.at(time_us + int(random() * _REORDER_US_MAX), self._arrive, message)
                     continue
-            before_us = self._arrival_us.get(link, 0)
-            if time_us <= before_us:
-                time_us = before_us + 1
-            self._arrival_us[link] = time_us
+            time_us = self._arrival_us[link] = max(time_us, self._arrival_us.get(link, 0) + 1)
             clock.at(time_us, self._arrive, message)
 
     def _replay(self, link: tuple[NodeId, NodeId], message: Message) -> None:
         old = self._remembered.setdefault(link, [])
-        if old and self._random.random() < self.faults.replay:
-            self.replayed += 1
+        if old and self._random.random() < self.rates.replay:
+            self.counts["replayed"] += 1
             again = old[int(self._random.random() * len(old))]
             self._clock.after(int(self._random.random() * 200 * MILLISECOND), self._arrive, again)
         if len(old) < _REMEMBERED_MAX:
@@ -114,37 +87,14 @@ class VirtualNetwork:
             old[int(self._random.random() * _REMEMBERED_MAX)] = message
 
     def _arrive(self, message: Message) -> None:
-        if self.cuts and (message.source, message.target) in self.cuts:
-            self.cut_off += 1
+        if not self._is_cut_off(message):  # a cut also loses the messages in flight
+            self._deliver(message)
+
+    def _is_cut_off(self, message: Message) -> bool:
+        if is_cut := self._link(message.source, message.target).cut:
+            self.counts["dropped"] += 1
             self._lost(message.source, message.target)
-            return
-        self._deliver(message)
-
-    # --- Cuts
-
-    def heal(self) -> None:
-        """End all cuts and faults."""
-        self.cuts.clear()
-        self.faults = LinkFaults()
-        self._remembered.clear()
-
-    def part(self, groups: Sequence[Iterable[NodeId]], *, one_way: bool = False) -> None:
-        """Cut all connections between different groups.
-
-        With `one_way`, only those from an earlier group to a later one. A node in no group, or in
-        several, still reaches everybody: it is a bridge.
-        """
-        sides = [frozenset(group) for group in groups]
-        for first, side in enumerate(sides):
-            for second, other in enumerate(sides):
-                if first == second or (one_way and first > second):
-                    continue
-                self.cuts.update(
-                    (a, b)
-                    for a in sorted(side)
-                    for b in sorted(other)
-                    if a != b and not any(a in both and b in both for both in sides)
-                )
+        return is_cut
 
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
