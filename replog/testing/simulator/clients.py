@@ -27,7 +27,7 @@ from replog.errors import (
     TryElsewhere,
     TryLater,
 )
-from replog.replica.sessions.interrupted import Interrupted
+from replog.replica.pending import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX, Limits
 from replog.rpc import client_pb2 as pb
 from replog.statemachine import CommandError
