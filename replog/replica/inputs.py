@@ -64,8 +64,26 @@ class Inputs(Struct):
         paired = [each[1] for each in (*self.groups, *self.requests, *self.changes)]
         return [*self.waiters, *self.reads, *self.lease_reads, *self.snapshot_requests, *paired]
 
+    def take_requests(self) -> Inputs:
+        """Remove and return everything that has a waiter."""
+        taken = Inputs()
+        for name in _OF_CALLERS:
+            setattr(taken, name, getattr(self, name))
+            setattr(self, name, [])
+        return taken
+
     def __bool__(self) -> bool:
         return self != _NOTHING
 
 
 _NOTHING: Final = Inputs()
+_OF_CALLERS: Final = (
+    "payloads",
+    "waiters",
+    "groups",
+    "reads",
+    "lease_reads",
+    "requests",
+    "changes",
+    "snapshot_requests",
+)

@@ -106,6 +106,8 @@ class Replica:
         self.rejected_messages = 0
         """The number of peer messages that violated the protocol."""
         self._agenda = agenda = Agenda()
+        self._unstarted: Inputs | None = None
+        """The inputs of the current turn, until it reaches their proposals and other requests."""
         self._is_fence_reported = self._wants_commits = False
         self._grace_ticks = grace_ms(cluster) // cluster.tick_ms
 
@@ -134,6 +136,7 @@ class Replica:
     def turn(self, inputs: Inputs) -> Iterator[Effect]:
         """Process `inputs`, and yield the effects in the order in which they must be executed."""
         state, admission, agenda = self.state, self.admission, self._agenda
+        self._unstarted = inputs
         if agenda.before_inputs:
             yield from agenda.before_inputs.run(inputs)
         if admission.is_due:
@@ -149,6 +152,7 @@ class Replica:
             yield from self._take_reports(inputs)
         if inputs.ticks:
             yield from self._tick(inputs)
+        self._unstarted = None  # nothing waits for the disk from here to `_carry_out`
         if inputs.payloads:
             yield from self._proposals.propose([(inputs.payloads, inputs.waiters, None)])
         if inputs.groups:
@@ -357,6 +361,10 @@ class Replica:
             )
             for peer in status.peers
         ]
+
+    def take_unstarted(self) -> Inputs:
+        """Remove the requests that this turn has not reached. The caller must fail them."""
+        return Inputs() if self._unstarted is None else self._unstarted.take_requests()
 
     def fail_pending(self) -> Iterator[Fail]:
         """Fail all requests that are waiting for this disk."""

@@ -130,15 +130,15 @@ class DiskMonitor:
     def _send_away(self) -> None:
         """Fail all callers.
 
-        Commands in the log have an unknown outcome; those still in the inbox were never appended.
+        Commands in the log have an unknown outcome; the others were never appended.
         """
         for effect in self._replica.fail_pending():
             self._fail(effect)
-        asked = self._inbox.take_requests()
-        self._fail(Fail(asked.waiters, self.not_leader(), asked.payloads))
-        fail([group[1] for group in asked.groups], self.not_leader())
-        asked.waiters, asked.groups = [], []
-        fail(asked.all_waiters(), self.error())
+        for asked in (self._replica.take_unstarted(), self._inbox.take_requests()):
+            self._fail(Fail(asked.waiters, self.not_leader(), asked.payloads))
+            fail([group[1] for group in asked.groups], self.not_leader())
+            asked.waiters, asked.groups = [], []
+            fail(asked.all_waiters(), self.error())
 
     def not_leader(self) -> NotLeader:
         """The redirect for callers. A stalled leader names its chosen successor."""

@@ -160,11 +160,8 @@ class Inbox:
 
         Messages and ticks stay. Callers blocked in `room` are woken.
         """
-        taken = self.close()
-        stays = self.inputs
-        stays.messages, stays.peers_lost, stays.snapshots_done = taken.messages, taken.peers_lost, taken.snapshots_done
-        stays.ticks, stays.now_ticks, stays.peers_down = taken.ticks, taken.now_ticks, taken.peers_down
-        return taken
+        self.inputs = self.close()
+        return self.inputs.take_requests()
 
     def close(self) -> Inputs:
         """Remove all inputs. The caller must fail their waiters.

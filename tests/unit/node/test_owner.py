@@ -13,13 +13,14 @@ from contextvars import ContextVar
 
 import pytest
 
-from replog.errors import DiskFull
+from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Owner
 from replog.node.driver.persist_thread import OneThread, Persister
 from replog.node.driver.ticker import Ticker
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
 from replog.replica.messages import Message, SnapshotChunk
+from replog.replica.pending import Interrupted
 from replog.storage.interface import Write
 from replog.transport.interface import PeerLost, Receive
 from replog.types import Entry, NodeId, SnapshotMeta
@@ -286,3 +287,33 @@ async def test_a_chunk_is_stored_off_the_loop_before_it_is_answered(monkeypatch)
         gate.set()
 
     assert (early, [reply.next_offset for reply in sent.messages]) == ([], [1])
+
+
+@pytest.mark.parametrize(("method", "error"), [("compact", NotLeader), ("persist", Interrupted)])
+async def test_a_stall_releases_the_callers_of_its_own_turn(monkeypatch, method, error) -> None:
+    """A compaction precedes the turn's proposals, and a write follows them."""
+    cluster = LocalCluster()
+    leader = cluster.elect()
+    cluster.propose("n1", b"a")
+    core, last_index = leader.replica.core, leader.replica.core.last_index
+    meta = leader.storage.write_snapshot(*leader.replica.state.snapshots.freeze())
+    entered, gate = hold(monkeypatch, leader.storage, method)
+    group, read = asyncio.Future(), asyncio.Future()
+    retried = []
+
+    async with running(leader, "thread") as (owner, _, _):
+        owner.propose_again = lambda _, commands, cause: retried.extend((each, type(cause)) for each in commands)
+        owner.inbox.inputs.snapshots_done.append((meta, None))
+        owner.inbox.add(b"single").cancel()
+        owner.inbox.add_group([b"grouped"], group)
+        owner.read(read)
+        await asyncio.to_thread(entered.wait, 60)
+        owner.inbox.add(b"later").cancel()
+        for _ in range(cluster.cluster.election_timeout_ticks_min):
+            owner.on_tick(1)
+        errors = [each.done() and type(each.exception()) for each in (group, read)]
+        gate.set()
+
+    assert errors == [error, Unavailable]
+    assert retried == [(b"single", error), (b"later", NotLeader)]
+    assert core.last_index == last_index + (2 if error is Interrupted else 0)
