@@ -1,7 +1,8 @@
 """The storage interface of a replica: hard state, log and snapshots.
 
 All implementations pass the same test suite. Calls are synchronous and not concurrent: while
-`persist` runs in a thread, the node does not touch the storage.
+`persist`, `compact` or `receive_chunk` runs in a thread, the node reads only the properties and,
+for a backup, a snapshot.
 """
 
 from __future__ import annotations
