@@ -77,6 +77,7 @@ class Listener:
             ClientAuthenticator(certificates, self.slots, self._audit) if certificates is not None else None
         )
         self._handshakes = HandshakeQueue()
+        self._address = ""
         self._servers: list[asyncio.Server] = []
         self.is_stopping = False
         self.caller = TRUSTED if certificates is None else STRANGER
@@ -84,6 +85,7 @@ class Listener:
 
     async def bind(self, address: str) -> str:
         """Bind `address`, and return it with the actual port. Raises `PortTaken`."""
+        self._address = address
         host, _, port_text = address.rpartition(":")
         port, names = int(port_text), _names(host)
         for tries_left in reversed(range(_PORT_TRIES if port == 0 and len(names) > 1 else 1)):
@@ -112,9 +114,12 @@ class Listener:
         return port
 
     async def start(self) -> None:
-        """Start accepting connections."""
-        for server in self._servers:
-            await server.start_serving()
+        """Start accepting connections. Raises `PortTaken` if another socket has listened first."""
+        try:
+            for server in self._servers:
+                await server.start_serving()
+        except OSError as error:
+            raise PortTaken(self._address, _reason(error)) from None
         for taken in self._sockets():
             with taken.dup() as same:
                 same.listen(_BACKLOG)

@@ -183,6 +183,23 @@ async def test_a_taken_port_is_named() -> None:
             await Door().bind(f"127.0.0.1:{site.port}")
 
 
+async def test_a_port_that_is_taken_between_bind_and_listen_is_named() -> None:
+    first, second = Door(), Door()
+    address = await first.bind("127.0.0.1:0")
+
+    async def race():
+        await second.bind(address)  # Linux allows it until one of them listens
+        await first.start()
+        await second.start()
+
+    try:
+        with pytest.raises(PortTaken, match=f"cannot listen on {address}: the port is taken"):
+            await race()
+    finally:
+        await first.stop()
+        await second.stop()
+
+
 async def test_an_address_of_another_machine_cannot_be_bound() -> None:
     with pytest.raises(PortTaken, match=r"192\.0\.2\.1"):
         await Door().bind("192.0.2.1:0")
