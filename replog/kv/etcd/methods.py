@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -61,7 +61,7 @@ Unary = Callable[[Any, Call], Awaitable[Message | Encoded]]
 Converse = Callable[[Stream, Call], Coroutine[Any, Any, None]]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Method:
     path: str
     """The gRPC path without the package, such as `KV/Range`."""
@@ -70,16 +70,20 @@ class Method:
     request: type[Message]
     role: Role
     """The least role that the caller's certificate must name."""
+    answer: Unary | None = None
+    _: KW_ONLY
     role_for: Callable[[Any], Role] | None = None
     """The role for one request, where that depends on whether the request writes."""
-    answer: Unary | None = None
     converse: Converse | None = None
     """The handler of a streaming method, set instead of `answer`."""
-    package: str = "etcdserverpb"
     is_sampled: bool = False
     """The fast path has already decided to trace this call."""
     waits: bool = False
     """The call may block indefinitely, so the server's request timeout does not apply."""
+
+    @property
+    def package(self) -> str:
+        return {"Lock": "v3lockpb", "Election": "v3electionpb"}.get(self.path.partition("/")[0], "etcdserverpb")
 
 
 async def next_message(stream: Stream, options: EtcdOptions) -> bytes | None:

@@ -62,28 +62,18 @@ class AuthService:
             ("AuthEnable", "enable", pb.AuthEnableRequest, lambda _: SetAuth(True, draw_secret())),
             ("AuthDisable", "disable", pb.AuthDisableRequest, lambda _: SetAuth(False, b"")),
             ("UserAdd", "user/add", pb.AuthUserAddRequest, _added),
-            ("UserDelete", "user/delete", pb.AuthUserDeleteRequest, lambda asked: DeleteUser(asked.name)),
+            ("UserDelete", "user/delete", pb.AuthUserDeleteRequest, lambda it: DeleteUser(it.name)),
             ("UserChangePassword", "user/changepw", pb.AuthUserChangePasswordRequest, _changed),
-            (
-                "UserGrantRole",
-                "user/grant",
-                pb.AuthUserGrantRoleRequest,
-                lambda asked: GrantRole(asked.user, asked.role),
-            ),
-            (
-                "UserRevokeRole",
-                "user/revoke",
-                pb.AuthUserRevokeRoleRequest,
-                lambda asked: RevokeRole(asked.name, asked.role),
-            ),
-            ("RoleAdd", "role/add", pb.AuthRoleAddRequest, lambda asked: AddRole(asked.name)),
-            ("RoleDelete", "role/delete", pb.AuthRoleDeleteRequest, lambda asked: DeleteRole(asked.role)),
+            ("UserGrantRole", "user/grant", pb.AuthUserGrantRoleRequest, lambda it: GrantRole(it.user, it.role)),
+            ("UserRevokeRole", "user/revoke", pb.AuthUserRevokeRoleRequest, lambda it: RevokeRole(it.name, it.role)),
+            ("RoleAdd", "role/add", pb.AuthRoleAddRequest, lambda it: AddRole(it.name)),
+            ("RoleDelete", "role/delete", pb.AuthRoleDeleteRequest, lambda it: DeleteRole(it.role)),
             ("RoleGrantPermission", "role/grant", pb.AuthRoleGrantPermissionRequest, _granted),
             (
                 "RoleRevokePermission",
                 "role/revoke",
                 pb.AuthRoleRevokePermissionRequest,
-                lambda asked: RevokePermission(asked.role, asked.key, asked.range_end),
+                lambda it: RevokePermission(it.role, it.key, it.range_end),
             ),
         ]
         answers: list[tuple[str, str, type[Message], Any]] = [
@@ -95,17 +85,11 @@ class AuthService:
             ("RoleList", "role/list", pb.AuthRoleListRequest, self.roles),
         ]
         changing = [
-            Method(
-                path=f"Auth/{name}",
-                page=f"auth/{page}",
-                request=request,
-                role=Role.ADMIN,
-                answer=self._changing(change),
-            )
+            Method(f"Auth/{name}", f"auth/{page}", request, Role.ADMIN, self._changing(change))
             for name, page, request, change in changes
         ]
         reading = [
-            Method(path=f"Auth/{name}", page=f"auth/{page}", request=request, role=Role.READER, answer=answer)
+            Method(f"Auth/{name}", f"auth/{page}", request, Role.READER, answer)
             for name, page, request, answer in answers
         ]
         return [*changing, *reading]

@@ -29,49 +29,13 @@ class Election:
         self._api = api
 
     def methods(self) -> list[Method]:
-        reader, writer, package = Role.READER, Role.WRITER, "v3electionpb"
+        reader, writer = Role.READER, Role.WRITER
         return [
-            Method(
-                package=package,
-                path="Election/Campaign",
-                page="election/campaign",
-                request=pb.CampaignRequest,
-                role=writer,
-                answer=self.campaign,
-                waits=True,
-            ),
-            Method(
-                package=package,
-                path="Election/Proclaim",
-                page="election/proclaim",
-                request=pb.ProclaimRequest,
-                role=writer,
-                answer=self.proclaim,
-            ),
-            Method(
-                package=package,
-                path="Election/Leader",
-                page="election/leader",
-                request=pb.LeaderRequest,
-                role=reader,
-                answer=self.leader,
-            ),
-            Method(
-                package=package,
-                path="Election/Observe",
-                page="election/observe",
-                request=pb.LeaderRequest,
-                role=reader,
-                converse=self.observe,
-            ),
-            Method(
-                package=package,
-                path="Election/Resign",
-                page="election/resign",
-                request=pb.ResignRequest,
-                role=writer,
-                answer=self.resign,
-            ),
+            Method("Election/Campaign", "election/campaign", pb.CampaignRequest, writer, self.campaign, waits=True),
+            Method("Election/Proclaim", "election/proclaim", pb.ProclaimRequest, writer, self.proclaim),
+            Method("Election/Leader", "election/leader", pb.LeaderRequest, reader, self.leader),
+            Method("Election/Observe", "election/observe", pb.LeaderRequest, reader, converse=self.observe),
+            Method("Election/Resign", "election/resign", pb.ResignRequest, writer, self.resign),
         ]
 
     async def campaign(self, request: pb.CampaignRequest, call: Call) -> pb.CampaignResponse:

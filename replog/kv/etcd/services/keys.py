@@ -46,26 +46,11 @@ class Keys:
     def methods(self) -> list[Method]:
         reader, writer, admin = Role.READER, Role.WRITER, Role.ADMIN
         return [
-            Method(path="KV/Range", page="kv/range", request=pb.RangeRequest, role=reader, answer=self.range),
-            Method(path="KV/Put", page="kv/put", request=pb.PutRequest, role=writer, answer=self.put),
-            Method(
-                path="KV/DeleteRange",
-                page="kv/deleterange",
-                request=pb.DeleteRangeRequest,
-                role=writer,
-                answer=self.delete,
-            ),
-            Method(
-                path="KV/Txn",
-                page="kv/txn",
-                request=pb.TxnRequest,
-                role=reader,
-                role_for=_role_for,
-                answer=self.transaction,
-            ),
-            Method(
-                path="KV/Compact", page="kv/compaction", request=pb.CompactionRequest, role=admin, answer=self.compact
-            ),
+            Method("KV/Range", "kv/range", pb.RangeRequest, reader, self.range),
+            Method("KV/Put", "kv/put", pb.PutRequest, writer, self.put),
+            Method("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, writer, self.delete),
+            Method("KV/Txn", "kv/txn", pb.TxnRequest, reader, self.transaction, role_for=_role_for),
+            Method("KV/Compact", "kv/compaction", pb.CompactionRequest, admin, self.compact),
         ]
 
     async def range(self, request: pb.RangeRequest, call: Call) -> Encoded:

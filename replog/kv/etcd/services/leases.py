@@ -32,41 +32,13 @@ class LeaseService:
     def methods(self) -> list[Method]:
         reader, writer = Role.READER, Role.WRITER
         return [
+            Method("Lease/LeaseGrant", "lease/grant", pb.LeaseGrantRequest, writer, self.grant),
+            Method("Lease/LeaseRevoke", "lease/revoke", pb.LeaseRevokeRequest, writer, self.revoke),
             Method(
-                path="Lease/LeaseGrant",
-                page="lease/grant",
-                request=pb.LeaseGrantRequest,
-                role=writer,
-                answer=self.grant,
+                "Lease/LeaseKeepAlive", "lease/keepalive", pb.LeaseKeepAliveRequest, writer, converse=self.keep_alive
             ),
-            Method(
-                path="Lease/LeaseRevoke",
-                page="lease/revoke",
-                request=pb.LeaseRevokeRequest,
-                role=writer,
-                answer=self.revoke,
-            ),
-            Method(
-                path="Lease/LeaseKeepAlive",
-                page="lease/keepalive",
-                request=pb.LeaseKeepAliveRequest,
-                role=writer,
-                converse=self.keep_alive,
-            ),
-            Method(
-                path="Lease/LeaseTimeToLive",
-                page="lease/timetolive",
-                request=pb.LeaseTimeToLiveRequest,
-                role=reader,
-                answer=self.time_to_live,
-            ),
-            Method(
-                path="Lease/LeaseLeases",
-                page="lease/leases",
-                request=pb.LeaseLeasesRequest,
-                role=reader,
-                answer=self.leases,
-            ),
+            Method("Lease/LeaseTimeToLive", "lease/timetolive", pb.LeaseTimeToLiveRequest, reader, self.time_to_live),
+            Method("Lease/LeaseLeases", "lease/leases", pb.LeaseLeasesRequest, reader, self.leases),
         ]
 
     async def grant(self, request: pb.LeaseGrantRequest, call: Call) -> pb.LeaseGrantResponse:

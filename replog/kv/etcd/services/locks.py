@@ -18,23 +18,8 @@ class Locks:
 
     def methods(self) -> list[Method]:
         return [
-            Method(
-                package="v3lockpb",
-                path="Lock/Lock",
-                page="lock/lock",
-                request=pb.LockRequest,
-                role=Role.WRITER,
-                answer=self.lock,
-                waits=True,
-            ),
-            Method(
-                package="v3lockpb",
-                path="Lock/Unlock",
-                page="lock/unlock",
-                request=pb.UnlockRequest,
-                role=Role.WRITER,
-                answer=self.unlock,
-            ),
+            Method("Lock/Lock", "lock/lock", pb.LockRequest, Role.WRITER, self.lock, waits=True),
+            Method("Lock/Unlock", "lock/unlock", pb.UnlockRequest, Role.WRITER, self.unlock),
         ]
 
     async def lock(self, request: pb.LockRequest, call: Call) -> pb.LockResponse:

@@ -57,23 +57,19 @@ class Maintenance:
             ("Downgrade", "downgrade", pb.DowngradeRequest, admin, self.downgrade),
         ]
         unary = [
-            Method(path=f"Maintenance/{name}", page=f"maintenance/{page}", request=request, role=role, answer=answer)
+            Method(f"Maintenance/{name}", f"maintenance/{page}", request, role, answer)
             for name, page, request, role, answer in found
         ]
         snapshot = Method(
-            path="Maintenance/Snapshot",
-            page="maintenance/snapshot",
-            request=pb.SnapshotRequest,
-            role=admin,
-            converse=self.snapshot,
+            "Maintenance/Snapshot", "maintenance/snapshot", pb.SnapshotRequest, admin, converse=self.snapshot
         )
         alarm = Method(
-            path="Maintenance/Alarm",
-            page="maintenance/alarm",
-            request=pb.AlarmRequest,
-            role=reader,
+            "Maintenance/Alarm",
+            "maintenance/alarm",
+            pb.AlarmRequest,
+            reader,
+            self.alarm,
             role_for=lambda request: reader if request.action == pb.AlarmRequest.GET else admin,
-            answer=self.alarm,
         )
         return [alarm, *unary, snapshot]
 

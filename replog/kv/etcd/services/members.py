@@ -32,41 +32,11 @@ class Members:
     def methods(self) -> list[Method]:
         reader, admin = Role.READER, Role.ADMIN
         return [
-            Method(
-                path="Cluster/MemberList",
-                page="cluster/member/list",
-                request=pb.MemberListRequest,
-                role=reader,
-                answer=self.list,
-            ),
-            Method(
-                path="Cluster/MemberAdd",
-                page="cluster/member/add",
-                request=pb.MemberAddRequest,
-                role=admin,
-                answer=self.add,
-            ),
-            Method(
-                path="Cluster/MemberRemove",
-                page="cluster/member/remove",
-                request=pb.MemberRemoveRequest,
-                role=admin,
-                answer=self.remove,
-            ),
-            Method(
-                path="Cluster/MemberUpdate",
-                page="cluster/member/update",
-                request=pb.MemberUpdateRequest,
-                role=admin,
-                answer=self.update,
-            ),
-            Method(
-                path="Cluster/MemberPromote",
-                page="cluster/member/promote",
-                request=pb.MemberPromoteRequest,
-                role=admin,
-                answer=self.promote,
-            ),
+            Method("Cluster/MemberList", "cluster/member/list", pb.MemberListRequest, reader, self.list),
+            Method("Cluster/MemberAdd", "cluster/member/add", pb.MemberAddRequest, admin, self.add),
+            Method("Cluster/MemberRemove", "cluster/member/remove", pb.MemberRemoveRequest, admin, self.remove),
+            Method("Cluster/MemberUpdate", "cluster/member/update", pb.MemberUpdateRequest, admin, self.update),
+            Method("Cluster/MemberPromote", "cluster/member/promote", pb.MemberPromoteRequest, admin, self.promote),
         ]
 
     @property

@@ -69,9 +69,7 @@ class WatchService:
         return self._newest[1]
 
     def methods(self) -> list[Method]:
-        return [
-            Method(path="Watch/Watch", page="watch", request=pb.WatchRequest, role=Role.READER, converse=self.watch)
-        ]
+        return [Method("Watch/Watch", "watch", pb.WatchRequest, Role.READER, converse=self.watch)]
 
     async def watch(self, stream: Stream, call: Call) -> None:
         """Serve a stream until the client disconnects. Watches outlive the client's half-close."""
