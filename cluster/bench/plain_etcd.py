@@ -10,7 +10,7 @@ from typing import Final, Self
 
 from replog.errors import OperatorError
 from replog.kv.etcd.plain import varint
-from replog.net.http2 import settings, wire
+from replog.net.http2 import wire
 from replog.net.http2.headers import write_headers
 from replog.net.http2.wire import frame
 
@@ -60,7 +60,7 @@ class PlainConnection:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._next_stream = 1
         self._rest = b""
-        wanted = settings.write({wire.INITIAL_WINDOW_SIZE: wire.WINDOW_MAX, wire.HEADER_TABLE_SIZE: 0})
+        wanted = wire.write_settings({wire.INITIAL_WINDOW_SIZE: wire.WINDOW_MAX, wire.HEADER_TABLE_SIZE: 0})
         more = wire.U32.pack(wire.WINDOW_MAX - wire.WINDOW_FIRST)
         self.socket.sendall(wire.PREFACE + frame(wire.SETTINGS, 0, 0, wanted) + frame(wire.WINDOW_UPDATE, 0, 0, more))
 

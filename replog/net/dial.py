@@ -21,10 +21,11 @@ from replog.net.certificates import Certificates
 from replog.net.frames import FramedConnection
 from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
-from replog.net.tls_errors import explain_tls_error, needs_certificate
+from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, Trust, read_shown
 from replog.system import platform
+from replog.text.escaping import quote
 from replog.types import NodeId
 
 _HEAD_BYTES_MAX: Final = 16 * 1024
@@ -40,6 +41,26 @@ _handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakeQueue]]
 """One queue per loop. Otherwise many clients in one process would block it for seconds."""
 _look_ups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
 """Name lookups in flight."""
+_THEIRS: Final = {
+    9: "peer certificate is not yet valid: compare the clocks of both machines",
+    10: "peer certificate has expired: renew it there (`replog cert renew`)",
+    26: "peer presented a client certificate instead of a node certificate",
+    62: "peer certificate is not a replog node certificate",
+}
+"""Problems with the server's certificate, by OpenSSL's verification code."""
+_THEIRS_UNKNOWN: Final = (
+    "peer certificate is not signed by a trusted CA (ca.crt): the node belongs to another cluster, "
+    "or its CA was replaced. Use a certificate issued for its cluster, or the new ca.crt"
+)
+_OURS: Final = {
+    "TLSV1_ALERT_UNKNOWN_CA": "server does not trust the CA of our certificate: use one issued for this cluster",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "server rejected our certificate as expired: renew it (`replog cert renew`)",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "server rejected our certificate; `replog cert show` may say why",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "server rejected our certificate: it is for another purpose",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "server rejected our certificate; `replog cert show` may say why",
+}
+"""Problems with our certificate, by the server's alert."""
+SPEAKS_PLAIN_TEXT: Final = "server uses plain text, not TLS: connect without a certificate (--certificates '')"
 
 
 class ConnectFailed(ReplogError):
@@ -331,3 +352,34 @@ class _Asking(asyncio.Protocol):
     def _fail(self, reason: str, status: int = 0) -> None:
         if not self.done.done():
             self.done.set_exception(ConnectFailed(f"{self._address}: {reason}", status))
+
+
+def needs_certificate() -> str:
+    """The message for a client that presented no certificate.
+
+    A certificate found nearby may belong to another cluster, so it is only suggested.
+    """
+    found = nearby()
+    if not found:
+        return (
+            "server requires a client certificate: pass one with --certificates DIR or REPLOG_CERTIFICATES, "
+            "or with tls= in Python"
+        )
+    return (
+        f"server requires a client certificate: there is one in {found}; pass it with "
+        f"--certificates {quote(found)} or REPLOG_CERTIFICATES={quote(found)}"
+    )
+
+
+def explain_tls_error(error: BaseException | None) -> str:
+    """Explain `error` from the client's side; empty if it is not a known TLS failure.
+
+    OpenSSL says neither whose certificate failed nor how to fix it.
+    """
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _THEIRS.get(error.verify_code, _THEIRS_UNKNOWN)
+    if not isinstance(error, ssl.SSLError):
+        return ""
+    if error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
+        return SPEAKS_PLAIN_TEXT
+    return _OURS.get(error.reason or "", "")

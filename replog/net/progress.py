@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from contextlib import suppress
 from struct import Struct, error
 from typing import Final
 
@@ -46,17 +47,10 @@ def _kernel_counters(transport: asyncio.WriteTransport) -> tuple[int, int]:
     """Bytes acknowledged so far, and bytes not sent yet; zeros where the system does not tell."""
     counters: tuple[int, int] = 0, 0
     if sys.platform == "linux":
-        try:
+        # The socket may be simulated or closed, or the kernel old.
+        with suppress(AttributeError, TypeError, OSError, ValueError, error):
             tcp = transport.get_extra_info("socket")
             counters = _TCP_INFO.unpack(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
-        except (
-            AttributeError,
-            TypeError,
-            OSError,
-            ValueError,
-            error,
-        ):  # a simulated or closed socket, or an old kernel
-            pass
     return counters
 
 

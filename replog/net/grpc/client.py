@@ -16,7 +16,7 @@ import hpack
 
 from replog.net import streams
 from replog.net.graceful_close import peer_has_closed
-from replog.net.http2 import settings, wire
+from replog.net.http2 import wire
 from replog.net.http2.headers import HEADERS_BYTES_MAX
 from replog.net.http2.wire import FRAME_BYTES_FIRST, Code, ConnectionFault, frame
 from replog.net.streams import Refused
@@ -76,7 +76,7 @@ class GrpcConnection(asyncio.Protocol):
             self.abort("connection closed")
             return
         transport.set_protocol(self)
-        ours = settings.write({wire.ENABLE_PUSH: 0, wire.INITIAL_WINDOW_SIZE: wire.WINDOW_MAX})
+        ours = wire.write_settings({wire.ENABLE_PUSH: 0, wire.INITIAL_WINDOW_SIZE: wire.WINDOW_MAX})
         more = wire.U32.pack(wire.WINDOW_MAX - wire.WINDOW_FIRST)
         transport.write(wire.PREFACE + frame(wire.SETTINGS, 0, 0, ours) + frame(wire.WINDOW_UPDATE, 0, 0, more))
 
@@ -190,7 +190,7 @@ class GrpcConnection(asyncio.Protocol):
     def _on_frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         match kind:
             case wire.SETTINGS if not flags & wire.ACK:
-                initial = settings.read(payload).get(wire.INITIAL_WINDOW_SIZE, self._initial_window)
+                initial = wire.read_settings(payload).get(wire.INITIAL_WINDOW_SIZE, self._initial_window)
                 for call in self._calls.values():
                     call.window += initial - self._initial_window
                 self._initial_window = initial

@@ -21,12 +21,11 @@ from hpack.exceptions import HPACKError
 
 from replog.errors import Busy
 from replog.net.graceful_close import close_gracefully
-from replog.net.http2 import settings, wire
+from replog.net.http2 import wire
 from replog.net.http2.fast_path import FindSmall, MakeSmall, SmallRequest
 from replog.net.http2.headers import HEADERS_BYTES_MAX, NO_TABLE, TABLE_BYTES_FIRST, BadHeaders, Head, HeaderReader
 from replog.net.http2.limits import STREAMS_MAX, FloodBudget, StreamLimit
-from replog.net.http2.stream_ids import StreamIds
-from replog.net.http2.streams import STREAM_WINDOW, Serve, Stream
+from replog.net.http2.streams import STREAM_WINDOW, Serve, Stream, StreamIds
 from replog.net.http2.wire import PREFACE, Code, ConnectionFault, StreamFault, frame
 from replog.net.progress import SendProgress
 from replog.net.scheduling import SHORT_BYTES_MAX
@@ -72,7 +71,7 @@ _FAST_PATH_STEP_BYTES: Final = 4 * 1024
 """Input handled on the fast path between two readings of the clock."""
 _unpack_head: Final = Struct(">BHBBI").unpack_from
 """Unpacks a frame header. The first field is 0 unless the frame has 64 KiB or more."""
-_SERVER_SETTINGS: Final = settings.write(
+_SERVER_SETTINGS: Final = wire.write_settings(
     {
         wire.HEADER_TABLE_SIZE: 0,
         wire.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
@@ -557,7 +556,7 @@ class Http2(asyncio.Protocol):
                 raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a SETTINGS acknowledgement must be empty")
             self._reader.settings_acknowledged()
             return
-        wanted = settings.read(payload)
+        wanted = wire.read_settings(payload)
         if not self._has_settings:
             self._has_settings = True
             assert self._deadline is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
@@ -44,6 +45,8 @@ WINDOW_FIRST: Final = 65_535
 FRAME_BYTES_FIRST: Final = 16_384
 FRAME_BYTES_LAST: Final = 2**24 - 1
 STREAM_MASK: Final = 2**31 - 1
+_SETTINGS_MAX: Final = 100
+"""Limit per frame. Only seven settings are in use."""
 
 
 class Code(IntEnum):
@@ -100,3 +103,25 @@ def without_priority(stream: int, payload: bytes) -> bytes:
     if U32.unpack_from(payload)[0] & STREAM_MASK == stream:
         raise ConnectionFault(Code.PROTOCOL_ERROR, "stream depends on itself")
     return payload[5:]
+
+
+def write_settings(values: Mapping[int, int]) -> bytes:
+    return b"".join([SETTING.pack(number, value) for number, value in values.items()])
+
+
+def read_settings(payload: bytes) -> dict[int, int]:
+    """The last value of each setting, known or not (section 6.5). Raises `ConnectionFault`."""
+    if len(payload) % SETTING.size:
+        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
+    if len(payload) > _SETTINGS_MAX * SETTING.size:
+        raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"more than {_SETTINGS_MAX} settings in one frame")
+    values: dict[int, int] = {}
+    for number, value in SETTING.iter_unpack(payload):
+        if number == ENABLE_PUSH and value > 1:
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}")
+        if number == INITIAL_WINDOW_SIZE and value > WINDOW_MAX:
+            raise ConnectionFault(Code.FLOW_CONTROL_ERROR, f"INITIAL_WINDOW_SIZE is {value}")
+        if number == MAX_FRAME_SIZE and not FRAME_BYTES_FIRST <= value <= FRAME_BYTES_LAST:
+            raise ConnectionFault(Code.PROTOCOL_ERROR, f"MAX_FRAME_SIZE is {value}")
+        values[number] = value
+    return values
