@@ -41,6 +41,7 @@ from replog.kv.commands.encoding import (
     encode_get,
     encode_put,
     encode_query,
+    for_admins,
     value_at,
 )
 from replog.kv.commands.requests import (
@@ -93,7 +94,6 @@ from replog.kv.commands.results import (
     Result,
     Written,
 )
-from replog.kv.commands.rights import for_admins
 
 __all__ = [
     "ANSWER_BYTES_MAX",

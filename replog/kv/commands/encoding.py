@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import struct
-from typing import Any, Final, TypeVar
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import Any, Final, TypeVar, get_args
 
 import msgspec
 
@@ -36,6 +39,10 @@ _commands = msgspec.msgpack.Decoder(Command)
 _queries = msgspec.msgpack.Decoder(Range | Changes | Transaction)
 _answers = msgspec.msgpack.Decoder(Answer)
 _OTHER: Final = bytes((OTHER,))
+_is_for_admins = re.compile(_OTHER + rb"(?![\x91-\x9f][\x01-\x07])").match
+"""A writer's command is a fixarray that starts with a tag between `Range`'s and `Revoke`'s."""
+_tag_of = itemgetter(slice(2, 3))
+_NAMES: Final = {bytes((kind.__struct_config__.tag,)): kind.__name__ for kind in get_args(Command)}
 
 
 def encode_put(key: bytes, value: bytes) -> bytes:
@@ -164,3 +171,16 @@ def _decoded(decoder: msgspec.msgpack.Decoder[_T], data: bytes) -> _T:
         # The depth reached depends on the call stack, so the message must not mention it: every
         # node has to return the same error.
         raise InvalidCommand(TOO_DEEP) from None
+
+
+def for_admins(payloads: Sequence[bytes]) -> str:
+    """The names of the commands that need the admin role, for the audit log; empty if none.
+
+    These are all except key and lease commands. Payloads are not decoded. msgpack can encode one
+    command in several ways, so a writer may use only the shortest form, which every encoder
+    produces.
+    """
+    if not payloads or max(payloads) < _OTHER:  # plain puts
+        return ""
+    found = filter(_is_for_admins, payloads)
+    return ", ".join(sorted({_NAMES.get(tag, "unknown") for tag in set(map(_tag_of, found))}))

@@ -47,7 +47,7 @@ _STEP_SECONDS: Final = 0.002
 BUFFER_BYTES: Final = 24 * MIB
 """The size of the write buffers at which a checkpoint is due."""
 _FROZEN_AT_ONCE: Final = 256
-"""As in `replog.kv.versions.frozen`, so that both engines write the same snapshot blocks."""
+"""As in `replog.kv.versions.versions`, so that both engines write the same snapshot blocks."""
 _GARBAGE_BYTES_MIN: Final = 4 * MIB
 """The files are rewritten once this much was freed, and half as much as remains."""
 _URGENT_GARBAGE_SHARE: Final = 64

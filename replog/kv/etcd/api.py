@@ -17,11 +17,18 @@ from replog.kv.commands import Alarm, for_admins
 from replog.kv.etcd import probes
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
 from replog.kv.etcd.batcher import RequestBatcher
-from replog.kv.etcd.descriptors import service_files
+from replog.kv.etcd.methods import Method, service_files
 from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, store_metrics
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
-from replog.kv.etcd.services.registry import methods_of
+from replog.kv.etcd.services.auth import AuthService
+from replog.kv.etcd.services.election import Election
+from replog.kv.etcd.services.keys import Keys
+from replog.kv.etcd.services.leases import LeaseService
+from replog.kv.etcd.services.locks import Locks
+from replog.kv.etcd.services.maintenance import Maintenance
+from replog.kv.etcd.services.members import Members
+from replog.kv.etcd.services.watches import WatchService
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
 from replog.node.node import Node
@@ -125,3 +132,8 @@ class EtcdApi(Backend):
             await self.ask(Alarm(self.member_number, pb.NOSPACE, True))
         finally:
             self._is_raising_alarm = False
+
+
+def methods_of(api: Backend) -> list[Method]:
+    services = (Keys, WatchService, LeaseService, Members, Maintenance, Locks, Election, AuthService)
+    return [method for service in services for method in service(api).methods()]

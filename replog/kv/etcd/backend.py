@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Coroutine, Generator
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -17,11 +18,9 @@ from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_co
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
-from replog.kv.etcd.clock import Clock
 from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import Call, Encoded, Method
 from replog.kv.etcd.methods import Converse as StreamHandler
-from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
@@ -59,6 +58,36 @@ _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
 """Commands that affect reads without changing the revision."""
 _LEADERLESS_POLLS: Final = 4
 """Checks without a leader after which a stream that requires one fails."""
+
+
+class Clock:
+    """Estimates the cluster time on any node, for the remaining TTL of leases and tokens."""
+
+    def __init__(self, node: Node, store: KeyValueStore) -> None:
+        self._node = node
+        self._store = store
+        self._time_known = (-1, -1)
+        """The cluster time and the term at their last change."""
+        self._seconds_known = self._seconds_looked = 0.0
+        """The loop time of that change, and of the last `poll`."""
+
+    def poll(self, *, has_leader: bool) -> None:
+        """Call periodically. The cluster clock stops while there is no leader."""
+        seconds = asyncio.get_running_loop().time()
+        known = self._store.time, self._node.term
+        if known != self._time_known:
+            self._time_known, self._seconds_known = known, seconds
+        elif not has_leader:
+            self._seconds_known += seconds - self._seconds_looked
+        self._seconds_looked = seconds
+
+    def now(self) -> int:
+        """The cluster time in milliseconds. A follower extrapolates it from the last write."""
+        if self._node.is_leader:
+            return self._node.cluster_time()
+        if self._store.time != self._time_known[0]:
+            return self._store.time
+        return self._store.time + int(1000 * (asyncio.get_running_loop().time() - self._seconds_known))
 
 
 @cache
@@ -442,3 +471,8 @@ class Backend:
 
 def _cancel(task: asyncio.Task[None]) -> None:
     task.cancel()
+
+
+def number_of(name: str) -> int:
+    """A stable 64-bit ID for a cluster or node. It is never 0, which means "none" in etcd."""
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big") or 1

@@ -6,11 +6,13 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Final
 
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import Message
 
 from replog.kv.etcd import errors
 from replog.kv.etcd.options import EtcdOptions
 from replog.net.streams import Refused, Stream
+from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import STRANGER, Caller
 from replog.security.identity import Role
 
@@ -18,6 +20,8 @@ NEEDS_LEADER: Final = "hasleader"
 """The metadata key with which a call asks to fail if there is no leader."""
 TOKEN: Final = "token"  # noqa: S105 - a metadata key, not a secret
 TOKEN_OF_JSON: Final = "authorization"  # noqa: S105 - as above
+TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
+"""Streams that take several requests. The others take one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,3 +96,35 @@ async def next_message(stream: Stream, options: EtcdOptions) -> bytes | None:
     if data is not None and len(data) > options.message_bytes_max:
         raise Refused(*errors.TOO_LARGE)
     return data
+
+
+def service_files(methods: Sequence[Method]) -> list[FileDescriptorProto]:
+    """The file of the messages, and then one file per package of services, for reflection.
+
+    `api.proto` has only the messages, in a package of its own. The services are derived from the
+    served methods, under etcd's names.
+    """
+    messages = pb.DESCRIPTOR
+    files: dict[str, FileDescriptorProto] = {}
+    for method in methods:
+        file = files.setdefault(
+            method.package,
+            FileDescriptorProto(
+                name=f"{method.package}.proto", package=method.package, dependency=[messages.name], syntax="proto3"
+            ),
+        )
+        service_name, _, name = method.path.partition("/")
+        service = next((each for each in file.service if each.name == service_name), None)
+        request = method.request.DESCRIPTOR
+        response = messages.message_types_by_name.get(
+            request.name.removesuffix("Request") + "Response",
+            pb.AuthResponse.DESCRIPTOR,  # shared by the methods that return only a header
+        )
+        (service if service is not None else file.service.add(name=service_name)).method.add(
+            name=name,
+            input_type=f".{request.full_name}",
+            output_type=f".{response.full_name}",
+            client_streaming=method.path in TAKE_MANY,
+            server_streaming=method.converse is not None,
+        )
+    return [FileDescriptorProto.FromString(messages.serialized_pb), *files.values()]

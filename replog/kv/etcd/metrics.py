@@ -9,8 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.descriptors import TAKE_MANY
-from replog.kv.etcd.methods import Method
+from replog.kv.etcd.methods import TAKE_MANY, Method
 from replog.node.services.request_metrics import OperationCounts
 from replog.rpc.etcd import api_pb2 as pb
 

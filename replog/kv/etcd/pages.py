@@ -20,8 +20,7 @@ from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
 from replog.kv.etcd import errors, json_codec
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.descriptors import TAKE_MANY
-from replog.kv.etcd.methods import Call, Encoded, Method
+from replog.kv.etcd.methods import TAKE_MANY, Call, Encoded, Method
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
 from replog.net.http1 import Request, Response

@@ -23,14 +23,12 @@ Only range reads need the keys in order, so new keys wait in `fresh` until one n
 Large deletions (`removal`), history reads (`past`) and range scans (`scans`) are incremental too.
 """
 
-from replog.kv.versions.frozen import Frozen
-from replog.kv.versions.history import History
-from replog.kv.versions.keyspace import KEPT_MS, FrozenVersions, KeySpace
+from replog.kv.versions.keyspace import KEPT_MS, FrozenVersions, History, KeySpace
 from replog.kv.versions.past import Cursor, all_at, written_to, written_to_in_steps
 from replog.kv.versions.removal import LARGE_MIN, Removal
 from replog.kv.versions.scans import count_at, count_past, scan, with_values, written_between
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
-from replog.kv.versions.versions import Versions
+from replog.kv.versions.versions import Frozen, Versions
 
 __all__ = [
     "KEPT_MS",

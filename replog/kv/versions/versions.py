@@ -6,18 +6,27 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, islice, repeat
-from operator import attrgetter, is_not
+from operator import attrgetter, is_not, not_
 from typing import Final
 from weakref import ref
 
+from msgspec.structs import replace
+
 from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, encode_put
-from replog.kv.versions.freeing import copy_kept, drop_chains, steps, supersede
-from replog.kv.versions.frozen import Frozen
 from replog.kv.versions.keyspace import KeySpace, removal_mark
 from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.uncollected import uncollected
-from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of, marks_of, versions_of, written_by
+from replog.kv.versions.version import (
+    MARK_MASK,
+    VERSION_BYTES,
+    Version,
+    mark_of,
+    marks_of,
+    size_of,
+    versions_of,
+    written_by,
+)
 from replog.wal.format.checksum import crc32
 
 _STEP: Final = 2048
@@ -30,6 +39,111 @@ _TOMBSTONE_BYTES: Final = 128
 _KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
 _revision_of = attrgetter("revision")
 _key_of = attrgetter("key")
+_FROZEN_AT_ONCE: Final = 256
+"""Small, because the snapshot thread holds the GIL while it processes a block."""
+_SUPERSEDED: Final = Version(b"", b"", 0, 0, 0, None)
+"""A sentinel stored in `previous` to mark a version for removal."""
+_CHAIN_MAX: Final = 100
+"""The longest chain that is freed recursively. It fits on any thread's stack."""
+
+
+def supersede(versions: Iterable[Version], newest: dict[bytes, Version], upto: int) -> list[bytes]:
+    """Mark the predecessors of `versions`. Returns the keys whose tombstones were dropped."""
+    forgotten: list[bytes] = []
+    for version in versions:
+        if version.previous is not None and version.previous is not _SUPERSEDED:
+            version.previous.previous = _SUPERSEDED
+            version.previous = None
+        if not version.version and version.revision < upto:
+            last = newest.get(version.key)
+            if last is version:
+                del newest[version.key]
+            if last is version or last is None or last.version:
+                forgotten.append(version.key)
+    return forgotten
+
+
+def copy_kept(
+    log: list[Version], marks: array[int], older: int, step: int
+) -> Generator[None, None, tuple[list[Version], array[int], int]]:
+    """Copy a log and its marks in steps. They may grow meanwhile.
+
+    Of the first `older` versions, deletions and those that `supersede` has marked are left out.
+    Also returns the size of what was left out.
+    """
+    kept: list[Version] = uncollected([])
+    kept_marks = array("I")
+    dropped_bytes = 0
+    for start, end in steps(0, older, step):
+        versions = log[start:end]
+        is_kept = [each.version and each.previous is not _SUPERSEDED for each in versions]
+        kept += compress(versions, is_kept)
+        dropped_bytes += size_of([*compress(versions, map(not_, is_kept))])
+        kept_marks.extend(compress(marks[start:end], is_kept))
+        yield
+    copied = older
+    while copied < len(log):
+        kept += log[copied : copied + 8 * step]
+        kept_marks += marks[copied : copied + 8 * step]
+        copied += 8 * step
+        if copied < len(log):
+            yield
+    return kept, kept_marks, dropped_bytes
+
+
+def drop_chains(
+    newest: dict[bytes, Version], chain_max: int = _CHAIN_MAX, copy: Callable[..., Version] = replace
+) -> None:
+    """Empty `newest`, and cut each key's version chain into short pieces.
+
+    Python frees a chain by recursion in C, so a long one would overflow the stack. A watch may hold
+    any version and need its predecessor, so each piece ends with a copy of that.
+
+    This uses no globals, because they may be gone at interpreter exit.
+    """
+    while newest:
+        version, length = newest.popitem()[1], 0
+        while (previous := version.previous) is not None:
+            length += 1
+            if length % chain_max == 0:
+                version.previous = copy(previous, previous=None)
+            version = previous
+
+
+def steps(start: int, end: int, step: int) -> Iterator[tuple[int, int]]:
+    return ((at, min(at + step, end)) for at in range(start, end, step))
+
+
+class Frozen:
+    """The versions as they were at `Versions.freeze`. May be read in another thread."""
+
+    def __init__(self, log: list[Version], marks: array[int], count: int, removals: Iterable[Removal]) -> None:
+        self._log = log
+        self._marks = marks
+        self._count = count
+        self._removed = [(each.place, each.revision, each.keys.blocks[each.blocks_done :]) for each in removals]
+        """The pending removals: log position, revision and remaining keys."""
+
+    def __len__(self) -> int:
+        return self._count
+
+    def has(self, log: list[Version]) -> bool:
+        return self._log is log
+
+    def blocks(self) -> Iterator[tuple[list[Version], list[int]]]:
+        """Some versions at a time, and their marks."""
+        begin = 0
+        for place, revision, blocks in (*self._removed, (self._count, 0, ())):
+            for start in range(begin, place, _FROZEN_AT_ONCE):
+                end = min(start + _FROZEN_AT_ONCE, place)
+                yield self._log[start:end], self._marks[start:end].tolist()
+            for keys in blocks:
+                for start in range(0, len(keys), _FROZEN_AT_ONCE):
+                    deletions = [
+                        Version(key, b"", revision, 0, 0, None) for key in keys[start : start + _FROZEN_AT_ONCE]
+                    ]
+                    yield deletions, marks_of(deletions)
+            begin = place + sum(map(len, blocks))
 
 
 class Versions(KeySpace):

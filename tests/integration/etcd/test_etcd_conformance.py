@@ -10,8 +10,8 @@ from unittest.mock import patch
 import pytest
 
 from replog.kv.commands import Put, Transaction, encode_put
+from replog.kv.etcd.api import methods_of
 from replog.kv.etcd.methods import Call
-from replog.kv.etcd.services.registry import methods_of
 from replog.net.http1 import Request
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb

@@ -21,7 +21,7 @@ from replog.kv.commands.auth import (
     RevokePermission,
     SetAuth,
 )
-from replog.kv.etcd.services.registry import methods_of
+from replog.kv.etcd.api import methods_of
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
 

@@ -10,7 +10,7 @@ import pytest
 
 from replog.errors import DeadlineExceeded, NodeStopped, Unavailable
 from replog.kv.commands import Grant, encode_command
-from replog.kv.etcd.services.registry import methods_of
+from replog.kv.etcd.api import methods_of
 from replog.kv.lock import entering, place_of
 from replog.node.node import Node
 from replog.node.services.roles import NEEDS, in_session

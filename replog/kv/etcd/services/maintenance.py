@@ -16,10 +16,9 @@ from google.protobuf.message import DecodeError, Message
 
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend
+from replog.kv.etcd.backend import Backend, number_of
 from replog.kv.etcd.database.buckets import write_database
 from replog.kv.etcd.methods import Call, Method, Unary, next_message
-from replog.kv.etcd.numbers import number_of
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import Members
 from replog.kv.snapshot import StoreSnapshot

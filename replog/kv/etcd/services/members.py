@@ -11,9 +11,8 @@ from urllib.parse import urlsplit
 from replog.client.admin import AdminClient
 from replog.errors import NotLeader, Unavailable
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend
+from replog.kv.etcd.backend import Backend, number_of
 from replog.kv.etcd.methods import Call, Method
-from replog.kv.etcd.numbers import number_of
 from replog.net.streams import Refused
 from replog.node.services.admin import change_of
 from replog.node.services.membership_plans import MembershipPlan

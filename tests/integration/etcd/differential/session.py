@@ -9,7 +9,7 @@ from random import Random
 import grpc.aio
 
 from replog.kv.commands import end_of
-from replog.kv.etcd.services.registry import methods_of
+from replog.kv.etcd.api import methods_of
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.etcd.differential.differences import Case, comparable, is_excluded, is_tolerated
 from tests.integration.etcd.differential.requests import QUEUES, ROLES, USERS, Requests

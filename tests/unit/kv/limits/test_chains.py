@@ -9,7 +9,7 @@ import pytest
 
 from replog.kv.commands import Delete, Put
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import Version, freeing, versions
+from replog.kv.versions import Version, versions
 from tests.unit.kv.limits.applying import apply
 
 
@@ -45,7 +45,7 @@ def test_chains_are_cut_at_the_end_of_the_program_when_modules_are_cleared() -> 
     apply(store, *[Put(b"k", b"")] * 600)
     queued = store.versions.live(b"k")
 
-    with patch.dict(vars(freeing), clear=True), patch.dict(vars(versions), clear=True):
+    with patch.dict(vars(versions), clear=True):
         del store
 
     assert length_of(queued) < 200
