@@ -100,8 +100,6 @@ class AdminClient:
         """Return the node's `NodeStatus` in its JSON form, as a dict."""
         reply = pb.StatusReply()
         await self._ask(methods.STATUS, pb.StatusRequest(), reply, harmless=True)
-        if reply.HasField("failure"):
-            raise error_of(reply.failure)
         try:
             status = json.loads(reply.json)
         except ValueError:
@@ -211,8 +209,6 @@ class AdminClient:
     async def _do(self, method: str, request: Message) -> str:
         reply = pb.AdminReply()
         await self._ask(method, request, reply, harmless=False)
-        if reply.HasField("failure"):
-            raise error_of(reply.failure)
         return reply.message
 
     def _check_open(self) -> None:
@@ -241,7 +237,7 @@ class AdminClient:
             return connection
 
     async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
-        """Fill `reply`. A `harmless` call changes nothing, so its outcome is never unknown."""
+        """Fill `reply`, or raise its failure. A `harmless` call has no unknown outcome."""
         self._check_open()
         loop = asyncio.get_running_loop()
         if self._loop not in (None, loop):
@@ -268,6 +264,8 @@ class AdminClient:
             if error.status == UNAVAILABLE and not self._closed and (reason := await self._certificate_problem()):
                 raise PeerRefused(reason) from None
             raise self._error(method, error, harmless=harmless) from None
+        if hasattr(reply, "failure") and reply.HasField("failure"):
+            raise error_of(reply.failure)
 
     async def _certificate_problem(self) -> str:
         """A server that rejects our certificate, or needs one, just closes the connection."""

@@ -16,12 +16,11 @@ from replog.cluster_version import check_supported
 from replog.errors import MalformedMessage, ReplogError
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
-from replog.rpc.failures import error_of
 
 _END_SECONDS: Final = 2.0
 
 Call = Callable[[str, Message, Message], Awaitable[None]]
-"""Sends a request to a method, and fills the reply."""
+"""Sends a request to a method, and fills the reply or raises its failure."""
 
 
 @asynccontextmanager
@@ -29,8 +28,6 @@ async def download(call: Call, *, fresh: bool) -> AsyncIterator[Export]:
     """See `replog.backup.create.OpenExport`."""
     begun = pb.BackupBeginReply()
     await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh), begun)
-    if begun.HasField("failure"):
-        raise error_of(begun.failure)
     end = pb.BackupEndRequest(id=begun.id)
     try:
         yield Export(_manifest(begun.manifest), _blocks(call, begun.id))
@@ -55,8 +52,6 @@ async def _blocks(call: Call, number: int) -> AsyncIterator[Block]:
     while True:
         reply = pb.BackupReadReply()
         await call(methods.BACKUP_READ, pb.BackupReadRequest(id=number), reply)
-        if reply.HasField("failure"):
-            raise error_of(reply.failure)
         pieces.append(reply.data)
         if not pieces[-1]:
             return

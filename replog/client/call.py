@@ -32,6 +32,8 @@ class Call:
     """Base class of all requests. `on_failure` decides what follows a failed attempt."""
 
     what = "request"
+    is_read = False
+    """A read changes nothing, so its outcome is never in doubt."""
     is_traced = True
     """Whether requests of this type get a span while tracing is on."""
 
@@ -140,11 +142,6 @@ class Call:
         if self._trace is not None:
             self._end_trace(type(error).__name__)
         self._finish()
-
-    @property
-    def is_read(self) -> bool:
-        """A read changes nothing, so its outcome is never in doubt."""
-        return False
 
     def begin_anew(self) -> bool:
         """The session has expired. Returns whether the request can continue in a new one."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from replog.client.attempts import Attempts
 from replog.client.call import Call, OnFailure
+from replog.client.futures import set_error, set_result
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
 from replog.objects.calls import Method, is_exact
@@ -28,6 +29,7 @@ class FollowCall(Call):
     """A request for the next page of changes. `timeout` is the time allowed to reach a node."""
 
     what = "changes"
+    is_read = True
     is_traced = False
 
     def __init__(self, since: Index, objects: Sequence[str], *, timeout: float, on_failure: OnFailure) -> None:
@@ -36,10 +38,6 @@ class FollowCall(Call):
         self.future: asyncio.Future[Page] = asyncio.get_running_loop().create_future()
         self._since = since
         self._objects = objects
-
-    @property
-    def is_read(self) -> bool:
-        return True
 
     def fits(self, welcome: pb.Welcome) -> bool:
         return self.is_known_to(welcome)
@@ -56,14 +54,12 @@ class FollowCall(Call):
         commands = list(map(Applied, page.indexes, page.times, page.commands))
         if page.upto < self._since or not len(commands) == len(page.indexes) == len(page.commands):
             raise ValueError("inconsistent page of changes")
-        if not self.future.done():
-            found = Page(commands, page.upto)
-            self.future.set_result(PageOfEpoch.of(found, page.epoch) if page.HasField("epoch") else found)
+        found = Page(commands, page.upto)
+        set_result(self.future, PageOfEpoch.of(found, page.epoch) if page.HasField("epoch") else found)
         return True
 
     def reject(self, error: BaseException) -> None:
-        if not self.future.done():
-            self.future.set_exception(error)
+        set_error(self.future, error)
 
 
 async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args: Any, **kwargs: Any) -> bool:

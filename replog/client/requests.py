@@ -194,6 +194,7 @@ class ProposeCall(BatchCall):
 
 class QueryCall(BatchCall):
     what = "query"
+    is_read = True
     answered_at_once_min = 512
     consistency: Consistency = "linearizable"
     staleness_max_ms = 0
@@ -212,10 +213,6 @@ class QueryCall(BatchCall):
         self.index = reply.results.index
         return super().resolve(reply)
 
-    @property
-    def is_read(self) -> bool:
-        return True
-
     def fill(self, request: pb.Request) -> None:
         query = request.query
         query.requests.extend(self.items)
@@ -230,15 +227,12 @@ class QueryCall(BatchCall):
 
 class BarrierCall(Call):
     what = "read barrier"
+    is_read = True
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout, on_failure=on_failure)
         self.open = False
         self.future: asyncio.Future[Index] = asyncio.get_running_loop().create_future()
-
-    @property
-    def is_read(self) -> bool:
-        return True
 
     def fill(self, request: pb.Request) -> None:
         request.barrier.timeout_ms = _attempt_ms(self.deadline)
