@@ -25,7 +25,7 @@ MODULES: Final = {
     "replog.objects.converters": "replog.objects.encoding.converters",
     "replog.objects.copying": "replog.objects.rollback.copying",
     "replog.objects.defaults": "replog.objects.encoding.defaults",
-    "replog.objects.generics": "replog.objects.encoding.generics",
+    "replog.objects.generics": "replog.objects.encoding.records",
     "replog.objects.imprint": "replog.objects.rollback.imprint",
     "replog.objects.initial_values": "replog.objects.evolution.initial_values",
     "replog.objects.lineage": "replog.objects.evolution.lineage",

@@ -20,9 +20,8 @@ from typing import Any, ClassVar, Final, get_origin, get_type_hints
 from msgspec import inspect as types
 
 from replog.errors import WrongClass
-from replog.objects.encoding.generics import Variables as Variables
-from replog.objects.encoding.generics import class_variables, substitute
-from replog.objects.encoding.records import is_frozen
+from replog.objects.encoding.records import Variables as Variables
+from replog.objects.encoding.records import class_variables, is_frozen, substitute
 from replog.objects.encoding.values import name_of, parts
 from replog.objects.replicated import Replicated
 

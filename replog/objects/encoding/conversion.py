@@ -16,7 +16,7 @@ from msgspec import Raw
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import counterpart, current_name, is_widened, members, names_in, widens
 from replog.objects.encoding.shapes import RECORDS, Shape, type_of
-from replog.objects.encoding.tags import Tagged, convert_content, number_in, write
+from replog.objects.encoding.tags import MAP_HEADERS, Tagged, convert_content, number_in, split_map, write
 
 Convert = Callable[[Raw], Raw]
 Keeps = Callable[[int], bool] | None
@@ -27,8 +27,6 @@ The others become untagged ints. None is the rule before cluster version 7: it o
 _encode: Final = msgspec.msgpack.Encoder().encode
 _items: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 fields_in: Final = msgspec.msgpack.Decoder(dict[str, Raw]).decode
-_MAP_HEADS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
-"""The length of a msgpack map's header, by its first byte."""
 _ARRAY_HEADS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 
 
@@ -155,7 +153,7 @@ def _is_instance(raw: Raw, shape: Shape) -> bool:
     first = memoryview(raw)[0]
     if word == "Same":
         return True
-    if first not in (_MAP_HEADS if word in ("Map", "Dict") else _ARRAY_HEADS):
+    if first not in (MAP_HEADERS if word in ("Map", "Dict") else _ARRAY_HEADS):
         return False
     if "tag" not in limits:
         return True
@@ -180,12 +178,8 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
         return [converts[at % len(converts)](item) for at, item in enumerate(items)]
 
     def convert_dict(raw: Raw) -> Raw:
-        # Keys may be records, which no Python dict can hold. So read the map as a flat array.
-        whole = bytes(raw)
-        start = _MAP_HEADS[whole[0]]
-        count = whole[0] & 0x0F if start == 1 else int.from_bytes(whole[1:start])
-        flat = _items(b"\xdd" + (2 * count).to_bytes(4) + whole[start:])
-        return Raw(b"".join([whole[:start], *each_of(flat)]))
+        header, flat = split_map(bytes(raw))
+        return Raw(b"".join([header, *each_of(flat)]))
 
     return convert_dict if word == "Dict" else lambda raw: Raw(_encode(each_of(_items(raw))))
 

@@ -10,17 +10,17 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from functools import lru_cache
 from types import UnionType
-from typing import Any, Final, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
-
-from replog.objects.encoding.generics import class_variables, substitute
 
 _R = TypeVar("_R")
 UNSET_KEY: Final = "__unset__"
 EXTRA_KEY: Final = "__extra__"
 PRIVATE_KEY: Final = "__private__"
 """The parts of a pydantic model besides its fields. They are encoded like optional fields."""
+Variables = Mapping[Any, Any]
+"""The bindings of a generic class's type variables."""
 
 
 class Field(NamedTuple):
@@ -212,3 +212,27 @@ def _build_model(cls: Any, values: dict[str, Any]) -> Any:
         }
     )
     return model
+
+
+def class_variables(cls: type, alias: Any) -> Variables:
+    """The bindings given by the `alias` `Dict[str, int]` or by `class Prices(Dict[str, int])`."""
+    found: dict[Any, Any] = {}
+    aliases = [alias]
+    for base in cls.__mro__:
+        aliases += base.__dict__.get("__orig_bases__", ())
+    for each in aliases:
+        origin = get_origin(each)
+        if origin is not None and origin is not Generic:
+            for variable, value in zip(getattr(origin, "__parameters__", ()), get_args(each), strict=False):
+                found.setdefault(variable, substitute(value, found))
+    return found
+
+
+def substitute(hint: Any, variables: Variables) -> Any:
+    """Replace the type variables in `hint`; unbound ones become `Any`."""
+    if isinstance(hint, TypeVar):
+        return variables.get(hint, Any)
+    parameters = getattr(hint, "__parameters__", ())
+    if not parameters or isinstance(hint, type):
+        return hint
+    return hint[tuple(variables.get(each, Any) for each in parameters)]

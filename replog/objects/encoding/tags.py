@@ -18,7 +18,7 @@ import msgspec
 from msgspec.msgpack import Decoder, Encoder, Ext
 
 CODE: Final = 82
-_MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
+MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The length of a msgpack map's header, by its first byte."""
 _EXTENSION_HEADERS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
 
@@ -61,16 +61,21 @@ def parse(data: bytes | memoryview | msgspec.Raw) -> Any:
 
 
 def _parse_parts(data: bytes, error: Exception) -> Any:
-    header = _MAP_HEADERS.get(data[0])
-    if header is None:
+    if data[0] not in MAP_HEADERS:
         try:
             parts = _split(data)
         except msgspec.ValidationError:
             raise msgspec.ValidationError(str(error)) from None
         return [parse(each) for each in parts]
-    count = data[0] - 0x80 if header == 1 else int.from_bytes(data[1:header])
-    flat = map(parse, _split(b"\xdd" + (2 * count).to_bytes(4) + data[header:]))  # the same bytes as an array
+    flat = map(parse, split_map(data)[1])
     return Pairs(zip(flat, flat, strict=True))
+
+
+def split_map(data: bytes) -> tuple[bytes, list[msgspec.Raw]]:
+    """The header of a map, and its keys and values in turn. No dict could hold records as keys."""
+    start = MAP_HEADERS[data[0]]
+    count = data[0] - 0x80 if start == 1 else int.from_bytes(data[1:start])
+    return data[:start], _split(b"\xdd" + (2 * count).to_bytes(4) + data[start:])  # the same bytes as an array
 
 
 def parse_extension(code: int, data: memoryview) -> Tagged | Ext:

@@ -88,7 +88,11 @@ class Codec:
         self.is_native = not compiler.has_extensions and _is_native(hint)
         """Whether msgspec alone supports the type. Releases before cluster version 4 require it."""
         self.info = types.type_info(hint) if self.is_native else self._root.info
-        """Describes the untagged encoding."""
+        """Describes the untagged encoding.
+
+        msgspec orders some fields differently from the converters. Command tags depend on that
+        order, so neither description can replace the other.
+        """
         self._native = msgspec.msgpack.Decoder(hint, ext_hook=decode_extension).decode if self.is_native else None
         self._unchecked = self._root.unchecked
         self.always_valid = self._unchecked & PLAIN if not compiler.has_constraints else frozenset[type]()

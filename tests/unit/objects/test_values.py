@@ -5,12 +5,12 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections import defaultdict, deque
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta, tzinfo
 from enum import Enum, StrEnum
 from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal
+from typing import Annotated, Any, Generic, Literal, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -253,3 +253,12 @@ def test_pydantic_and_attrs_are_optional():
     program = "import sys, replog.objects.machine; assert not {'pydantic', 'attr', 'attrs'} & sys.modules.keys()"
 
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+@pytest.mark.parametrize(("other", "order"), [(str, ["a", "b"]), (Path, ["b", "a"])])
+def test_the_order_of_fields_in_a_shape_is_frozen_because_command_tags_hash_it(other, order):
+    keyed = TypedDict("keyed", {"b": int, "a": other})  # noqa: UP013 - `other` is a variable
+    record = make_dataclass("record", [("b", int, 0), ("a", other)], kw_only=True)
+
+    for hint in (keyed, record):
+        assert [field[0] for field in shape_of(Codec("x", hint).info)[2:]] == order
