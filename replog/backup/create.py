@@ -30,7 +30,7 @@ Progress = Callable[[float, int], None]
 """Receives the completed fraction of a backup, from 0 to 1, and the bytes written so far."""
 
 
-class Block(NamedTuple):
+class ExportBlock(NamedTuple):
     """A piece of a snapshot's body, or whole log frames."""
 
     data: bytes
@@ -46,7 +46,7 @@ class Export(NamedTuple):
     """The contents of one backup file."""
 
     manifest: Manifest
-    blocks: AsyncIterator[Block]
+    blocks: AsyncIterator[ExportBlock]
 
 
 class OpenExport(Protocol):
@@ -116,7 +116,7 @@ async def write_archive(
         writer.begin()
         return writer, stored
 
-    def add(block: Block) -> float:
+    def add(block: ExportBlock) -> float:
         began = time.thread_time()
         writer.add(block.data)
         return time.thread_time() - began

@@ -22,7 +22,7 @@ _R = TypeVar("_R")
 _SLICE_SECONDS: Final = 0.5
 
 
-class Call(ABC, Generic[_R]):
+class LoopCall(ABC, Generic[_R]):
     """A coroutine to run for a waiting caller. It always completes, with a result or an error."""
 
     __slots__ = ("_begin", "_context", "is_abandoned", "task")
@@ -65,7 +65,7 @@ class Call(ABC, Generic[_R]):
     def fail(self, error: BaseException) -> None: ...
 
 
-class WaitedCall(Call[_R]):
+class WaitedCall(LoopCall[_R]):
     """A call from a blocked thread."""
 
     __slots__ = ("_error", "_is_done", "_result", "_trace")
@@ -100,7 +100,7 @@ class WaitedCall(Call[_R]):
             self._error = self._trace = None  # break the reference cycle through the traceback
 
 
-class SubmittedCall(Call[_R]):
+class SubmittedCall(LoopCall[_R]):
     """A call from a thread that collects the result later."""
 
     __slots__ = ("future",)
@@ -117,12 +117,12 @@ class SubmittedCall(Call[_R]):
         self.future.set_exception(own_copy(error).with_traceback(error.__traceback__))
 
 
-class AwaitedCall(Call[_R]):
+class AwaitedCall(LoopCall[_R]):
     """A call from another event loop."""
 
     __slots__ = ("_outbox", "future")
 
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]], outbox: Outbox) -> None:
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]], outbox: ResultQueue) -> None:
         super().__init__(begin)
         self._outbox = outbox
         self.future: asyncio.Future[_R] = outbox.loop.create_future()
@@ -134,7 +134,7 @@ class AwaitedCall(Call[_R]):
         self._outbox.add(self.future, None, own_copy(error).with_traceback(error.__traceback__))
 
 
-class Outbox:
+class ResultQueue:
     """Delivers results to another event loop, with one wake-up for all that are pending."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

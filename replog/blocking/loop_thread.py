@@ -26,7 +26,7 @@ from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
 from replog.blocking import greenlets
-from replog.blocking.calls import AwaitedCall, Call, Outbox, SubmittedCall, WaitedCall, wait_in_slices
+from replog.blocking.calls import AwaitedCall, LoopCall, ResultQueue, SubmittedCall, WaitedCall, wait_in_slices
 from replog.node.deadlines import too_late
 from replog.validation.arguments import check_seconds
 
@@ -58,7 +58,7 @@ class LoopThread:
         self._finish = finish
         self._gone = gone
         self._forks = _forks
-        self._calls: deque[Call[Any]] = deque()
+        self._calls: deque[LoopCall[Any]] = deque()
         self._is_woken = False
         self._is_over = False
         """The loop accepts no more calls."""
@@ -66,7 +66,7 @@ class LoopThread:
         self._closing = asyncio.Event()
         self._ended: Future[None] = Future()
         self._ended.set_running_or_notify_cancel()  # prevents cancellation
-        self._outboxes: dict[asyncio.AbstractEventLoop, Outbox] = {}
+        self._outboxes: dict[asyncio.AbstractEventLoop, ResultQueue] = {}
         self._loop = _new_loop()
         self._thread = threading.Thread(target=self._run, name=f"replog-{name}", daemon=True)
 
@@ -213,7 +213,7 @@ class LoopThread:
         if outbox is None:
             for old in [each for each in self._outboxes if each.is_closed()]:
                 self._outboxes.pop(old, None)
-            outbox = self._outboxes[loop] = Outbox(loop)
+            outbox = self._outboxes[loop] = ResultQueue(loop)
         call = AwaitedCall(begin, outbox)
         self._add(call)
         try:
@@ -250,7 +250,7 @@ class LoopThread:
                 " or replog.ReplogClient and `await`; or `await asyncio.to_thread(...)` around this call"
             )
 
-    def _add(self, call: Call[Any], *, surely: bool = False) -> None:
+    def _add(self, call: LoopCall[Any], *, surely: bool = False) -> None:
         """Enqueue `call`.
 
         `surely` wakes the loop unconditionally, without setting `_is_woken`. Ctrl-C can interrupt
@@ -271,12 +271,12 @@ class LoopThread:
         except RuntimeError:  # the loop has just closed
             self._refuse_calls()
 
-    def _abandon(self, call: Call[Any]) -> None:
+    def _abandon(self, call: LoopCall[Any]) -> None:
         """Cancel a call whose caller has stopped waiting."""
         call.is_abandoned = True
         self._wake(self._cancel, call)
 
-    def _cancel(self, call: Call[Any]) -> None:
+    def _cancel(self, call: LoopCall[Any]) -> None:
         self._begin_calls()  # a caller may have been interrupted before it woke the loop
         if call.task is not None:
             call.task.cancel()

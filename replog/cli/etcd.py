@@ -23,7 +23,7 @@ from replog.kv.mirror.copying import FOLLOWING, Copied, Copying
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
 from replog.kv.mirror.relay import verified_channel
 from replog.kv.mirror.targets import Adopting, Putting
-from replog.kv.mirror.users import Users, copy_users
+from replog.kv.mirror.users import UserCopy, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
 from replog.security.discovery import DIRECTORY_DEFAULT
@@ -92,7 +92,7 @@ def import_(
     """
     where = find_cluster(endpoints, directory, certificates)
 
-    async def copy() -> tuple[Copied, Users | str]:
+    async def copy() -> tuple[Copied, UserCopy | str]:
         async with (
             _etcd(source, "--from", cacert, cert, key, user) as etcd,
             _replog(where, replog_user) as nodes,
@@ -127,7 +127,7 @@ def export(
     """
     where = find_cluster(endpoints, directory, certificates)
 
-    async def copy() -> tuple[Copied, Users | str]:
+    async def copy() -> tuple[Copied, UserCopy | str]:
         async with _etcd(target, "--to", cacert, cert, key, user) as etcd, _replog(where, replog_user) as nodes:
             return await _copy(nodes, etcd, Copying(nodes, etcd, Putting(etcd, replaces=replace), _say), follow=follow)
 
@@ -136,7 +136,7 @@ def export(
 
 async def _copy(
     source: EtcdClient, target: EtcdClient, copying: Copying, *, follow: bool
-) -> tuple[Copied, Users | str]:
+) -> tuple[Copied, UserCopy | str]:
     enough = asyncio.Event() if follow else None
     if enough is not None:
         platform.on_signals(asyncio.get_running_loop(), ("SIGINT", "SIGTERM"), lambda _: enough.set())
@@ -147,10 +147,10 @@ async def _copy(
         return copied, str(error)
 
 
-def _report(result: tuple[Copied, Users | str], *, as_json: bool) -> None:
+def _report(result: tuple[Copied, UserCopy | str], *, as_json: bool) -> None:
     copied, users = result
     if as_json:
-        about_users = asdict(users) if isinstance(users, Users) else {"users_refused": users}
+        about_users = asdict(users) if isinstance(users, UserCopy) else {"users_refused": users}
         emit_one(Form.JSON, {**asdict(copied), **about_users})
         return
     say(f"{copied.keys} keys and {copied.leases} leases, as they were at revision {copied.revision}")

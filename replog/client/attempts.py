@@ -21,7 +21,7 @@ from replog.client.call import Call, Due
 from replog.client.connections import Connections
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import Retry, decide, pause_seconds_max
-from replog.client.sessions import Sessions
+from replog.client.sessions import SessionSource
 from replog.errors import ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 
 HINTS_IN_A_ROW_MAX: Final = 4
@@ -39,7 +39,7 @@ class Attempts:
     """Sends each call to the leader until it succeeds, fails permanently or times out."""
 
     def __init__(
-        self, tracker: LeaderTracker, connections: Connections, sessions: Sessions, *, through_others: bool
+        self, tracker: LeaderTracker, connections: Connections, sessions: SessionSource, *, through_others: bool
     ) -> None:
         """`through_others`: if the leader is unreachable, let another node forward commands."""
         self.retries = 0

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from google.protobuf.message import Message
 
-from replog.backup.create import Block, Export
+from replog.backup.create import Export, ExportBlock
 from replog.backup.manifest import Manifest
 from replog.cluster_version import check_supported
 from replog.errors import MalformedMessage, ReplogError
@@ -47,7 +47,7 @@ def _manifest(data: bytes) -> Manifest:
     return manifest
 
 
-async def _blocks(call: Call, number: int) -> AsyncIterator[Block]:
+async def _blocks(call: Call, number: int) -> AsyncIterator[ExportBlock]:
     pieces: list[bytes] = []
     while True:
         reply = pb.BackupReadReply()
@@ -57,4 +57,4 @@ async def _blocks(call: Call, number: int) -> AsyncIterator[Block]:
             return
         if not reply.continues:
             data, pieces = b"".join(pieces), []
-            yield Block(data, reply.done, reply.is_loaded, reply.cpu_seconds)
+            yield ExportBlock(data, reply.done, reply.is_loaded, reply.cpu_seconds)

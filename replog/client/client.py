@@ -29,7 +29,7 @@ from replog.client.requests import (
     Result,
     in_parts,
 )
-from replog.client.sessions import NumberedBatch, Sessions
+from replog.client.sessions import NumberedBatch, SessionSource
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
@@ -110,7 +110,7 @@ class ReplogClient(ObjectAccess):
         self._leader_tracker = LeaderTracker(addresses, lambda: asyncio.get_running_loop().time())
         certificates = Certificates(self._tls, listens=False) if self._tls is not None else None
         self._connections = Connections(cluster_id, self._leader_tracker, follow_leader, certificates)
-        self._sessions = Sessions(time.monotonic)
+        self._sessions = SessionSource(time.monotonic)
         self._attempts = Attempts(
             self._leader_tracker, self._connections, self._sessions, through_others=through_others
         )

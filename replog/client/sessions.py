@@ -53,7 +53,7 @@ class ClientSession:
         self._unsettled.pop(first, None)
 
 
-class Sessions:
+class SessionSource:
     """The client's current session, which is replaced when it is too old."""
 
     def __init__(self, clock: Callable[[], float], draw: Callable[[], int] = lambda: secrets.randbits(63)) -> None:
@@ -84,7 +84,7 @@ class Sessions:
 class NumberedBatch:
     """The session numbers of one batch, allocated when it is first sent."""
 
-    def __init__(self, sessions: Sessions, given: Numbers | None = None) -> None:
+    def __init__(self, sessions: SessionSource, given: Numbers | None = None) -> None:
         """`given`: numbers that were allocated elsewhere, such as by a former leader."""
         self._sessions = sessions
         self._session: ClientSession | None = None

@@ -29,7 +29,7 @@ _LEASE_BYTES: Final = 500
 _MARK = struct.Struct("<qQQ")
 
 
-class Lease(Struct, array_like=True, gc=False):
+class StoredLease(Struct, array_like=True, gc=False):
     lease: int
     ttl: int
     """In seconds."""
@@ -43,10 +43,10 @@ class Leases:
     So `keys` may include deleted ones while `Versions.is_removing_range`.
     """
 
-    def __init__(self, leases: Iterable[Lease] = (), extended: Iterable[int] = ()) -> None:
+    def __init__(self, leases: Iterable[StoredLease] = (), extended: Iterable[int] = ()) -> None:
         self.extended = uncollected(set(extended))
         """The leases that a new leader has extended since their last renewal."""
-        self.by_id: dict[int, Lease] = uncollected({})
+        self.by_id: dict[int, StoredLease] = uncollected({})
         for lease in leases:
             self.by_id[lease.lease] = lease
             uncollected(lease.keys)
@@ -67,7 +67,7 @@ class Leases:
     def size_bytes(self) -> int:
         return _LEASE_BYTES * len(self.by_id)
 
-    def find(self, lease: int) -> Lease:
+    def find(self, lease: int) -> StoredLease:
         """Raises `LeaseUnknown`."""
         found = self.by_id.get(lease)
         if found is None:
@@ -82,7 +82,7 @@ class Leases:
             )
         if lease in self.by_id:
             raise LeaseExists(lease)
-        granted = self.by_id[lease] = Lease(lease, ttl, now + 1000 * ttl, uncollected(set()))
+        granted = self.by_id[lease] = StoredLease(lease, ttl, now + 1000 * ttl, uncollected(set()))
         self.sum += _mark_of(granted)
         heappush(self._heap, (granted.expires, lease))
 
@@ -157,7 +157,7 @@ class Leases:
         while (expires := self.next_end()) is not None and expires <= now:
             yield self._heap[0][1]
 
-    def ending(self, now: Time, limit: int) -> list[Lease]:
+    def ending(self, now: Time, limit: int) -> list[StoredLease]:
         """The first leases that `ended` would yield, at most `limit`. The caller may keep them."""
         first: list[tuple[Time, int]] = []
         while len(first) < limit and (expires := self.next_end()) is not None and expires <= now:
@@ -166,11 +166,11 @@ class Leases:
             heappush(self._heap, each)
         return [self.by_id[number] for _, number in dict.fromkeys(first)]
 
-    def freeze(self) -> list[Lease]:
+    def freeze(self) -> list[StoredLease]:
         no_keys: set[bytes] = set()  # a snapshot has the keys' leases in its items
-        return uncollected([Lease(each.lease, each.ttl, each.expires, no_keys) for each in self.by_id.values()])
+        return uncollected([StoredLease(each.lease, each.ttl, each.expires, no_keys) for each in self.by_id.values()])
 
 
-def _mark_of(lease: Lease) -> int:
+def _mark_of(lease: StoredLease) -> int:
     mark: int = crc32(_MARK.pack(lease.lease, lease.ttl, lease.expires))
     return mark

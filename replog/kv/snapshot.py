@@ -25,9 +25,9 @@ from replog.errors import FormatUnknown, SnapshotDamaged
 from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
-from replog.kv.leases import Lease, Leases
+from replog.kv.leases import Leases, StoredLease
 from replog.kv.legacy import format_1_kv
-from replog.kv.versions import FrozenVersions, History, KeySpace, Version
+from replog.kv.versions import CompactionPolicy, FrozenVersions, KeySpace, Version
 from replog.kv.versions.version import items_of, marks_of
 from replog.types import Index, Time
 
@@ -57,10 +57,10 @@ class Head(Struct, frozen=True, array_like=True):
     time: Time
     count: int
     """The number of versions that follow."""
-    history: History
+    history: CompactionPolicy
     alarms: list[tuple[int, int]]
     auth: Auth
-    leases: list[Lease]
+    leases: list[StoredLease]
     adoption: Adoption = Adoption()
     kept: int | None = None
     """As in `KeySpace`. Without it, watches would end at a node that has restored its state."""
@@ -163,7 +163,7 @@ def read_state(source: BinaryIO, versions: KeySpace) -> Head:
     if magic == format_1_kv.SNAPSHOT_MAGIC:
         index, old = format_1_kv.read_snapshot(source)
         versions.restore(items_of(old.log), old.compacted, old.kept, old.sum)
-        return Head(max(1, index), index, old.sum, index, 0, len(old), History(), [], Auth(), [])
+        return Head(max(1, index), index, old.sum, index, 0, len(old), CompactionPolicy(), [], Auth(), [])
     head = _read_head(magic, source)
     versions.restore(read_items(source, head.count), head.compacted, head.kept, head.sum)
     return head

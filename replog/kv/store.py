@@ -70,10 +70,10 @@ from replog.kv.transactions import Transactions, check_operation, check_rules, p
 from replog.kv.versions import (
     MARK_MASK,
     VERSION_BYTES,
+    CompactionPolicy,
     Cursor,
-    History,
     KeySpace,
-    Versions,
+    MemoryVersions,
     written_to_in_steps,
 )
 from replog.kv.watch import WatchHub
@@ -110,7 +110,7 @@ class KeyValueStore(BuiltInStateMachine):
     def __init__(self) -> None:
         self.cluster_version = VERSION_2
         """Selects the rules of `apply` (`replog.cluster_version`)."""
-        self.versions: KeySpace = Versions()
+        self.versions: KeySpace = MemoryVersions()
         self.leases = Leases()
         self.revision = 1
         """The current revision. It increases by one with each command that changes a key."""
@@ -118,7 +118,7 @@ class KeyValueStore(BuiltInStateMachine):
         """Index of the last command applied, 0 before the first."""
         self.time: Time = 0
         """The cluster time, as of the last command or `advance`."""
-        self.history = History()
+        self.history = CompactionPolicy()
         self.auth = Auth()
         self.adoption = Adoption()
         self.alarms: frozenset[tuple[int, int]] = frozenset()
@@ -644,7 +644,7 @@ class KeyValueStore(BuiltInStateMachine):
 
         Raises `SnapshotDamaged` and keeps the old state if `source` is not a valid snapshot body.
         """
-        versions = Versions()
+        versions = MemoryVersions()
         head = read_state(source, versions)
         self._install(head, versions, Transactions)
 

@@ -51,7 +51,7 @@ class Exported:
     frees_space: bool = False
 
 
-class Binding(Protocol):
+class NodeBinding(Protocol):
     """The link between an object and a node."""
 
     on_notify: Callable[[tuple[str, ...]], None] | None
@@ -76,7 +76,7 @@ class Replicated:
     """
 
     __slots__ = ("_replog", "_replog_cache")
-    _replog: Binding | None
+    _replog: NodeBinding | None
     """None if the object is not bound to a node."""
     _replog_cache: Any
     """Data that the collections derive from the state. It is not replicated."""

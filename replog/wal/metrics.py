@@ -16,7 +16,7 @@ from replog.wal.recovery.apply import Recovery
 _BUCKETS: Final = tuple(0.0001 * 2**power for power in range(16))
 
 
-class Observed(Protocol):
+class ObservedLog(Protocol):
     """The part of `Log` that the gauges read."""
 
     @property
@@ -75,7 +75,7 @@ class WalMetrics:
         """The clock of the durations, in seconds."""
         return perf_counter()
 
-    def observe(self, log: Observed, recovery: Recovery) -> None:
+    def observe(self, log: ObservedLog, recovery: Recovery) -> None:
         """Point the gauges at `log`. Called when the log opens."""
         self._segments.set_function(lambda: log.segment_count)
         self._bytes.set_function(lambda: log.size_bytes)

@@ -11,19 +11,19 @@ from collections.abc import Iterator
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
-from replog.kv.disk.table import Table
+from replog.kv.disk.table import RowTable
 
 _SPAN_KEYS: Final = 256
 """A span is split when it reaches twice this size."""
 
 
-class Counts:
+class KeyCounts:
     """Invariant: span `i` has `sizes[i]` keys of the table, from `starts[i]` up to the next start.
 
     The first start is `b""`, and no other is `TO_THE_END`.
     """
 
-    def __init__(self, keys: Table, starts: list[bytes], sizes: list[int]) -> None:
+    def __init__(self, keys: RowTable, starts: list[bytes], sizes: list[int]) -> None:
         self._keys = keys
         self.starts = starts
         self.sizes = sizes

@@ -64,7 +64,7 @@ def load_rocksdb() -> Any:
     return rocksdict
 
 
-class Source(Protocol):
+class RowSource(Protocol):
     """Stored rows. Reads raise `LocalFailure`, or `Unavailable` once the database is closed."""
 
     def get(self, key: bytes) -> bytes | None: ...
@@ -78,7 +78,7 @@ class Source(Protocol):
         ...
 
 
-class Database:
+class RocksDatabase:
     """A sorted map of bytes whose changes are atomic and durable."""
 
     def __init__(self, path: str, cache_bytes: int, *, create: bool) -> None:
@@ -93,7 +93,7 @@ class Database:
         """A rewrite had no space or has failed, or the last run may have interrupted one."""
         self._merges = False
         self._has_met_full_disk = False
-        self._views: WeakSet[View] = WeakSet()
+        self._views: WeakSet[FrozenRows] = WeakSet()
         self._check_suspect()
         self._options = _options(self._rocksdb, cache_bytes, create=create)
         try:
@@ -156,12 +156,12 @@ class Database:
             failure = self._failed(error, lambda db: _scan(db.iter(), low, high, limit, reverse=reverse))
         raise failure  # without a context, whose traceback would keep the database open
 
-    def view(self) -> View:
+    def view(self) -> FrozenRows:
         """The rows as they are now. It keeps their files on disk for as long as it exists."""
         try:
             options = self._rocksdb.ReadOptions()
             options.fill_cache(False)
-            view = View(self, self._db.iter(options))
+            view = FrozenRows(self, self._db.iter(options))
         except Exception as error:  # noqa: BLE001 - as above
             raise self._failed(error) from None
         self._views.add(view)
@@ -327,10 +327,10 @@ class Database:
                 db.close()
 
 
-class View:
-    """A `Source` of the rows at one moment, for one thread at a time."""
+class FrozenRows:
+    """A `RowSource` of the rows at one moment, for one thread at a time."""
 
-    def __init__(self, database: Database, cursor: Any) -> None:
+    def __init__(self, database: RocksDatabase, cursor: Any) -> None:
         self._database = database
         self._cursor = cursor
         self.corrupt = database.corrupt
@@ -346,7 +346,7 @@ class View:
             failure: Exception = Unavailable(_CLOSED)
             if self._cursor is not None:
                 failure = self._database._failed(error, lambda db: _scan(db.iter(), low, high, limit, reverse=reverse))
-        raise failure  # as in `Database.scan`
+        raise failure  # as in `RocksDatabase.scan`
 
 
 def _scan(cursor: Any, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:

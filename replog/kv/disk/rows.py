@@ -3,7 +3,7 @@
 ======  =======  ========  ======================================================================
 Prefix  Table    Key       Value
 ======  =======  ========  ======================================================================
-`h`     history  position  `Written`: every version that is not freed yet, in the order of writes
+`h`     history  position  `HistoryRow`: every version that is not freed yet, in the order of writes
 `v`     values   position  The put of a version that is too large to be inline
 `k`     live     key       `Current`: the newest version of a live key
 `d`     deleted  key       The position of the tombstone that is the newest version of a key
@@ -23,15 +23,15 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from replog.errors import Unavailable
-from replog.kv.disk.database import Source
-from replog.kv.disk.table import Table
+from replog.kv.disk.database import RowSource
+from replog.kv.disk.table import RowTable
 from replog.kv.snapshot import Head
 from replog.kv.versions import Version
 
 FORMAT: Final = 1
 SAVED_KEY: Final = b"s"
 INLINE_BYTES_MAX: Final = 256
-"""A put up to this size is in both its `Written` and its `Current`, so a get needs one lookup."""
+"""A put up to this size is in both its `HistoryRow` and its `Current`, so a get needs one lookup."""
 POSITION: Final = struct.Struct(">QI")
 LEASE: Final = struct.Struct(">q")
 
@@ -48,7 +48,7 @@ class Current(Struct, array_like=True, gc=False):
     """The put, or empty if it is in the table of values."""
 
 
-class Written(Struct, array_like=True, gc=False):
+class HistoryRow(Struct, array_like=True, gc=False):
     key: bytes
     created: int
     version: int
@@ -61,7 +61,7 @@ class Written(Struct, array_like=True, gc=False):
     """The length of that version's put. 0: there is none to free with this one."""
 
 
-class Totals(Struct, array_like=True):
+class SavedTotals(Struct, array_like=True):
     """The fields of `DiskVersions` that are not in `Head`."""
 
     size_bytes: int
@@ -77,7 +77,7 @@ class Saved(Struct, array_like=True):
     record: bytes
     """See `DiskStateMachine.open`."""
     head: Head
-    totals: Totals
+    totals: SavedTotals
 
     def encode(self) -> bytes:
         return encode((self.record, self.head.stored(), self.totals))
@@ -85,19 +85,21 @@ class Saved(Struct, array_like=True):
 
 encode: Final = msgpack.Encoder().encode
 decode_current: Final = msgpack.Decoder(Current).decode
-decode_written: Final = msgpack.Decoder(Written).decode
+decode_written: Final = msgpack.Decoder(HistoryRow).decode
 
 
 class Tables:
     """The five tables, and the versions in their rows."""
 
-    def __init__(self, history: Table, values: Table, live: Table, deleted: Table, leased: Table) -> None:
+    def __init__(
+        self, history: RowTable, values: RowTable, live: RowTable, deleted: RowTable, leased: RowTable
+    ) -> None:
         self.history, self.values, self.live, self.deleted, self.leased = history, values, live, deleted, leased
         self.all = history, values, live, deleted, leased
 
     @classmethod
-    def of(cls, source: Source) -> Tables:
-        return cls(*(Table(source, prefix) for prefix in (b"h", b"v", b"k", b"d", b"l")))
+    def of(cls, source: RowSource) -> Tables:
+        return cls(*(RowTable(source, prefix) for prefix in (b"h", b"v", b"k", b"d", b"l")))
 
     def current(self, key: bytes, row: bytes) -> StoredVersion:
         """The version of a row of `live`."""

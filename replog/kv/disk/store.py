@@ -12,7 +12,7 @@ from replog.config import check_whole
 from replog.errors import DiskFull, SnapshotDamaged
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk import versions as engine
-from replog.kv.disk.database import Database, load_rocksdb
+from replog.kv.disk.database import RocksDatabase, load_rocksdb
 from replog.kv.disk.generations import Generations
 from replog.kv.disk.rows import SAVED_KEY, Saved
 from replog.kv.disk.transactions import DiskTransactions
@@ -62,7 +62,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         self._generations = generations = Generations(directory)
         path = generations.current
         versions = DiskVersions(
-            Database(path or generations.add(), self._cache_bytes, create=path is None), self._step_clock
+            RocksDatabase(path or generations.add(), self._cache_bytes, create=path is None), self._step_clock
         )
         try:
             saved = _load(versions) if path is not None else None
@@ -133,7 +133,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     def __restore(self, source: BinaryIO) -> None:
         _, generations = self._opened()
         path = generations.add()
-        versions = DiskVersions(Database(path, self._cache_bytes, create=True), self._step_clock)
+        versions = DiskVersions(RocksDatabase(path, self._cache_bytes, create=True), self._step_clock)
         try:
             head = read_state(source, versions)
             versions.seal()[1](())

@@ -7,7 +7,7 @@ from threading import Lock
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
-from replog.kv.disk.database import Rows, Source
+from replog.kv.disk.database import Rows, RowSource
 from replog.kv.versions.order import KeyOrder
 from replog.kv.versions.uncollected import uncollected
 
@@ -48,10 +48,10 @@ def stored_bytes(sealed: tuple[Buffer, ...]) -> int:
     return sum(sizes.values()) + len(sizes) * _STORED_ROW_BYTES
 
 
-class Table:
+class RowTable:
     """The rows whose keys in the database start with one byte, `prefix`."""
 
-    def __init__(self, source: Source, prefix: bytes, older: tuple[Buffer, ...] = ()) -> None:
+    def __init__(self, source: RowSource, prefix: bytes, older: tuple[Buffer, ...] = ()) -> None:
         self.source = source
         self._prefix = prefix
         self._prefix_end = bytes((prefix[0] + 1,))
@@ -127,11 +127,11 @@ class Table:
         """An upper bound on the disk space for the buffers, which counts overwritten rows too."""
         return sum([each.size_bytes - len(each.rows) * (_ROW_BYTES - _STORED_ROW_BYTES) for each in self._buffers])
 
-    def branch(self) -> Table:
+    def branch(self) -> RowTable:
         """A table with the same rows, whose changes are private until `merge`."""
-        return Table(self.source, self._prefix, self._buffers)
+        return RowTable(self.source, self._prefix, self._buffers)
 
-    def merge(self, branch: Table) -> None:
+    def merge(self, branch: RowTable) -> None:
         changes, top = branch._top, self._top
         if len(changes.rows) > _MERGED_MAX:
             self._push(changes)
@@ -163,9 +163,9 @@ class Table:
         """The buffered rows as they are now, for `frozen`. Take the `View` after this."""
         return [each.rows.copy() if each is self._top else each.rows for each in self._buffers]
 
-    def frozen(self, view: Source, buffered: list[dict[bytes, bytes]]) -> Table:
+    def frozen(self, view: RowSource, buffered: list[dict[bytes, bytes]]) -> RowTable:
         """A table that shares nothing mutable with this one. Building it may take a while."""
-        table = Table(view, self._prefix)
+        table = RowTable(view, self._prefix)
         for rows in reversed(buffered):
             for key, value in rows.items():
                 table.set(key, value)

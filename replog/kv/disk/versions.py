@@ -17,21 +17,21 @@ from typing import Final
 from replog.config import MIB
 from replog.errors import DiskFull
 from replog.kv.commands import PUT, PUT_HEAD_BYTES, TO_THE_END, Item, encode_put
-from replog.kv.disk.counts import Counts
-from replog.kv.disk.database import DELETED, Database
+from replog.kv.disk.counts import KeyCounts
+from replog.kv.disk.database import DELETED, RocksDatabase
 from replog.kv.disk.rows import (
     INLINE_BYTES_MAX,
     LEASE,
     POSITION,
     Current,
+    HistoryRow,
+    SavedTotals,
     Tables,
-    Totals,
-    Written,
     decode_current,
     decode_written,
     encode,
 )
-from replog.kv.disk.table import Table, stored_bytes
+from replog.kv.disk.table import RowTable, stored_bytes
 from replog.kv.ranges import NEWEST
 from replog.kv.sorting import draining, merge_sort
 from replog.kv.steps import finished
@@ -82,14 +82,14 @@ class DiskVersions(KeySpace):
 
     read_cost = 8
 
-    def __init__(self, database: Database, clock: Callable[[], float], tables: Tables | None = None) -> None:
+    def __init__(self, database: RocksDatabase, clock: Callable[[], float], tables: Tables | None = None) -> None:
         """`clock` times the steps, in seconds."""
         super().__init__()
         self.database = database
         self._clock = clock
         self._tables = tables or Tables.of(database)
         self.newest = _Newest(self._tables)
-        self._counts = Counts(self._tables.live, [b""], [0])
+        self._counts = KeyCounts(self._tables.live, [b""], [0])
         self.stored = 0
         """The number of versions that are not freed yet."""
         self._appended = 0
@@ -144,7 +144,7 @@ class DiskVersions(KeySpace):
                     tables.deleted.set(key, DELETED)
         if lease != former_lease:
             tables.leased.set(key, LEASE.pack(lease) if lease else DELETED)
-        tables.history.set(position, encode(Written(key, created, version, lease, inline, previous, previous_size)))
+        tables.history.set(position, encode(HistoryRow(key, created, version, lease, inline, previous, previous_size)))
         self.stored += 1
         self._appended += 1
         self.size_bytes += VERSION_BYTES + len(put)
@@ -300,7 +300,7 @@ class DiskVersions(KeySpace):
                 yield
         self._cleaned, self._cleaning = upto, None
 
-    def _free_before(self, position: bytes, written: Written, boundary: bytes) -> None:
+    def _free_before(self, position: bytes, written: HistoryRow, boundary: bytes) -> None:
         """Free the predecessor of a version, and a tombstone itself, if before `boundary`."""
         tables = self._tables
         if written.previous_size and written.previous < boundary:
@@ -350,7 +350,7 @@ class DiskVersions(KeySpace):
         is_idle = self._cleaning is None and not self.database.is_reclaiming
         return (is_much or self._is_rewrite_urgent) and is_idle and self._can_rewrite(self.unstored_bytes)
 
-    def seal(self) -> tuple[Totals, Callable[[Iterable[tuple[bytes, bytes]]], None]]:
+    def seal(self) -> tuple[SavedTotals, Callable[[Iterable[tuple[bytes, bytes]]], None]]:
         """Seal the buffers. Returns the totals, and a function that commits them and more rows.
 
         That function raises `DiskFull` if they do not fit. The next one then commits them too.
@@ -361,7 +361,7 @@ class DiskVersions(KeySpace):
         if reclaims:
             self._garbage_bytes, self._is_rewrite_urgent = 0, False
             self.database.may_have_garbage = True  # until the rewrite begins
-        totals = Totals(
+        totals = SavedTotals(
             self.size_bytes,
             POSITION.pack(self._last_revision, self._last_number),
             self._cleaned,
@@ -380,16 +380,16 @@ class DiskVersions(KeySpace):
             rows = chain(*(table.changes(each) for table, each in sealed), more)
             self.database.commit(rows, size_bytes=size_bytes, reclaims=reclaims)
             while sealed:
-                Table.release(*sealed.pop())
+                RowTable.release(*sealed.pop())
 
         return totals, commit
 
-    def resume(self, totals: Totals, stored: int) -> None:
+    def resume(self, totals: SavedTotals, stored: int) -> None:
         """Continue from the checkpoint that the database holds."""
         self.stored, self.size_bytes, self._garbage_bytes = stored, totals.size_bytes, totals.garbage_bytes
         self._last_revision, self._last_number = POSITION.unpack(totals.last_position)
         self._cleaned, self._uncleaned = totals.cleaned, totals.uncleaned
-        self._counts = Counts(self._tables.live, totals.span_starts, totals.span_sizes)
+        self._counts = KeyCounts(self._tables.live, totals.span_starts, totals.span_sizes)
 
     # -- snapshots --------------------------------------------------------------------------------
 
@@ -428,7 +428,7 @@ class Branch(DiskVersions):
     def __init__(self, trunk: DiskVersions) -> None:
         super().__init__(trunk.database, trunk._clock, Tables(*(table.branch() for table in trunk._tables.all)))
         self._trunk = trunk
-        self._counts = Counts(self._tables.live, trunk._counts.starts.copy(), trunk._counts.sizes.copy())
+        self._counts = KeyCounts(self._tables.live, trunk._counts.starts.copy(), trunk._counts.sizes.copy())
         self._last_revision, self._last_number = trunk._last_revision, trunk._last_number
 
     def merge(self) -> None:
@@ -436,7 +436,7 @@ class Branch(DiskVersions):
         trunk = self._trunk
         for table, own in zip(trunk._tables.all, self._tables.all, strict=True):
             table.merge(own)
-        trunk._counts = Counts(trunk._tables.live, self._counts.starts, self._counts.sizes)
+        trunk._counts = KeyCounts(trunk._tables.live, self._counts.starts, self._counts.sizes)
         trunk._last_revision, trunk._last_number = self._last_revision, self._last_number
         trunk.stored += self.stored
         trunk._appended += self._appended
@@ -447,7 +447,7 @@ class Branch(DiskVersions):
 class _Frozen:
     """See `FrozenVersions`. RocksDB has checksums of its own, so there are no marks."""
 
-    def __init__(self, database: Database, tables: Tables, count: int) -> None:
+    def __init__(self, database: RocksDatabase, tables: Tables, count: int) -> None:
         self._buffered = [(table, table.freeze()) for table in (tables.history, tables.values)]
         self._view = database.view()
         self._count = count

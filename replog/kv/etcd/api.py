@@ -22,12 +22,12 @@ from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, store_metrics
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.auth import AuthService
-from replog.kv.etcd.services.election import Election
+from replog.kv.etcd.services.election import ElectionService
 from replog.kv.etcd.services.keys import Keys
 from replog.kv.etcd.services.leases import LeaseService
-from replog.kv.etcd.services.locks import Locks
+from replog.kv.etcd.services.locks import LockService
 from replog.kv.etcd.services.maintenance import Maintenance
-from replog.kv.etcd.services.members import Members
+from replog.kv.etcd.services.members import MemberService
 from replog.kv.etcd.services.watches import WatchService
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
@@ -135,5 +135,5 @@ class EtcdApi(Backend):
 
 
 def methods_of(api: Backend) -> list[Method]:
-    services = (Keys, WatchService, LeaseService, Members, Maintenance, Locks, Election, AuthService)
+    services = (Keys, WatchService, LeaseService, MemberService, Maintenance, LockService, ElectionService, AuthService)
     return [method for service in services for method in service(api).methods()]

@@ -60,7 +60,7 @@ _LEADERLESS_POLLS: Final = 4
 """Checks without a leader after which a stream that requires one fails."""
 
 
-class Clock:
+class ClockEstimate:
     """Estimates the cluster time on any node, for the remaining TTL of leases and tokens."""
 
     def __init__(self, node: Node, store: KeyValueStore) -> None:
@@ -123,7 +123,7 @@ class Backend:
         }
         """Quotas by `Method.waits`, so that waiting lock calls cannot starve the unlock call."""
         self._message_bytes_max = self.options.message_bytes_max
-        self._clock = Clock(node, self.store)
+        self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
         self.guard = Guard(self.group, self.store, self.now, options.token_seconds)
 

@@ -16,7 +16,7 @@ from replog.kv.auth import ROOT
 from replog.kv.commands import TO_THE_END, Delete, Operation, Put, Range, Transaction
 from replog.kv.etcd import errors
 from replog.kv.etcd.methods import Call
-from replog.kv.leases import Lease
+from replog.kv.leases import StoredLease
 from replog.kv.store import KeyValueStore
 from replog.net.streams import Refused
 from replog.node.group import Group
@@ -163,7 +163,7 @@ class Guard:
                 self._checked.clear()
             self._checked[user, lease] = store.auth.revision, store.revision
 
-    def _unchecked(self, user: str, lease: Lease) -> Iterable[bytes]:
+    def _unchecked(self, user: str, lease: StoredLease) -> Iterable[bytes]:
         """The keys that were written since the last check, or all if that is less work."""
         store = self._store
         auth_revision, revision = self._checked.get((user, lease.lease), (0, 0))

@@ -29,7 +29,7 @@ from typing import BinaryIO, Final
 
 from replog.errors import SnapshotDamaged
 from replog.kv.commands import InvalidCommand, Item
-from replog.kv.versions import KeySpace, Version, Versions
+from replog.kv.versions import KeySpace, MemoryVersions, Version
 from replog.kv.versions.version import mark_of
 from replog.types import CommandError, Index
 
@@ -119,7 +119,7 @@ def _put(versions: KeySpace, replaced: Version | None, item: Item) -> None:
         versions.sum -= mark_of(replaced)
 
 
-def read_snapshot(source: BinaryIO) -> tuple[Index, Versions]:
+def read_snapshot(source: BinaryIO) -> tuple[Index, MemoryVersions]:
     """The index of the last command and the keys, from the body after its magic.
 
     Raises `SnapshotDamaged`.
@@ -130,7 +130,7 @@ def read_snapshot(source: BinaryIO) -> tuple[Index, Versions]:
     items = [_read_item(source, applied_index) for _ in range(count)]
     if source.read(1):
         raise SnapshotDamaged(f"key-value snapshot of format 1 has trailing bytes after its {count} items")
-    versions = Versions()
+    versions = MemoryVersions()
     versions.restore(_by_revision(items), applied_index, applied_index, 0)
     if len(versions) != count:
         raise SnapshotDamaged(f"key-value snapshot of format 1 has {count} items, but {len(versions)} distinct keys")

@@ -31,7 +31,7 @@ from replog.kv.mirror.reading import (
     read_all,
     read_leases,
 )
-from replog.kv.mirror.targets import Target
+from replog.kv.mirror.targets import CopyTarget
 
 _LOOK_SECONDS: Final = 0.2
 FOLLOWING: Final = "following, at revision"
@@ -58,7 +58,7 @@ class Copied:
 
 
 class Copying:
-    def __init__(self, source: EtcdClient, target: EtcdClient, into: Target, say: Say) -> None:
+    def __init__(self, source: EtcdClient, target: EtcdClient, into: CopyTarget, say: Say) -> None:
         """`into` writes to `target`."""
         self._source = source
         self._target = target

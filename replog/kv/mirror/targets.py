@@ -28,7 +28,7 @@ _ITEM_BYTES: Final = 64
 _by_revision = attrgetter("revision")
 
 
-class Target(Protocol):
+class CopyTarget(Protocol):
     """The destination of a copy. Invariant: what is written is what the source had at a
     revision.
     """

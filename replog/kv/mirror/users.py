@@ -15,7 +15,7 @@ from replog.rpc.etcd import api_pb2 as pb
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Users:
+class UserCopy:
     users: list[str]
     """Newly created users have random passwords."""
     roles: list[str]
@@ -28,7 +28,7 @@ class Users:
     """
 
 
-async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
+async def copy_users(source: EtcdClient, target: EtcdClient) -> UserCopy:
     """Copy all users and roles to the target, with exactly the permissions of the source.
 
     Raises `EtcdRefused` if the client may not read or change them.
@@ -44,7 +44,7 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> Users:
     is_enabled = source.is_known
     with suppress(EtcdRefused):  # etcd 3.4 has no such method
         is_enabled = (await source.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
-    return Users(
+    return UserCopy(
         users=users,
         roles=roles,
         is_enabled=is_enabled,

@@ -1,6 +1,7 @@
 """The multi-version (MVCC) key space: every version of every key since the last compaction.
 
-`KeySpace` is the interface of a storage engine. The memory engine, `Versions`, looks like this::
+`KeySpace` is the interface of a storage engine. The memory engine, `MemoryVersions`, looks like
+this::
 
     log     a1 b1 a2 c1 b- a3     versions in revision order; b- is a deletion (tombstone)
     newest  a -> a3, b -> b-, c -> c1
@@ -23,26 +24,26 @@ Only range reads need the keys in order, so new keys wait in `fresh` until one n
 Large deletions (`removal`), history reads (`past`) and range scans (`scans`) are incremental too.
 """
 
-from replog.kv.versions.keyspace import KEPT_MS, FrozenVersions, History, KeySpace
+from replog.kv.versions.keyspace import KEPT_MS, CompactionPolicy, FrozenVersions, KeySpace
 from replog.kv.versions.past import Cursor, all_at, written_to, written_to_in_steps
 from replog.kv.versions.removal import LARGE_MIN, Removal
 from replog.kv.versions.scans import count_at, count_past, scan, with_values, written_between
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
-from replog.kv.versions.versions import Frozen, Versions
+from replog.kv.versions.versions import Frozen, MemoryVersions
 
 __all__ = [
     "KEPT_MS",
     "LARGE_MIN",
     "MARK_MASK",
     "VERSION_BYTES",
+    "CompactionPolicy",
     "Cursor",
     "Frozen",
     "FrozenVersions",
-    "History",
     "KeySpace",
+    "MemoryVersions",
     "Removal",
     "Version",
-    "Versions",
     "all_at",
     "count_at",
     "count_past",

@@ -1,7 +1,8 @@
 """`KeySpace`: the interface of a storage engine, and the compaction schedule that engines share.
 
-`replog.kv.versions.versions.Versions` implements it in memory, and `replog.kv.disk` on disk. Nodes
-with different engines form one cluster, so whatever affects a result or the digest must be equal.
+`replog.kv.versions.versions.MemoryVersions` implements it in memory, and `replog.kv.disk` on disk.
+Nodes with different engines form one cluster, so whatever affects a result or the digest must be
+equal.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _COUNTED_MAX: Final = 256
 """This many clients can page through old revisions without evicting each other's counts."""
 
 
-class History(Struct, array_like=True):
+class CompactionPolicy(Struct, array_like=True):
     """Tracks the volume of writes and decides when to compact.
 
     It remembers one checkpoint. Once half of a limit has been written since then, the store
@@ -55,8 +56,8 @@ class History(Struct, array_like=True):
         forgotten, self.middle_revision, self.middle_bytes = self.middle_revision, revision, self.written_bytes
         return forgotten
 
-    def copy(self) -> History:
-        return History(*astuple(self))
+    def copy(self) -> CompactionPolicy:
+        return CompactionPolicy(*astuple(self))
 
 
 def _ignore(_: Iterable[Version]) -> None:

@@ -1,4 +1,4 @@
-"""`Versions`: the MVCC key space in memory. The package docstring explains the design."""
+"""`MemoryVersions`: the MVCC key space in memory. The package docstring explains the design."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def steps(start: int, end: int, step: int) -> Iterator[tuple[int, int]]:
 
 
 class Frozen:
-    """The versions as they were at `Versions.freeze`. May be read in another thread."""
+    """The versions as they were at `MemoryVersions.freeze`. May be read in another thread."""
 
     def __init__(self, log: list[Version], marks: array[int], count: int, removals: Iterable[Removal]) -> None:
         self._log = log
@@ -146,7 +146,7 @@ class Frozen:
             begin = place + sum(map(len, blocks))
 
 
-class Versions(KeySpace):
+class MemoryVersions(KeySpace):
     """The memory engine."""
 
     newest: dict[bytes, Version]

@@ -18,7 +18,7 @@ from replog.net import streams
 from replog.net.graceful_close import peer_has_closed
 from replog.net.http2 import wire
 from replog.net.http2.headers import HEADERS_BYTES_MAX
-from replog.net.http2.wire import FRAME_BYTES_FIRST, Code, ConnectionFault, frame
+from replog.net.http2.wire import FRAME_BYTES_FIRST, ConnectionFault, ErrorCode, frame
 from replog.net.streams import Refused
 
 KEEPALIVE_SECONDS: Final = 2.0
@@ -121,7 +121,7 @@ class GrpcConnection(asyncio.Protocol):
         finally:
             self._used_at = self._loop.time()
             if self._calls.pop(number, None) is not None:  # the stream is still open
-                self._send(wire.RST_STREAM, 0, number, wire.U32.pack(Code.CANCEL))
+                self._send(wire.RST_STREAM, 0, number, wire.U32.pack(ErrorCode.CANCEL))
             if self._is_draining:
                 self.drain()
 
@@ -177,7 +177,7 @@ class GrpcConnection(asyncio.Protocol):
                 high, low, kind, flags, number = wire.HEAD.unpack_from(received)
                 length = high << 8 | low
                 if length > FRAME_BYTES_FIRST or (kind != wire.SETTINGS and not self._ready.is_set()):
-                    raise ConnectionFault(Code.PROTOCOL_ERROR, "unexpected frame")  # noqa: TRY301 - handled like the others
+                    raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "unexpected frame")  # noqa: TRY301 - handled like the others
                 end = wire.HEAD_BYTES + length
                 if len(received) < end:
                     return
@@ -211,7 +211,7 @@ class GrpcConnection(asyncio.Protocol):
                 self.drain()
             case wire.RST_STREAM if number in self._calls:
                 text = f"the server reset the stream with error code {_u31(payload)}"
-                is_refused = _u31(payload) == Code.REFUSED_STREAM
+                is_refused = _u31(payload) == ErrorCode.REFUSED_STREAM
                 self._calls.pop(number).fail(NotProcessed(text) if is_refused else Refused(streams.UNAVAILABLE, text))
             case wire.DATA:
                 self._on_data(flags, number, payload)
@@ -237,7 +237,7 @@ class GrpcConnection(asyncio.Protocol):
                 payload = wire.without_priority(number, payload)
         self._block += payload
         if len(self._block) > HEADERS_BYTES_MAX:
-            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, "header block too large")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
         if not flags & wire.END_HEADERS:
             return
         fields, self._block = dict(self._decoder.decode(self._block, raw=True)), b""

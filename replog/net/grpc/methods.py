@@ -13,9 +13,9 @@ from replog.net.grpc.unary import Answer, PartialCall, Refusal, SmallCall, statu
 from replog.net.http1 import Handle
 from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.net.http2.fast_path import MakeSmall
-from replog.net.http2.headers import Head
+from replog.net.http2.headers import RequestHead
 from replog.net.http2.pages import PageRequest
-from replog.net.http2.streams import Receiver, Stream
+from replog.net.http2.streams import Http2Stream, Receiver
 from replog.security.callers import Caller
 
 REFUSAL_SECONDS_MAX: Final = 0.1
@@ -49,7 +49,7 @@ class GrpcMethods:
         self._message_bytes_max = message_bytes_max
         self._refusal = refusal
 
-    def serve(self, stream: Stream) -> Receiver:
+    def serve(self, stream: Http2Stream) -> Receiver:
         """Create the receiver for a new stream."""
         head = stream.head
         if not _is_grpc(head.fields.get("content-type", "")):
@@ -73,7 +73,7 @@ class GrpcMethods:
             stream, status_block(streams.UNIMPLEMENTED, f"unknown method {head.path[:100]}", with_head=True)
         )
 
-    def find_small(self, head: Head) -> MakeSmall | None:
+    def find_small(self, head: RequestHead) -> MakeSmall | None:
         """The fast-path handler for `head`, or None if it needs `serve`."""
         if head.method != "POST" or "origin" in head.fields:
             return None
@@ -90,7 +90,7 @@ class _Refused:
 
     is_streaming = False
 
-    def __init__(self, stream: Stream, block: bytes) -> None:
+    def __init__(self, stream: Http2Stream, block: bytes) -> None:
         self._stream = stream
         self._block = block
         self._timer = asyncio.get_running_loop().call_later(REFUSAL_SECONDS_MAX, self.end)

@@ -9,7 +9,7 @@ from typing import Final
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, Messages
 from replog.net.grpc.status import HEAD, seconds_of, status_block
-from replog.net.http2.streams import Stream
+from replog.net.http2.streams import Http2Stream
 from replog.net.streams import Refused, StreamBroken, drop_traceback
 from replog.text.loggers import named_logger
 
@@ -29,7 +29,7 @@ class StreamingCall:
 
     is_streaming = True
 
-    def __init__(self, stream: Stream, converse: Converse, message_bytes_max: int) -> None:
+    def __init__(self, stream: Http2Stream, converse: Converse, message_bytes_max: int) -> None:
         self.peer = stream.peer
         self.caller = stream.caller
         self.fields = stream.head.fields

@@ -10,8 +10,8 @@ from replog.net import streams
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
 from replog.net.http2.fast_path import ResponseTemplate, SmallRequest
-from replog.net.http2.headers import Head
-from replog.net.http2.streams import Stream
+from replog.net.http2.headers import RequestHead
+from replog.net.http2.streams import Http2Stream
 from replog.net.streams import Refused
 from replog.security.callers import Caller
 from replog.text.loggers import named_logger
@@ -32,12 +32,12 @@ class UnaryCall(Protocol):
     """Called if the client cancels the call."""
 
     @property
-    def stream(self) -> Stream | SmallRequest:
+    def stream(self) -> Http2Stream | SmallRequest:
         """What is known of the request."""
         ...
 
     @property
-    def head(self) -> Head:
+    def head(self) -> RequestHead:
         """That of `stream`."""
         ...
 
@@ -108,7 +108,7 @@ class SmallCall(SmallRequest):
             _send_parts(self._as_stream(), parts)
 
 
-def _send_parts(stream: Stream, parts: Sequence[bytes]) -> None:
+def _send_parts(stream: Http2Stream, parts: Sequence[bytes]) -> None:
     stream.begin(HEAD)
     for part in (PREFIX.pack(0, sum(map(len, parts))), *parts):
         stream.write(part)
@@ -132,7 +132,7 @@ class PartialCall:
 
     is_streaming = False
 
-    def __init__(self, stream: Stream, answer: Answer, message_bytes_max: int) -> None:
+    def __init__(self, stream: Http2Stream, answer: Answer, message_bytes_max: int) -> None:
         self.stream = stream
         self.is_over = False
         self.on_cancelled: Callable[[], None] | None = None
@@ -143,7 +143,7 @@ class PartialCall:
         """Created only if the request does not arrive in one frame."""
 
     @property
-    def head(self) -> Head:
+    def head(self) -> RequestHead:
         return self.stream.head
 
     def reply(self, message: bytes) -> None:

@@ -23,10 +23,17 @@ from replog.errors import Busy
 from replog.net.graceful_close import close_gracefully
 from replog.net.http2 import wire
 from replog.net.http2.fast_path import FindSmall, MakeSmall, SmallRequest
-from replog.net.http2.headers import HEADERS_BYTES_MAX, NO_TABLE, TABLE_BYTES_FIRST, BadHeaders, Head, HeaderReader
+from replog.net.http2.headers import (
+    HEADERS_BYTES_MAX,
+    NO_TABLE,
+    TABLE_BYTES_FIRST,
+    BadHeaders,
+    HeaderReader,
+    RequestHead,
+)
 from replog.net.http2.limits import STREAMS_MAX, FloodBudget, StreamLimit
-from replog.net.http2.streams import STREAM_WINDOW, Serve, Stream, StreamIds
-from replog.net.http2.wire import PREFACE, Code, ConnectionFault, StreamFault, frame
+from replog.net.http2.streams import STREAM_WINDOW, Http2Stream, Serve, StreamIds
+from replog.net.http2.wire import PREFACE, ConnectionFault, ErrorCode, StreamFault, frame
 from replog.net.progress import SendProgress
 from replog.net.scheduling import SHORT_BYTES_MAX
 from replog.net.slots import ConnectionSlot
@@ -116,13 +123,13 @@ class Http2(asyncio.Protocol):
         """The client's window for the connection. Each stream has its own as well."""
         self.stream_window = wire.WINDOW_FIRST
         """The client's initial window for a new stream."""
-        self.streams: dict[int, Stream | SmallRequest] = {}
+        self.streams: dict[int, Http2Stream | SmallRequest] = {}
         """Open streams, by id."""
         self._ids = StreamIds()
         self._receive_window = CONNECTION_WINDOW
         self._consumed_bytes = 0
         """Consumed, but not yet returned to the client in a WINDOW_UPDATE."""
-        self._sendable: dict[Stream, None] = {}
+        self._sendable: dict[Http2Stream, None] = {}
         """Streams with queued data and an open window, in round-robin order."""
         self._is_send_scheduled = False
         self.floods = FloodBudget()
@@ -138,7 +145,7 @@ class Http2(asyncio.Protocol):
         self.frame_bytes_max = wire.FRAME_BYTES_FIRST
         self._serve = serve
         self._find_small = find_small
-        self._last_small: tuple[bytes, MakeSmall, Head, str] | None = None
+        self._last_small: tuple[bytes, MakeSmall, RequestHead, str] | None = None
         """The latest fast-path header block and its meaning. Most clients repeat it."""
         self._reader = HeaderReader()
         self._stream_limit = StreamLimit(slot)
@@ -185,7 +192,7 @@ class Http2(asyncio.Protocol):
         streams, self.streams = self.streams, {}
         for stream in streams.values():
             stream.unconsumed()
-            stream.gone(Code.CANCEL)
+            stream.gone(ErrorCode.CANCEL)
 
     def pause_writing(self) -> None:
         self.is_blocked = True
@@ -223,7 +230,7 @@ class Http2(asyncio.Protocol):
             return
         except Exception:
             logger.exception("%s: internal error; closed an HTTP/2 connection", self.slot.peer)
-            self.end(Code.INTERNAL_ERROR, "internal error")
+            self.end(ErrorCode.INTERNAL_ERROR, "internal error")
             return
         if self.transport is None:
             return
@@ -238,7 +245,7 @@ class Http2(asyncio.Protocol):
         at, size = 0, len(data)
         if not self._has_preface:
             if data[: len(PREFACE)] != PREFACE:
-                raise ConnectionFault(Code.PROTOCOL_ERROR, "invalid HTTP/2 connection preface")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface")
             self._has_preface = True
             at = len(PREFACE)
         clock, unpack = self._loop.time, wire.HEAD.unpack_from
@@ -265,7 +272,7 @@ class Http2(asyncio.Protocol):
             length = high << 8 | low
             if length > FRAME_BYTES_MAX:
                 raise ConnectionFault(
-                    Code.FRAME_SIZE_ERROR, f"frame too large: {length} bytes, at most {FRAME_BYTES_MAX}"
+                    ErrorCode.FRAME_SIZE_ERROR, f"frame too large: {length} bytes, at most {FRAME_BYTES_MAX}"
                 )
             begin = at + wire.HEAD_BYTES
             if begin + length > size:
@@ -326,7 +333,7 @@ class Http2(asyncio.Protocol):
             try:
                 self.slot.grow(change)
             except Busy as busy:
-                self.end(Code.ENHANCE_YOUR_CALM, str(busy))
+                self.end(ErrorCode.ENHANCE_YOUR_CALM, str(busy))
             else:
                 self._counted_bytes += change
 
@@ -335,9 +342,9 @@ class Http2(asyncio.Protocol):
     def _on_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         block = self._block
         if block is not None and (kind != wire.CONTINUATION or stream != block[0]):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "expected a CONTINUATION frame")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "expected a CONTINUATION frame")
         if not self._has_settings and (kind != wire.SETTINGS or flags & wire.ACK):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "the first frame must be SETTINGS")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame must be SETTINGS")
         match kind:
             case wire.DATA:
                 self._on_data(flags, stream, payload)
@@ -350,12 +357,12 @@ class Http2(asyncio.Protocol):
             case wire.SETTINGS:
                 self._on_settings(flags, stream, payload)
             case wire.PUSH_PROMISE:
-                raise ConnectionFault(Code.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
             case wire.PING:
                 self._on_ping(flags, stream, payload)
             case wire.GOAWAY:
                 if stream:
-                    raise ConnectionFault(Code.PROTOCOL_ERROR, "GOAWAY must be on stream 0")
+                    raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "GOAWAY must be on stream 0")
                 self.drain()
             case wire.WINDOW_UPDATE:
                 self._on_window_update(stream, payload)
@@ -366,7 +373,7 @@ class Http2(asyncio.Protocol):
 
     def _on_headers(self, flags: int, stream: int, payload: bytes) -> None:
         if not stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "HEADERS on stream 0")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
         if flags & (wire.PADDED | wire.HAS_PRIORITY):
             payload = wire.without_padding(flags, payload)
             if flags & wire.HAS_PRIORITY:
@@ -378,12 +385,12 @@ class Http2(asyncio.Protocol):
 
     def _on_continuation(self, flags: int, stream: int, payload: bytes) -> None:
         if self._block is None:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "CONTINUATION without a header block")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without a header block")
         _, first_flags, block = self._block
         block += payload
         self.floods.charge()
         if len(block) > _BLOCK_BYTES_MAX:
-            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
         if flags & wire.END_HEADERS:
             self._block = None
             self._on_block(first_flags, stream, bytes(block))
@@ -391,7 +398,7 @@ class Http2(asyncio.Protocol):
     def _on_block(self, flags: int, number: int, block: bytes) -> None:
         """Handle a complete header block: a new request, or the trailers of an open one."""
         if len(block) > _BLOCK_BYTES_MAX:
-            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
         try:
             if number >= self._ids.next and number & 1:
                 self._begin(flags, number, block)
@@ -399,19 +406,19 @@ class Http2(asyncio.Protocol):
             stream = self.streams.get(number)
             if isinstance(stream, SmallRequest) and not stream.is_received:
                 stream = self.as_stream(stream)
-            if isinstance(stream, Stream) and not stream.is_received:
+            if isinstance(stream, Http2Stream) and not stream.is_received:
                 self._reader.trailers(block)
                 if not flags & wire.END_STREAM:
-                    raise StreamFault(number, Code.PROTOCOL_ERROR, "trailers without END_STREAM")
+                    raise StreamFault(number, ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
                 stream.receive_end()
                 return
             self._reader.skip(block)
         except BadHeaders as error:
-            if error.code is Code.ENHANCE_YOUR_CALM:
+            if error.code is ErrorCode.ENHANCE_YOUR_CALM:
                 self.slot.refused("HTTP/2", str(error))
             raise StreamFault(number, error.code, str(error)) from None
         except HPACKError as error:
-            raise ConnectionFault(Code.COMPRESSION_ERROR, f"{type(error).__name__}: {error}") from None
+            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"{type(error).__name__}: {error}") from None
         self._check_late_frame(number, "headers")
 
     def _begin(self, flags: int, number: int, block: bytes) -> None:
@@ -419,7 +426,7 @@ class Http2(asyncio.Protocol):
         head, timeout = self._reader.request(block)
         if len(self.streams) >= self._stream_limit.streams:
             self._stream_limit.grow(number)
-        stream = Stream(self, number, head, timeout)
+        stream = Http2Stream(self, number, head, timeout)
         if not self.streams:
             self.slot.hold()
             self._start_keepalive()
@@ -467,7 +474,7 @@ class Http2(asyncio.Protocol):
         self.consumed(taken)
         return at
 
-    def _match_small(self, block: bytes) -> tuple[bytes, MakeSmall, Head, str] | None:
+    def _match_small(self, block: bytes) -> tuple[bytes, MakeSmall, RequestHead, str] | None:
         """Update and return `_last_small` if this header block qualifies for the fast path."""
         known = self._reader.known(block)
         if known is None or self._find_small is None:
@@ -478,9 +485,9 @@ class Http2(asyncio.Protocol):
         self._last_small = block, make, *known
         return self._last_small
 
-    def as_stream(self, request: SmallRequest) -> Stream:
+    def as_stream(self, request: SmallRequest) -> Http2Stream:
         """Move `request` off the fast path, and create its receiver."""
-        stream = Stream(self, request.number, request.head, request.timeout)
+        stream = Http2Stream(self, request.number, request.head, request.timeout)
         stream.window, stream.opened_at = request.window, request.opened_at
         self.streams[stream.number] = stream
         stream.receiver = self._serve(stream)
@@ -488,17 +495,17 @@ class Http2(asyncio.Protocol):
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
         if not number:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "DATA on stream 0")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "DATA on stream 0")
         size = len(payload)
         if flags & wire.PADDED:
             payload = wire.without_padding(flags, payload)
         self._receive_window -= size
         if self._receive_window < 0:
-            raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "DATA exceeds the connection's flow control window")
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the connection's flow control window")
         stream = self.streams.get(number)
         if isinstance(stream, SmallRequest) and not stream.is_received:
             stream = self.as_stream(stream)
-        if not isinstance(stream, Stream) or stream.is_received:
+        if not isinstance(stream, Http2Stream) or stream.is_received:
             self.consumed(size)
             self._check_late_frame(number, "data")
             return
@@ -514,19 +521,19 @@ class Http2(asyncio.Protocol):
     def _check_late_frame(self, number: int, what: str) -> None:
         """Raise unless `what` arrived on a closed stream through no fault of the client."""
         if number in self.streams:
-            raise StreamFault(number, Code.STREAM_CLOSED, f"{what} after the end of the request")
+            raise StreamFault(number, ErrorCode.STREAM_CLOSED, f"{what} after the end of the request")
         self._ids.check_late_frame(number, what)
         self.floods.charge()
 
     def _on_priority(self, stream: int, payload: bytes) -> None:
         """Validate and ignore a PRIORITY frame."""
         if not stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "PRIORITY on stream 0")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
         self.floods.charge()
         if len(payload) != 5:
-            code, text = Code.FRAME_SIZE_ERROR, "PRIORITY must have 5 bytes"
+            code, text = ErrorCode.FRAME_SIZE_ERROR, "PRIORITY must have 5 bytes"
         elif wire.U32.unpack_from(payload)[0] & wire.STREAM_MASK == stream:
-            code, text = Code.PROTOCOL_ERROR, "stream depends on itself"
+            code, text = ErrorCode.PROTOCOL_ERROR, "stream depends on itself"
         else:
             return
         if self._ids.is_idle(stream):
@@ -535,9 +542,9 @@ class Http2(asyncio.Protocol):
 
     def _on_reset(self, number: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "RST_STREAM must have 4 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM must have 4 bytes")
         if self._ids.is_idle(number):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"RST_STREAM on idle stream {number}")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {number}")
         stream = self.streams.get(number)
         if stream is None or self.read_at - stream.opened_at < _RAPID_RESET_SECONDS:
             self.floods.charge()
@@ -548,12 +555,12 @@ class Http2(asyncio.Protocol):
 
     def _on_settings(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "SETTINGS must be on stream 0")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "SETTINGS must be on stream 0")
         if self._has_settings:
             self.floods.charge(_SETTINGS_COST)
         if flags & wire.ACK:
             if payload:
-                raise ConnectionFault(Code.FRAME_SIZE_ERROR, "a SETTINGS acknowledgement must be empty")
+                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a SETTINGS acknowledgement must be empty")
             self._reader.settings_acknowledged()
             return
         wanted = wire.read_settings(payload)
@@ -573,9 +580,9 @@ class Http2(asyncio.Protocol):
 
     def _on_ping(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, "PING must be on stream 0")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PING must be on stream 0")
         if len(payload) != 8:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "PING must have 8 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "PING must have 8 bytes")
         self.floods.charge_ping()
         if not flags & wire.ACK:
             self.send(frame(wire.PING, wire.ACK, 0, payload))
@@ -584,14 +591,14 @@ class Http2(asyncio.Protocol):
 
     def _on_window_update(self, number: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(Code.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
         if number and self._ids.is_idle(number):
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {number}")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {number}")
         more = wire.U32.unpack(payload)[0] & wire.STREAM_MASK
         stream = self.streams.get(number)
         before = stream.window if stream is not None else 0 if number else self.send_window
         if not more or before + more > wire.WINDOW_MAX:
-            code = Code.FLOW_CONTROL_ERROR if more else Code.PROTOCOL_ERROR
+            code = ErrorCode.FLOW_CONTROL_ERROR if more else ErrorCode.PROTOCOL_ERROR
             text = f"a window of {before} bytes cannot grow by {more}"
             raise StreamFault(number, code, text) if number else ConnectionFault(code, text)
         if not number:
@@ -606,7 +613,7 @@ class Http2(asyncio.Protocol):
         for stream in self.streams.values():
             stream.window += more
             if stream.window > wire.WINDOW_MAX:
-                raise ConnectionFault(Code.FLOW_CONTROL_ERROR, "stream window overflow")
+                raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "stream window overflow")
             self._mark_sendable(stream)
         self._send_queued()
 
@@ -618,13 +625,13 @@ class Http2(asyncio.Protocol):
             self._receive_window += self._consumed_bytes
             self._consumed_bytes = 0
 
-    def send_for(self, stream: Stream | SmallRequest) -> None:
+    def send_for(self, stream: Http2Stream | SmallRequest) -> None:
         """Schedule the queued data of `stream`."""
         self._mark_sendable(stream)
         self._send_queued()
 
-    def _mark_sendable(self, stream: Stream | SmallRequest) -> None:
-        if isinstance(stream, Stream) and stream.can_send():
+    def _mark_sendable(self, stream: Http2Stream | SmallRequest) -> None:
+        if isinstance(stream, Http2Stream) and stream.can_send():
             self._sendable[stream] = None
 
     def _send_queued(self) -> None:
@@ -696,7 +703,7 @@ class Http2(asyncio.Protocol):
 
     # -- for streams ------------------------------------------------------------------------------
 
-    def forget(self, stream: Stream | SmallRequest) -> None:
+    def forget(self, stream: Http2Stream | SmallRequest) -> None:
         """Remove a stream that is closed in both directions or was reset."""
         if self.streams.pop(stream.number, None) is None:
             return
@@ -723,14 +730,14 @@ class Http2(asyncio.Protocol):
         self.slot.release()
         self._stream_limit.give_back()
         if self._is_draining:
-            self.end(Code.NO_ERROR, "")
+            self.end(ErrorCode.NO_ERROR, "")
 
     def _on_stream_fault(self, fault: StreamFault) -> None:
         self.reset(fault.stream, fault.code)
-        if fault.code is not Code.REFUSED_STREAM:
+        if fault.code is not ErrorCode.REFUSED_STREAM:
             self.floods.charge()  # a provoked reset costs as much as a rapid reset
 
-    def reset(self, number: int, code: Code) -> None:
+    def reset(self, number: int, code: ErrorCode) -> None:
         """Reset a stream from the server's side."""
         self.send(frame(wire.RST_STREAM, 0, number, wire.U32.pack(code)))
         self._ids.was_reset(number, by_us=True)
@@ -779,16 +786,16 @@ class Http2(asyncio.Protocol):
         if not self._is_draining and self.transport is not None:
             self._is_draining, self._last_accepted = True, self._ids.last
             self._stream_limit.end()
-            self.send(self._goaway(Code.NO_ERROR, ""))
+            self.send(self._goaway(ErrorCode.NO_ERROR, ""))
             if not self.streams:
-                self.end(Code.NO_ERROR, "")
+                self.end(ErrorCode.NO_ERROR, "")
 
-    def _goaway(self, code: Code, text: str) -> bytes:
+    def _goaway(self, code: ErrorCode, text: str) -> bytes:
         told = text.encode("utf-8", "replace")[:200]
         last = self._last_accepted if self._is_draining else self._ids.last
         return frame(wire.GOAWAY, 0, 0, wire.U32.pack(last) + wire.U32.pack(code) + told)
 
-    def end(self, code: Code, text: str) -> None:
+    def end(self, code: ErrorCode, text: str) -> None:
         """Close the connection after flushing. An error is reported in a GOAWAY first."""
         transport = self.transport
         if transport is None:

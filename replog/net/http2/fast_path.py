@@ -1,7 +1,7 @@
 """The fast path for requests whose body and response each fit in one frame.
 
-Most calls do. So a request starts as a `SmallRequest`, without the queues of a `Stream`, and is
-converted to one only if needed.
+Most calls do. So a request starts as a `SmallRequest`, without the queues of a `Http2Stream`, and
+is converted to one only if needed.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Any, ClassVar, Protocol
 from msgspec import Struct
 
 from replog.net.http2 import wire
-from replog.net.http2.headers import Head
-from replog.net.http2.streams import NOBODY, Stream, StreamHost
+from replog.net.http2.headers import RequestHead
+from replog.net.http2.streams import NOBODY, Http2Stream, StreamHost
 from replog.security.callers import Caller
 
 _SIZES_MAX = 4096
@@ -22,9 +22,9 @@ _SIZES_MAX = 4096
 class FastPathConnection(StreamHost, Protocol):
     """What a `SmallRequest` needs of its connection."""
 
-    streams: dict[int, Stream | SmallRequest]
+    streams: dict[int, Http2Stream | SmallRequest]
 
-    def as_stream(self, request: SmallRequest) -> Stream: ...
+    def as_stream(self, request: SmallRequest) -> Http2Stream: ...
     def end_small(self, number: int, frames: bytes) -> None: ...
 
 
@@ -59,24 +59,24 @@ class ResponseTemplate:
 
 
 def _frame_begins(size: int, kind: int, flags: int) -> bytes:
-    return (size & 0xFFFFFF).to_bytes(3) + bytes((kind, flags))  # a larger answer needs a `Stream`
+    return (size & 0xFFFFFF).to_bytes(3) + bytes((kind, flags))  # a larger answer needs a `Http2Stream`
 
 
 class SmallRequest(Struct, eq=False):
-    """Stands in for a `Stream` until the request is answered or leaves the fast path."""
+    """Stands in for a `Http2Stream` until the request is answered or leaves the fast path."""
 
     envelope: ClassVar[ResponseTemplate]
     method: Any
     """The handler, for the subclass to interpret."""
     connection: FastPathConnection
     number: int
-    head: Head
+    head: RequestHead
     timeout: str
-    """As `Stream.timeout`."""
+    """As `Http2Stream.timeout`."""
     window: int
-    """As `Stream.window`."""
+    """As `Http2Stream.window`."""
     opened_at: float
-    """As `Stream.opened_at`."""
+    """As `Http2Stream.opened_at`."""
     is_received: bool = False
     """The body has arrived, and `take` has accepted it."""
     is_sent: bool = False
@@ -94,11 +94,11 @@ class SmallRequest(Struct, eq=False):
         return self.connection.slot.caller
 
     def take(self, data: bytes, begin: int, end: int) -> bool:
-        """Handle the complete body `data[begin:end]`. Returns False if it needs a `Stream`."""
+        """Handle the complete body `data[begin:end]`. Returns False if it needs a `Http2Stream`."""
         raise NotImplementedError
 
     def reply(self, message: bytes) -> None:
-        """As `Stream.answer`."""
+        """As `Http2Stream.answer`."""
         if self.is_sent:
             return
         self.is_sent = True
@@ -118,22 +118,22 @@ class SmallRequest(Struct, eq=False):
         )
 
     def refuse(self, head: bytes) -> None:
-        """As `Stream.refuse`."""
+        """As `Http2Stream.refuse`."""
         if not self.is_sent:
             self.is_sent = True
             self._as_stream().refuse(head)
 
-    def _as_stream(self) -> Stream:
-        """Replace this request with a `Stream`, for a response that needs flow control."""
+    def _as_stream(self) -> Http2Stream:
+        """Replace this request with a `Http2Stream`, for a response that needs flow control."""
         connection = self.connection
-        stream = Stream(connection, self.number, self.head, self.timeout)
+        stream = Http2Stream(connection, self.number, self.head, self.timeout)
         stream.window, stream.opened_at = self.window, self.opened_at
         stream.is_received = True
         stream.receiver = NOBODY
         connection.streams[self.number] = stream
         return stream
 
-    # -- called by the connection, as on a `Stream` -----------------------------------------------
+    # -- called by the connection, as on a `Http2Stream` -----------------------------------------------
 
     def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
         if not self.is_sent:
@@ -145,12 +145,12 @@ class SmallRequest(Struct, eq=False):
         return 0
 
     def check_stall(self, checks_max: int, *, is_busy: bool, is_sending: bool) -> None:
-        """A request whose body is late becomes a `Stream`, and is checked as one."""
+        """A request whose body is late becomes a `Http2Stream`, and is checked as one."""
         if not self.is_received:
             self.connection.as_stream(self).check_stall(checks_max, is_busy=is_busy, is_sending=is_sending)
 
 
 MakeSmall = tuple[type[SmallRequest], Any]
 """The class of a request, and its `method`."""
-FindSmall = Callable[[Head], MakeSmall | None]
+FindSmall = Callable[[RequestHead], MakeSmall | None]
 """Selects the fast path for a request's headers, or returns None."""

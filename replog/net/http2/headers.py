@@ -24,7 +24,7 @@ from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
 
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 
 HEADERS_BYTES_MAX: Final = 16 * 1024
 """Of all names and values of a request, with 32 bytes for each pair (RFC 9113, section 6.5.2)."""
@@ -46,13 +46,13 @@ _MANY_TABLE_SIZES: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x
 class BadHeaders(Exception):
     """The block is valid HPACK, but not a valid request (RFC 9113, section 8)."""
 
-    def __init__(self, text: str, code: Code = Code.PROTOCOL_ERROR) -> None:
+    def __init__(self, text: str, code: ErrorCode = ErrorCode.PROTOCOL_ERROR) -> None:
         super().__init__(text)
         self.code = code
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Head:
+class RequestHead:
     """The decoded headers of a request."""
 
     method: str = ""
@@ -90,7 +90,7 @@ class HeaderReader:
         if self._has_table and self._is_acknowledged and _is_size_update(block):
             self._drop_table()
 
-    def known(self, block: bytes) -> tuple[Head, str] | None:
+    def known(self, block: bytes) -> tuple[RequestHead, str] | None:
         """Like `request`, but only from the cache. Returns None on a miss."""
         head = _remembered.get((block, None if self._has_table else b""))
         if head is not None:
@@ -101,7 +101,7 @@ class HeaderReader:
         head = _remembered.get((front, rest))
         return (head, timeout or head.fields.get(_TIMEOUT, "")) if head is not None else None
 
-    def request(self, block: bytes) -> tuple[Head, str]:
+    def request(self, block: bytes) -> tuple[RequestHead, str]:
         """The request's head and its ``grpc-timeout``, empty where it has none.
 
         Raises `BadHeaders`.
@@ -126,7 +126,7 @@ class HeaderReader:
             _remember((front, rest), head)
         return head, timeout or head.fields.get(_TIMEOUT, "")
 
-    def _request_with_table(self, block: bytes) -> tuple[Head, str]:
+    def _request_with_table(self, block: bytes) -> tuple[RequestHead, str]:
         table = self._decoder.header_table
         was_unused = not table.dynamic_entries and table.maxsize == TABLE_BYTES_FIRST
         head = validate(self._decode(block))
@@ -152,13 +152,13 @@ class HeaderReader:
         if len(block) > HEADERS_BYTES_MAX:
             if decoder.header_table_size:  # the skipped part might update the table
                 raise OversizedHeaderListError(f"header block too large: {len(block)} bytes")
-            raise BadHeaders(f"header block too large: {len(block)} bytes", Code.ENHANCE_YOUR_CALM)
+            raise BadHeaders(f"header block too large: {len(block)} bytes", ErrorCode.ENHANCE_YOUR_CALM)
         try:
             return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in decoder.decode(block, True)]
         except OversizedHeaderListError as error:
             if decoder.header_table_size:
                 raise  # the skipped part might update the table
-            raise BadHeaders(str(error), Code.ENHANCE_YOUR_CALM) from None
+            raise BadHeaders(str(error), ErrorCode.ENHANCE_YOUR_CALM) from None
         except (IndexError, ValueError, KeyError) as error:  # a truncated block
             raise HPACKError(f"truncated header block: {error}") from None
 
@@ -167,7 +167,7 @@ def _is_size_update(block: bytes) -> bool:
     return bool(block) and block[0] & 0xE0 == _TABLE_SIZE
 
 
-_remembered: dict[tuple[bytes, bytes | None], Head] = {}
+_remembered: dict[tuple[bytes, bytes | None], RequestHead] = {}
 """Decoded blocks of all connections.
 
 For those without a table, the key is the block in front of its timeout and behind it. For those
@@ -175,14 +175,14 @@ with one, it is the whole block and None.
 """
 
 
-def _remember(key: tuple[bytes, bytes | None], head: Head) -> None:
+def _remember(key: tuple[bytes, bytes | None], head: RequestHead) -> None:
     if len(key[0]) + len(key[1] or b"") <= _BLOCK_BYTES_REMEMBERED_MAX:
         if len(_remembered) >= _BLOCKS_REMEMBERED_MAX:
             _remembered.clear()
         _remembered[key] = head
 
 
-def validate(pairs: Iterable[tuple[str, str]]) -> Head:
+def validate(pairs: Iterable[tuple[str, str]]) -> RequestHead:
     """Validate a request's headers (RFC 9113, sections 8.2 and 8.3). Raises `BadHeaders`."""
     pseudo: dict[str, str] = {}
     fields: dict[str, str] = {}
@@ -201,7 +201,7 @@ def validate(pairs: Iterable[tuple[str, str]]) -> Head:
         fields[name] = f"{fields[name]}, {value}" if name in fields else value
     if pseudo.get(":method") == "CONNECT" or not all(pseudo.get(name) for name in (":method", ":path", ":scheme")):
         raise BadHeaders("a request needs :method, :path and :scheme, and CONNECT is not supported")
-    return Head(
+    return RequestHead(
         method=pseudo[":method"],
         path=pseudo[":path"],
         scheme=pseudo[":scheme"],

@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from replog.errors import Busy
-from replog.net.http2.wire import Code, ConnectionFault, StreamFault
+from replog.net.http2.wire import ConnectionFault, ErrorCode, StreamFault
 from replog.net.slots import ConnectionSlot
 
 COST_MAX: Final = 10_000
@@ -48,7 +48,7 @@ class FloodBudget:
         self._pings = min(self._pings, self._cost)
         self._refilled_at, self._responses_at_refill = now, self.responses
         if self._cost > COST_MAX:
-            raise ConnectionFault(Code.ENHANCE_YOUR_CALM, "too many pings, settings, resets or empty frames")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many pings, settings, resets or empty frames")
 
     def charge_ping(self) -> None:
         """As `charge`. Sending headers or data resets the count of pings (gRPC proposal A8)."""
@@ -82,11 +82,11 @@ class StreamLimit:
         if not 0 < allowed < STREAMS_MAX:
             if allowed and number:  # not while draining, and not for `can_grow`
                 self._slot.count_busy()
-            raise StreamFault(number, Code.REFUSED_STREAM, "too many concurrent streams")
+            raise StreamFault(number, ErrorCode.REFUSED_STREAM, "too many concurrent streams")
         try:
             self._slot.grow(allowed * STREAM_BYTES)
         except Busy as busy:
-            raise StreamFault(number, Code.REFUSED_STREAM, str(busy)) from None
+            raise StreamFault(number, ErrorCode.REFUSED_STREAM, str(busy)) from None
         self.streams, self._counted = 2 * allowed, self._counted + allowed
 
     def can_grow(self) -> bool:

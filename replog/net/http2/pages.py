@@ -10,8 +10,8 @@ from replog.errors import Busy
 from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, Request, Response
 from replog.net.http1.messages import until_time_for
 from replog.net.http2.headers import write_headers
-from replog.net.http2.streams import Stream
-from replog.net.http2.wire import Code
+from replog.net.http2.streams import Http2Stream
+from replog.net.http2.wire import ErrorCode
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -22,7 +22,7 @@ class PageRequest:
 
     is_streaming = False
 
-    def __init__(self, stream: Stream, handle: Handle) -> None:
+    def __init__(self, stream: Http2Stream, handle: Handle) -> None:
         self._stream = stream
         self._handle = handle
         self._body = bytearray()
@@ -95,7 +95,7 @@ class PageRequest:
         except Exception:
             logger.exception("internal error while streaming to %s", stream.peer)
             self._task = None
-            stream.reset(Code.INTERNAL_ERROR)
+            stream.reset(ErrorCode.INTERNAL_ERROR)
             return
         self._task = None
         stream.finish(None)

@@ -8,9 +8,9 @@ from typing import Final, Protocol
 
 from replog.errors import Busy
 from replog.net.http2 import wire
-from replog.net.http2.headers import Head
+from replog.net.http2.headers import RequestHead
 from replog.net.http2.limits import FloodBudget
-from replog.net.http2.wire import Code, ConnectionFault, StreamFault, frame
+from replog.net.http2.wire import ConnectionFault, ErrorCode, StreamFault, frame
 from replog.net.slots import ConnectionSlot
 from replog.security.callers import Caller
 
@@ -36,11 +36,11 @@ class StreamHost(Protocol):
     read_at: float
 
     def send(self, data: bytes | memoryview) -> None: ...
-    def send_for(self, stream: Stream) -> None: ...
+    def send_for(self, stream: Http2Stream) -> None: ...
     def takes_more(self) -> bool: ...
     def consumed(self, size: int) -> None: ...
-    def forget(self, stream: Stream) -> None: ...
-    def reset(self, number: int, code: Code) -> None: ...
+    def forget(self, stream: Http2Stream) -> None: ...
+    def reset(self, number: int, code: ErrorCode) -> None: ...
 
 
 class Receiver(Protocol):
@@ -50,7 +50,7 @@ class Receiver(Protocol):
     """The request may stay open for as long as the client likes."""
 
     def data(self, data: bytes) -> None:
-        """Receive a part of the body. Call `Stream.consumed` for it, now or later."""
+        """Receive a part of the body. Call `Http2Stream.consumed` for it, now or later."""
         ...
 
     def end(self) -> None:
@@ -94,7 +94,7 @@ class _Nobody:
 NOBODY: Final = _Nobody()
 
 
-class Stream:
+class Http2Stream:
     """A request. Its `receiver` responds with `answer`, or with `begin`, `write` and `finish`."""
 
     __slots__ = (
@@ -118,7 +118,7 @@ class Stream:
         "window",
     )
 
-    def __init__(self, connection: StreamHost, number: int, head: Head, timeout: str) -> None:
+    def __init__(self, connection: StreamHost, number: int, head: RequestHead, timeout: str) -> None:
         self.number = number
         self.head = head
         self.timeout = timeout
@@ -168,9 +168,11 @@ class Stream:
         self._room -= size
         self._received_bytes += len(data)
         if self._room < 0:
-            raise StreamFault(self.number, Code.FLOW_CONTROL_ERROR, "DATA exceeds the stream's flow control window")
+            raise StreamFault(
+                self.number, ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the stream's flow control window"
+            )
         if self.head.length is not None and self._received_bytes > self.head.length:
-            raise StreamFault(self.number, Code.PROTOCOL_ERROR, "more data than content-length")
+            raise StreamFault(self.number, ErrorCode.PROTOCOL_ERROR, "more data than content-length")
         if size > len(data):
             self.consumed(size - len(data))
         if data:
@@ -180,7 +182,7 @@ class Stream:
 
     def receive_end(self) -> None:
         if self.head.length is not None and self._received_bytes != self.head.length:
-            raise StreamFault(self.number, Code.PROTOCOL_ERROR, "less data than content-length")
+            raise StreamFault(self.number, ErrorCode.PROTOCOL_ERROR, "less data than content-length")
         self.is_received = True
         if self.is_sent:
             self._connection.forget(self)
@@ -228,7 +230,7 @@ class Stream:
         if self._stalled_checks > checks_max:
             self.slot.count_timeout()
             if is_unsent:
-                self.reset(Code.CANCEL)
+                self.reset(ErrorCode.CANCEL)
             else:
                 self.receiver.late()
 
@@ -293,7 +295,7 @@ class Stream:
             self._waiting_bytes += len(data)
             self._connection.send_for(self)
             if self._waiting_bytes and not self._count_waiting():
-                self.reset(Code.ENHANCE_YOUR_CALM)
+                self.reset(ErrorCode.ENHANCE_YOUR_CALM)
                 return False
         return not self._waiting_bytes
 
@@ -326,7 +328,7 @@ class Stream:
         if not self._waiting_bytes:
             self._send_trailers()
 
-    def reset(self, code: Code) -> None:
+    def reset(self, code: ErrorCode) -> None:
         """Reset the stream, unless it is already complete."""
         if not self.is_sent or not self.is_received:
             self._connection.reset(self.number, code)
@@ -392,10 +394,10 @@ class Stream:
             self._connection.forget(self)
             del self.receiver  # break the cycle, so that both are freed immediately
         else:
-            self._connection.reset(self.number, Code.NO_ERROR)
+            self._connection.reset(self.number, ErrorCode.NO_ERROR)
 
 
-Serve = Callable[[Stream], Receiver]
+Serve = Callable[[Http2Stream], Receiver]
 """Creates the receiver for a request whose headers have arrived."""
 
 
@@ -443,9 +445,9 @@ class StreamIds:
     def check_late_frame(self, number: int, what: str) -> None:
         """Raise unless `what` arrived on a closed stream through no fault of the client."""
         if self.is_idle(number) or number in self._skipped:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"{what} on stream {number}, which was never opened")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{what} on stream {number}, which was never opened")
         by_us = self._resets.get(number)
         if by_us is False:
-            raise StreamFault(number, Code.STREAM_CLOSED, f"{what} after RST_STREAM")
+            raise StreamFault(number, ErrorCode.STREAM_CLOSED, f"{what} after RST_STREAM")
         if by_us is None and number > self._forgotten:
-            raise ConnectionFault(Code.STREAM_CLOSED, f"{what} on stream {number}, which is closed")
+            raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"{what} on stream {number}, which is closed")

@@ -49,7 +49,7 @@ _SETTINGS_MAX: Final = 100
 """Limit per frame. Only seven settings are in use."""
 
 
-class Code(IntEnum):
+class ErrorCode(IntEnum):
     """Why a stream or a connection ends (section 7)."""
 
     NO_ERROR = 0x0
@@ -68,7 +68,7 @@ class Code(IntEnum):
 class ConnectionFault(Exception):
     """A protocol violation that ends the connection."""
 
-    def __init__(self, code: Code, text: str) -> None:
+    def __init__(self, code: ErrorCode, text: str) -> None:
         super().__init__(text)
         self.code = code
 
@@ -76,7 +76,7 @@ class ConnectionFault(Exception):
 class StreamFault(Exception):
     """A protocol violation that ends one stream."""
 
-    def __init__(self, stream: int, code: Code, text: str) -> None:
+    def __init__(self, stream: int, code: ErrorCode, text: str) -> None:
         super().__init__(text)
         self.stream = stream
         self.code = code
@@ -92,16 +92,16 @@ def without_padding(flags: int, payload: bytes) -> bytes:
     if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFault(Code.PROTOCOL_ERROR, "padding exceeds the frame")
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "padding exceeds the frame")
     return payload[1 : len(payload) - payload[0]]
 
 
 def without_priority(stream: int, payload: bytes) -> bytes:
     """Strip the priority fields, which are ignored. Raises `ConnectionFault`."""
     if len(payload) < 5:
-        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "HEADERS is too short for its priority fields")
+        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "HEADERS is too short for its priority fields")
     if U32.unpack_from(payload)[0] & STREAM_MASK == stream:
-        raise ConnectionFault(Code.PROTOCOL_ERROR, "stream depends on itself")
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "stream depends on itself")
     return payload[5:]
 
 
@@ -112,16 +112,16 @@ def write_settings(values: Mapping[int, int]) -> bytes:
 def read_settings(payload: bytes) -> dict[int, int]:
     """The last value of each setting, known or not (section 6.5). Raises `ConnectionFault`."""
     if len(payload) % SETTING.size:
-        raise ConnectionFault(Code.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
+        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
     if len(payload) > _SETTINGS_MAX * SETTING.size:
-        raise ConnectionFault(Code.ENHANCE_YOUR_CALM, f"more than {_SETTINGS_MAX} settings in one frame")
+        raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"more than {_SETTINGS_MAX} settings in one frame")
     values: dict[int, int] = {}
     for number, value in SETTING.iter_unpack(payload):
         if number == ENABLE_PUSH and value > 1:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}")
         if number == INITIAL_WINDOW_SIZE and value > WINDOW_MAX:
-            raise ConnectionFault(Code.FLOW_CONTROL_ERROR, f"INITIAL_WINDOW_SIZE is {value}")
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"INITIAL_WINDOW_SIZE is {value}")
         if number == MAX_FRAME_SIZE and not FRAME_BYTES_FIRST <= value <= FRAME_BYTES_LAST:
-            raise ConnectionFault(Code.PROTOCOL_ERROR, f"MAX_FRAME_SIZE is {value}")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"MAX_FRAME_SIZE is {value}")
         values[number] = value
     return values

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from io import BytesIO
 from typing import BinaryIO, Final, TypeVar
 
-from replog.backup.create import Block, Export
+from replog.backup.create import Export, ExportBlock
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5
 from replog.config import KIB, MIB
@@ -94,9 +94,9 @@ class Exporter:
             blocks.append(data)
             room -= len(data)
 
-        async def stream() -> AsyncIterator[Block]:
+        async def stream() -> AsyncIterator[ExportBlock]:
             while blocks:
-                yield Block(blocks.pop(0))
+                yield ExportBlock(blocks.pop(0))
 
         return Export(await self._in_turn(lambda: self._manifest(base, index)), stream())
 
@@ -173,16 +173,16 @@ class Exporter:
             opening.add_done_callback(lambda _: opening.exception() or opening.result().close())
             raise
 
-    async def _blocks(self, manifest: Manifest, body: BinaryIO) -> AsyncIterator[Block]:
+    async def _blocks(self, manifest: Manifest, body: BinaryIO) -> AsyncIterator[ExportBlock]:
         assert manifest.snapshot is not None
         began, applied_before = self._group.clock(), self._replica.applied_index
         total = manifest.snapshot.size_bytes + _ENTRY_BYTES_GUESS * (manifest.last_index - manifest.base_index)
 
-        def block(data: bytes, done: int, cpu_seconds: float = 0.0) -> Block:
+        def block(data: bytes, done: int, cpu_seconds: float = 0.0) -> ExportBlock:
             self._check_readable()
             applied = self._replica.applied_index - applied_before
             is_loaded = applied > _LOADED_ENTRIES_PER_SECOND * (self._group.clock() - began)
-            return Block(data, done / total, is_loaded, cpu_seconds)
+            return ExportBlock(data, done / total, is_loaded, cpu_seconds)
 
         position, index = 0, manifest.base_index
         while data := await asyncio.to_thread(body.read, _SNAPSHOT_BLOCK_BYTES):

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from replog.backup.create import Block, Export, OpenExport
+from replog.backup.create import Export, ExportBlock, OpenExport
 from replog.config import MIB
 from replog.errors import Busy, StorageError, Unavailable
 from replog.rpc import admin_pb2 as pb
@@ -29,11 +29,11 @@ class _Download:
         self.resources = resources
         self.reading = asyncio.Lock()
         self.used_at = asyncio.get_running_loop().time()
-        self.block = Block(b"")
+        self.block = ExportBlock(b"")
         """The unsent rest of the current block."""
 
-    async def next_block(self) -> Block:
-        return await anext(self.export.blocks, None) or Block(b"")
+    async def next_block(self) -> ExportBlock:
+        return await anext(self.export.blocks, None) or ExportBlock(b"")
 
 
 class BackupDownloads:

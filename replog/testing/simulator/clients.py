@@ -17,7 +17,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from replog.client.sessions import NumberedBatch, Sessions
+from replog.client.sessions import NumberedBatch, SessionSource
 from replog.errors import (
     CommandFailed,
     NotLeader,
@@ -62,7 +62,7 @@ def draw_limits(random: Random) -> Limits:
 class Numbered:
     """The numbers of one command, and what its client knows."""
 
-    def __init__(self, sessions: Sessions, given: Numbers | None = None) -> None:
+    def __init__(self, sessions: SessionSource, given: Numbers | None = None) -> None:
         self.batch = NumberedBatch(sessions, given)
         self._sessions = sessions
         self.maybe_appended = given is not None
@@ -122,7 +122,7 @@ class SimulatedClients:
         self._duplicate_us_max = retry_random.choice((5 * MILLISECOND, 500 * MILLISECOND, 4 * SECOND))
         self._sessions_max = retry_random.choice((1, 2, 100))
         """Clients share sessions, so that the commands of one overtake each other."""
-        self._sessions: dict[int, Sessions] = {}
+        self._sessions: dict[int, SessionSource] = {}
 
     def begin(self) -> None:
         self.running = True
@@ -214,12 +214,12 @@ class SimulatedClients:
 
     # --- Retries. A command's attempts are counted from 1; 0 is a duplicate made by the network.
 
-    def _sessions_of(self, client: int) -> Sessions:
+    def _sessions_of(self, client: int) -> SessionSource:
         def seconds() -> float:  # scaled, because the client's limits assume sessions of `SESSION_MS_MAX`
             return self._world.clock.now_us / SECOND * SESSION_MS_MAX / self._limits.idle_ms
 
         if (name := client % self._sessions_max) not in self._sessions:
-            self._sessions[name] = Sessions(seconds, partial(self._retry_random.getrandbits, 63))
+            self._sessions[name] = SessionSource(seconds, partial(self._retry_random.getrandbits, 63))
         return self._sessions[name]
 
     def _attempt(self, request: ClientRequest) -> None:

@@ -36,7 +36,6 @@ from replog.replica.application import Application
 from replog.replica.effects import Effect, Observe, Persist, RestoreState, TakeSnapshot
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
-from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.interface import Storage, Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk

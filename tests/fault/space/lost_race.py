@@ -15,7 +15,7 @@ from replog import DiskFull
 from replog.config import KIB, MIB
 from replog.kv import DiskKeyValueStore, Range
 from replog.kv.commands import encode_put
-from replog.kv.disk.database import Database
+from replog.kv.disk.database import RocksDatabase
 from tests.fault.space.machines import Table
 
 
@@ -63,7 +63,7 @@ def check_half_a_commit(root):
         while not database._number("background-errors"):
             time.sleep(0.01)
 
-    database = Database(str(root / "half"), MIB, create=True)
+    database = RocksDatabase(str(root / "half"), MIB, create=True)
     with patch.object(database, "_allow_merges"):
         for _ in range(4):
             database.commit([(b"k" * 100_000, b"x")])
@@ -73,7 +73,7 @@ def check_half_a_commit(root):
     resize(2**38)
     time.sleep(5.5)
     database.close()
-    assert Database(database.path, MIB, create=False).get(b"a0") is None
+    assert RocksDatabase(database.path, MIB, create=False).get(b"a0") is None
 
 
 if __name__ == "__main__":

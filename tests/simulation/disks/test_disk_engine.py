@@ -16,7 +16,7 @@ from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
 from replog.kv.disk import versions
-from replog.kv.disk.database import Database
+from replog.kv.disk.database import RocksDatabase
 from replog.kv.disk.versions import DiskVersions
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.snapshots.transfer import SnapshotStreams
@@ -99,7 +99,7 @@ async def test_a_snapshot_without_space_keeps_no_files_from_being_deleted(step, 
         await node.propose(encode_put(b"k", bytes(500_000)))
         cluster.disks["n1"].space = lambda _: None
         cluster.disks["n1"].room_bytes = 100_000
-        with patch.object(Database, "free_bytes", return_value=0 if step == "checkpoint" else 2**30):
+        with patch.object(RocksDatabase, "free_bytes", return_value=0 if step == "checkpoint" else 2**30):
             with pytest.raises(ReplogError, match="no space"):
                 await node.take_snapshot()
             await asyncio.sleep(0.1)
@@ -112,9 +112,9 @@ async def test_a_checkpoint_without_space_is_repeated():
     async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
         await whole(cluster)
         await fill(cluster, b"a")
-        with patch.object(Database, "free_bytes", return_value=0):
+        with patch.object(RocksDatabase, "free_bytes", return_value=0):
             await fill(cluster, b"b")
-        with patch.object(Database, "_write", side_effect=lambda _: throw("IO error: No space left on device")):
+        with patch.object(RocksDatabase, "_write", side_effect=lambda _: throw("IO error: No space left on device")):
             for node in cluster.nodes.values():
                 with pytest.raises(StateMachineFailed, match="no space left"):
                     await node.take_snapshot()
@@ -134,7 +134,7 @@ def throw(text):
 
 @virtual
 async def test_a_node_whose_flush_fails_stops_and_loses_nothing():
-    write = Database._write
+    write = RocksDatabase._write
 
     def write_or_fail(self, rows):
         if HOST.get().name == victim:
@@ -145,7 +145,7 @@ async def test_a_node_whose_flush_fails_stops_and_loses_nothing():
         _, victim, _ = await whole(cluster)
         await fill(cluster, b"a")
         node = cluster.nodes[victim]
-        with patch.object(Database, "_write", write_or_fail):
+        with patch.object(RocksDatabase, "_write", write_or_fail):
             await fill(cluster, b"b")
             await until(lambda: node.failure, "the node stops")
         assert type(node.failure) is LocalFailure
@@ -260,7 +260,7 @@ async def test_the_status_shows_each_phase_of_a_catch_up():
 
 @virtual
 async def test_a_client_reads_from_another_node_if_a_later_step_meets_corruption():
-    scan, failed = Database.scan, []
+    scan, failed = RocksDatabase.scan, []
 
     def scan_unless_first(self, *arguments, **options):
         if not failed or failed[0] is self:
@@ -272,7 +272,7 @@ async def test_a_client_reads_from_another_node_if_a_later_step_meets_corruption
         await whole(cluster)
         async with KeyValueClient(cluster.client()) as store:
             await store.put(b"k", b"v")
-            with patch.object(Database, "scan", scan_unless_first):
+            with patch.object(RocksDatabase, "scan", scan_unless_first):
                 assert (await store.range(Range(key=b"a", end=b"z"))).result.count == 1
         assert failed
         await until(lambda: any(node.failure for node in cluster.nodes.values()), "the node stops")

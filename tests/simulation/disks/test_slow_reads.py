@@ -24,7 +24,7 @@ from replog.kv.commands import (
     encode_get,
     encode_put,
 )
-from replog.kv.disk.database import Database
+from replog.kv.disk.database import RocksDatabase
 from replog.kv.etcd.api import EtcdApi
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster
@@ -44,7 +44,7 @@ ALL = {"key": b"k", "end": b"l"}
 async def slow_disk(node, reads_min=120):
     """Each scan, and the first read of each row, takes virtual time. The loop must keep running."""
     await node.take_snapshot()  # it empties the write buffers
-    loop, get, scan = asyncio.get_running_loop(), Database.get, Database.scan
+    loop, get, scan = asyncio.get_running_loop(), RocksDatabase.get, RocksDatabase.scan
     cached, reads_per_iteration = set(), [0]
 
     def wait():
@@ -65,7 +65,7 @@ async def slow_disk(node, reads_min=120):
         cached.update(key for key, _ in rows)
         return rows
 
-    with patch.multiple(Database, get=get_slowly, scan=scan_slowly):
+    with patch.multiple(RocksDatabase, get=get_slowly, scan=scan_slowly):
         yield
     assert sum(reads_per_iteration) >= reads_min
     assert max(reads_per_iteration) <= 24
@@ -278,7 +278,7 @@ async def test_gets_are_batched_only_while_they_are_fast():
 @virtual
 async def test_an_etcd_watch_continues_if_a_snapshot_replaces_the_state_between_its_steps():
     async with served() as on, slow_disk(on.node, reads_min=10):
-        store, get, reads = on.node.state_machine, Database.get, count()
+        store, get, reads = on.node.state_machine, RocksDatabase.get, count()
         body, versions = io.BytesIO(body_of(store.snapshot())), store.versions
 
         def get_and_restore(self, key):
@@ -286,6 +286,6 @@ async def test_an_etcd_watch_continues_if_a_snapshot_replaces_the_state_between_
                 asyncio.get_running_loop().call_soon(store.restore, body)
             return get(self, key)
 
-        with patch.object(Database, "get", get_and_restore):
+        with patch.object(RocksDatabase, "get", get_and_restore):
             await an_etcd_watch_of_the_past(on)
         assert store.versions is not versions

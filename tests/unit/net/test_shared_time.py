@@ -9,7 +9,7 @@ import pytest
 
 from replog.net.grpc import UnaryCall
 from replog.net.http1 import Request, Response
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 from replog.net.scheduling import DecodeBudget, TaskBudget
 from replog.net.streams import FrameStream, Stream
 from replog.security.callers import STRANGER
@@ -161,7 +161,7 @@ async def test_a_block_with_many_table_sizes_ends_the_connection(site: SlowSite)
     client = RawClient(site, HELLO + frame(HEADERS, h2.END_HEADERS, 1, b"\x20" * 9 + h2.block(h2.GET)))
     await client.settle()
 
-    assert ended_with(client) is Code.COMPRESSION_ERROR
+    assert ended_with(client) is ErrorCode.COMPRESSION_ERROR
 
 
 async def test_pages_are_made_few_at_a_time_and_probes_first(site: SlowSite) -> None:

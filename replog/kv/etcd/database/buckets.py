@@ -24,7 +24,7 @@ from typing import IO
 from replog.kv.auth import Auth
 from replog.kv.etcd.convert import key_value, permission
 from replog.kv.etcd.database.bolt import BoltWriter
-from replog.kv.leases import Lease
+from replog.kv.leases import StoredLease
 from replog.kv.snapshot import StoreSnapshot
 from replog.kv.versions import Version
 from replog.rpc.etcd import api_pb2 as pb
@@ -74,7 +74,7 @@ def _versions(parts: Iterable[list[Version]]) -> Iterator[tuple[bytes, bytes]]:
                 yield key + b"t", pb.KeyValue(key=version.key).SerializeToString()
 
 
-def _lease(lease: Lease) -> tuple[bytes, bytes]:
+def _lease(lease: StoredLease) -> tuple[bytes, bytes]:
     number = _number.pack(lease.lease % 2**64)
     return number, stored.Lease(ID=lease.lease, TTL=lease.ttl).SerializeToString()
 

@@ -19,9 +19,9 @@ from replog.kv.auth import Auth, User
 from replog.kv.commands import KEY_BYTES_MAX, TTL_SECONDS_MAX, Item
 from replog.kv.commands.auth import Permission
 from replog.kv.etcd.database.bolt_reader import BoltReader
-from replog.kv.leases import Lease
+from replog.kv.leases import StoredLease
 from replog.kv.snapshot import Head, write_state
-from replog.kv.versions import MARK_MASK, History
+from replog.kv.versions import MARK_MASK, CompactionPolicy
 from replog.kv.versions.version import written_by
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.etcd import database_pb2 as stored
@@ -65,7 +65,16 @@ class EtcdDatabase:
         """Write the body of the store's snapshot."""
         leases = list(self.leases.values())
         head = Head(
-            self.revision, self.compacted, self._sum, self.index, 0, self._count, History(), [], self.auth, leases
+            self.revision,
+            self.compacted,
+            self._sum,
+            self.index,
+            0,
+            self._count,
+            CompactionPolicy(),
+            [],
+            self.auth,
+            leases,
         )
         items = (
             Item(item.key, item.revision, item.value, item.created, item.version)
@@ -108,11 +117,11 @@ class EtcdDatabase:
                 yield Item(key, revision, b"", 0, 0)
         self.key_count = len(live)
 
-    def _leases(self) -> Iterator[Lease]:
+    def _leases(self) -> Iterator[StoredLease]:
         for _, data in self._reader.items(b"lease"):
             found = self._parse(stored.Lease, data)
             ttl = min(max(1, found.TTL), TTL_SECONDS_MAX)
-            yield Lease(found.ID, ttl, ttl * 1000)
+            yield StoredLease(found.ID, ttl, ttl * 1000)
 
     def _auth(self, digest: bytes) -> Auth:
         # All nodes need the same key for tokens. The salts of the passwords make it unguessable.

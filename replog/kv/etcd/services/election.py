@@ -24,7 +24,7 @@ _NOT_LEADER = errors.UNKNOWN, "election: not leader"
 _NO_KEY = errors.UNKNOWN, '"leader" field must be provided'
 
 
-class Election:
+class ElectionService:
     def __init__(self, api: Backend) -> None:
         self._api = api
 

@@ -13,7 +13,7 @@ from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, de
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Encoded, Method, next_message
-from replog.kv.leases import Lease
+from replog.kv.leases import StoredLease
 from replog.kv.sorting import draining, merge_sort
 from replog.net import streams
 from replog.net.streams import Refused, Stream
@@ -122,7 +122,7 @@ class LeaseService:
         return await api.assemble(call, _listed(api.header(), [*api.store.leases.by_id.values()]))
 
 
-def _listed(header: pb.ResponseHeader, leases: list[Lease]) -> Generator[pb.LeaseLeasesResponse, None, None]:
+def _listed(header: pb.ResponseHeader, leases: list[StoredLease]) -> Generator[pb.LeaseLeasesResponse, None, None]:
     yield pb.LeaseLeasesResponse(header=header)
     for some in merge_sort(draining(leases), attrgetter("expires")):
         yield pb.LeaseLeasesResponse(leases=[pb.LeaseStatus(ID=lease.lease) for lease in some])

@@ -12,7 +12,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
 
-class Locks:
+class LockService:
     def __init__(self, api: Backend) -> None:
         self._api = api
 

@@ -20,7 +20,7 @@ from replog.kv.etcd.backend import Backend, number_of
 from replog.kv.etcd.database.buckets import write_database
 from replog.kv.etcd.methods import Call, Method, Unary, next_message
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
-from replog.kv.etcd.services.members import Members
+from replog.kv.etcd.services.members import MemberService
 from replog.kv.snapshot import StoreSnapshot
 from replog.kv.store import KeyValueStore
 from replog.kv.versions import Cursor, Version, all_at, mark_of, with_values, written_to_in_steps
@@ -143,7 +143,7 @@ class Maintenance:
         if not api.node.is_leader:
             raise Refused(errors.FAILED_PRECONDITION, "etcdserver: not leader")
         try:
-            target = Members(api).name_of(request.targetID)
+            target = MemberService(api).name_of(request.targetID)
         except Refused:
             raise Refused(*errors.BAD_TRANSFEREE) from None
         await api.node.transfer_leadership(target)

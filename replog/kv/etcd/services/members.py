@@ -24,7 +24,7 @@ from replog.types import NodeId
 _CHANGE_SECONDS_MAX: Final = 3.0
 
 
-class Members:
+class MemberService:
     def __init__(self, api: Backend) -> None:
         self._api = api
 

@@ -39,9 +39,9 @@ from replog.kv.commands import (
     encode_put,
     encode_query,
 )
-from replog.kv.disk.counts import Counts
+from replog.kv.disk.counts import KeyCounts
 from replog.kv.disk.rows import INLINE_BYTES_MAX
-from replog.kv.disk.table import Table
+from replog.kv.disk.table import RowTable
 from replog.kv.steps import finished
 from replog.kv.store import KeyValueStore
 from tests.sweeps import sweep
@@ -252,11 +252,15 @@ def test_the_comparison_finds_leases_that_end_too_early(tmp_path):
         expire_leases(1, tmp_path)
 
 
-changes = Table.changes
+changes = RowTable.changes
 PLANTED = {
-    "a checkpoint omits deletions": (Table, "changes", lambda self, sealed: (r for r in changes(self, sealed) if r[1])),
-    "a deleted key is still counted": (Counts, "remove", lambda self, key: None),
-    "a checkpoint stores later writes": (Table, "seal", lambda self: self._buffers),
+    "a checkpoint omits deletions": (
+        RowTable,
+        "changes",
+        lambda self, sealed: (r for r in changes(self, sealed) if r[1]),
+    ),
+    "a deleted key is still counted": (KeyCounts, "remove", lambda self, key: None),
+    "a checkpoint stores later writes": (RowTable, "seal", lambda self: self._buffers),
 }
 
 

@@ -19,7 +19,7 @@ from replog import LocalFailure, StateCorrupt
 from replog.errors import ConfigError, DiskFull, FormatUnknown, SnapshotDamaged, Unavailable
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, Range, Transaction, encode_command, encode_put
-from replog.kv.disk.database import Database
+from replog.kv.disk.database import RocksDatabase
 from replog.kv.disk.generations import Generations
 from replog.kv.disk.rows import FORMAT
 from replog.kv.watch import WatchHub, WatchQueue
@@ -114,13 +114,13 @@ def test_half_a_checkpoint_is_never_taken_for_a_whole_one(tmp_path):
         yield b"ka", b"x"
         raise OSError("interrupted")
 
-    database = Database(str(tmp_path), 2**20, create=True)
+    database = RocksDatabase(str(tmp_path), 2**20, create=True)
     with pytest.raises(Exception, match="interrupted"):
         database.commit(rows())
     database.close()
 
     with pytest.raises(StateCorrupt, match="incomplete"):
-        Database(str(tmp_path), 2**20, create=False)
+        RocksDatabase(str(tmp_path), 2**20, create=False)
 
 
 @pytest.mark.parametrize("persists", [False, True])
@@ -132,7 +132,7 @@ def test_only_a_read_that_fails_again_condemns_the_last_checkpoint(tmp_path, mon
     def fail(*_):
         raise OSError(errno.EIO, "Input/output error")
 
-    database = Database(str(tmp_path), 2**20, create=True)
+    database = RocksDatabase(str(tmp_path), 2**20, create=True)
     database.commit([(b"ka", b"old")])
     error = Exception(f"IO error: {operation}: {tmp_path}/000009.sst: Input/output error")
     with patch.object(database, "_write", side_effect=error), pytest.raises(LocalFailure) as raised:
@@ -144,9 +144,9 @@ def test_only_a_read_that_fails_again_condemns_the_last_checkpoint(tmp_path, mon
         with monkeypatch.context() as disk:
             disk.setattr(Path, "open", fail)
             with pytest.raises(StateCorrupt, match="Input/output error"):
-                Database(str(tmp_path), 2**20, create=False)
+                RocksDatabase(str(tmp_path), 2**20, create=False)
     for _ in range(2):
-        with closing(Database(str(tmp_path), 2**20, create=False)) as database:
+        with closing(RocksDatabase(str(tmp_path), 2**20, create=False)) as database:
             assert database.get(b"ka") == b"old"
         monkeypatch.setattr(Path, "open", fail)  # the files are not read a second time
 
@@ -200,7 +200,7 @@ async def test_no_watch_skips_an_event_that_could_not_be_read(tmp_path):
 
     write(store, encode_command(large))
     await asyncio.sleep(0)
-    with patch.object(Database, "scan", side_effect=StateCorrupt("checksum mismatch")):
+    with patch.object(RocksDatabase, "scan", side_effect=StateCorrupt("checksum mismatch")):
         await asyncio.sleep(0)
     write(store, encode_put(b"k", b"later"))
     for _ in range(5):
@@ -224,9 +224,9 @@ def test_a_late_flush_does_not_disturb_a_newer_database(tmp_path):
 
 @pytest.mark.parametrize("cache_bytes", [2**20, 2**27])
 def test_the_cache_has_its_configured_size_after_a_restart(tmp_path, cache_bytes):
-    Database(str(tmp_path), 2**25, create=True).close()
+    RocksDatabase(str(tmp_path), 2**25, create=True).close()
 
-    with closing(Database(str(tmp_path), cache_bytes, create=False)) as database:
+    with closing(RocksDatabase(str(tmp_path), cache_bytes, create=False)) as database:
         assert database._db.property_int_value("rocksdb.block-cache-capacity") == cache_bytes
 
 
@@ -269,7 +269,9 @@ def test_a_restore_removes_the_old_database_first_if_both_do_not_fit(tmp_path, f
     write(memory, encode_put(b"new", b""))
     body = body_of(memory.snapshot())
 
-    with patch.object(Database, "free_bytes", lambda _: 2**30 * (fits_alone and len([*tmp_path.glob("kv-*")]) == 1)):
+    with patch.object(
+        RocksDatabase, "free_bytes", lambda _: 2**30 * (fits_alone and len([*tmp_path.glob("kv-*")]) == 1)
+    ):
         if fits_alone:
             disk.restore(io.BytesIO(body))
             assert body_of(disk.snapshot()) == body
@@ -288,7 +290,7 @@ def test_a_read_in_flight_does_not_fail_a_restore_that_removes_its_database(tmp_
         checkpoint(disk)
         body = body_of(disk.snapshot())
         cursor = disk.versions.database._db.iter()  # holds RocksDB's lock on that path
-        with patch.object(Database, "free_bytes", lambda _: 2**30 * (len([*tmp_path.glob("kv-*")]) == 1)):
+        with patch.object(RocksDatabase, "free_bytes", lambda _: 2**30 * (len([*tmp_path.glob("kv-*")]) == 1)):
             disk.restore(io.BytesIO(body))
         del cursor
         assert body_of(disk.snapshot()) == body
@@ -307,10 +309,10 @@ def test_a_first_checkpoint_without_space_for_its_pointer_is_repeated(tmp_path):
 
 
 def test_reads_continue_while_the_database_is_reopened_and_views_end(tmp_path):
-    with closing(Database(str(tmp_path), 2**20, create=True)) as database:
+    with closing(RocksDatabase(str(tmp_path), 2**20, create=True)) as database:
         database.commit([(b"a", b"1")])
         view, cursor = database.view(), database._db.iter()
-        with patch.object(Database, "_write", side_effect=Exception("No space left")), pytest.raises(DiskFull):
+        with patch.object(RocksDatabase, "_write", side_effect=Exception("No space left")), pytest.raises(DiskFull):
             database.commit([(b"b", b"2")])
         with pytest.raises(DiskFull):  # the cursor still holds the former instance
             database.commit([(b"b", b"2")])
@@ -333,7 +335,7 @@ def test_reads_continue_while_the_database_is_reopened_and_views_end(tmp_path):
     ids=["get", "scan", "view"],
 )
 def test_a_read_reports_corruption_only_if_the_files_confirm_it(tmp_path, read, persists):
-    with closing(Database(str(tmp_path), 2**20, create=True)) as database:
+    with closing(RocksDatabase(str(tmp_path), 2**20, create=True)) as database:
         database.commit([(b"ka", b"intact")])
         (path,) = tmp_path.glob("*.sst")
         data = path.read_bytes()
@@ -347,7 +349,7 @@ def test_a_read_reports_corruption_only_if_the_files_confirm_it(tmp_path, read, 
 
 
 def test_the_name_of_the_directory_is_no_sign_of_corruption(tmp_path):
-    with closing(Database(str(tmp_path / "NotFound"), 2**20, create=True)) as database:
+    with closing(RocksDatabase(str(tmp_path / "NotFound"), 2**20, create=True)) as database:
         error = Exception(f"IO error: {database.path}/000009.sst: Too many open files")
         with patch.object(database, "_write", side_effect=error), pytest.raises(LocalFailure) as raised:
             database.commit([(b"ka", b"")])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
     CONTINUATION,
@@ -250,7 +250,7 @@ CASES: dict[str, tuple[Sequence[bytes], Expected]] = {
         ],
         Ends(PROTOCOL),
     ),
-    "7 an unknown error in GOAWAY": ([frame(GOAWAY, 0, 0, bytes(4) + u32(0xFF))], Ends((Code.NO_ERROR,))),
+    "7 an unknown error in GOAWAY": ([frame(GOAWAY, 0, 0, bytes(4) + u32(0xFF))], Ends((ErrorCode.NO_ERROR,))),
     "7 an unknown error in a reset": ([request(1, SLOW), frame(RST, 0, 1, u32(0xFF))], Pongs()),
     # -- requests (section 8)
     "8.1 headers behind the body do not end the stream": (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 
 FRAME_BYTES_MAX = 256 * 1024
 PONG = b"12345678"
@@ -14,7 +14,7 @@ PONG = b"12345678"
 class Ends:
     """The connection, with one of these codes."""
 
-    codes: tuple[Code, ...]
+    codes: tuple[ErrorCode, ...]
 
 
 @dataclass(frozen=True)
@@ -22,7 +22,7 @@ class Resets:
     """A stream, with one of these codes. The connection may end for it (section 5.4.2)."""
 
     stream: int
-    codes: tuple[Code, ...]
+    codes: tuple[ErrorCode, ...]
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Pongs:
 
 LATER = b""
 """Between two frames: the server has time to answer what came before."""
-PROTOCOL = (Code.PROTOCOL_ERROR,)
-FLOW, CLOSED, SIZE = (Code.FLOW_CONTROL_ERROR,), (Code.STREAM_CLOSED,), (Code.FRAME_SIZE_ERROR,)
-COMPRESSION = (Code.COMPRESSION_ERROR,)
+PROTOCOL = (ErrorCode.PROTOCOL_ERROR,)
+FLOW, CLOSED, SIZE = (ErrorCode.FLOW_CONTROL_ERROR,), (ErrorCode.STREAM_CLOSED,), (ErrorCode.FRAME_SIZE_ERROR,)
+COMPRESSION = (ErrorCode.COMPRESSION_ERROR,)
 Expected = Ends | Resets | Answers | Pongs

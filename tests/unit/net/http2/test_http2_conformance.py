@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 from tests.unit.net.http2.frames_of_http2 import (
     DATA,
     GOAWAY,
@@ -74,7 +74,7 @@ async def test_a_client_gets_what_the_standard_says(name: str, how: str, caplog:
         case Ends(codes):
             assert client.wire.is_over
             assert goodbyes, got
-            assert Code(goodbyes[-1].error_code) in codes
+            assert ErrorCode(goodbyes[-1].error_code) in codes
             if name.startswith("5.4.1"):
                 assert goodbyes[-1].last_stream_id == 7
         case Resets(stream, codes):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
     CONTINUATION,
@@ -69,7 +69,7 @@ async def test_a_flood_of_what_costs_the_sender_nothing_ends_the_connection(name
             await client.settle(1)
     await client.settle()
 
-    assert ended_with(client) is Code.ENHANCE_YOUR_CALM
+    assert ended_with(client) is ErrorCode.ENHANCE_YOUR_CALM
     assert site.cancelled == len(site.calls)
     assert not site.slots.unfinished.used
 

@@ -13,7 +13,7 @@ import pytest
 
 from replog.net.http2 import limits
 from replog.net.http2.fast_path import ResponseTemplate
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 from tests.performance.calls import CallCounter
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
@@ -48,9 +48,9 @@ HELLO = PREFACE + settings() + frame(SETTINGS, ACK)
 WIDE = PREFACE + settings((INITIAL_WINDOW, 2**31 - 1)) + frame(SETTINGS, ACK) + frame(WINDOW, 0, 0, u32(2**30))
 
 
-def ended_with(client: RawClient) -> Code | None:
+def ended_with(client: RawClient) -> ErrorCode | None:
     codes = [found.error_code for found in client.frames() if found.type == GOAWAY]
-    return Code(codes[-1]) if codes else None
+    return ErrorCode(codes[-1]) if codes else None
 
 
 @pytest.mark.parametrize("is_whole", [True, False])
@@ -62,7 +62,7 @@ async def test_a_header_block_has_a_limit(is_whole: bool) -> None:
         client.send(frame(CONTINUATION, 0, 1, b"x"))
     await client.settle()
 
-    assert ended_with(client) is Code.ENHANCE_YOUR_CALM
+    assert ended_with(client) is ErrorCode.ENHANCE_YOUR_CALM
 
 
 async def test_too_many_headers_cost_their_own_request_only() -> None:
@@ -87,7 +87,7 @@ async def test_a_header_bomb_is_not_unpacked() -> None:
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
-    assert ended_with(client) is Code.COMPRESSION_ERROR
+    assert ended_with(client) is ErrorCode.COMPRESSION_ERROR
     assert peak < MIB
 
 
@@ -144,7 +144,7 @@ async def test_unfinished_requests_keep_no_more_than_the_limit(method: str, is_w
             found
             for found in client.frames()
             if (found.type == HEADERS and b"grpc-status\x018" in found.data)
-            or (found.type == RST and found.error_code == Code.REFUSED_STREAM)
+            or (found.type == RST and found.error_code == ErrorCode.REFUSED_STREAM)
         ]
         assert len(refused) > 350
     client.wire.abort()
@@ -186,7 +186,7 @@ async def test_half_a_frame_is_counted() -> None:
 
     assert site.slots.unfinished.used <= MIB
     assert sum(client.wire.is_over for client in clients) == 15
-    assert ended_with(clients[-1]) is Code.ENHANCE_YOUR_CALM
+    assert ended_with(clients[-1]) is ErrorCode.ENHANCE_YOUR_CALM
 
 
 async def test_who_does_not_read_is_not_read_from() -> None:
@@ -219,7 +219,7 @@ async def test_answers_that_nobody_takes_have_a_limit() -> None:
 
     assert site.slots.unfinished.used <= MIB
     resets = [frame for frame in client.frames() if frame.type == RST]
-    assert {frame.error_code for frame in resets} == {Code.ENHANCE_YOUR_CALM}
+    assert {frame.error_code for frame in resets} == {ErrorCode.ENHANCE_YOUR_CALM}
     assert len(resets) == 10
     client.send(settings((INITIAL_WINDOW, 2**31 - 1)) + frame(WINDOW, 0, 0, u32(2**30)))
     await client.settle()
@@ -298,7 +298,7 @@ async def test_new_windows_for_thousands_of_requests_cost_little() -> None:
 
     assert 4_000 <= calls.counts().total() < 10 * 4_000  # one pass over the streams, not one per value
     client.send(settings(*[(INITIAL_WINDOW, n) for n in range(101)]))
-    assert ended_with(client) is Code.ENHANCE_YOUR_CALM
+    assert ended_with(client) is ErrorCode.ENHANCE_YOUR_CALM
 
 
 async def test_closed_connections_are_forgotten() -> None:

@@ -5,7 +5,7 @@ import asyncio
 import hpack
 import pytest
 
-from replog.net.http2.wire import Code
+from replog.net.http2.wire import ErrorCode
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
     DATA,
@@ -92,7 +92,7 @@ async def test_an_occasional_request_does_not_hide_rapid_resets():
         client.send(unary(first) + b"".join(request(n, SLOW) + cancel(n) for n in range(first + 2, first + 100, 2)))
         await client.settle()
 
-    assert ended_with(client) is Code.ENHANCE_YOUR_CALM
+    assert ended_with(client) is ErrorCode.ENHANCE_YOUR_CALM
 
 
 @pytest.mark.parametrize("shrinks_at", [0, 2, None])
