@@ -308,7 +308,7 @@ class ReplogClient(ObjectAccess):
 
     def _newest_index(self) -> asyncio.Future[Index]:
         future = self._begin_barrier(None)
-        future.add_done_callback(_look_at)
+        future.add_done_callback(_consume_error)
         return future
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
@@ -393,7 +393,7 @@ class ReplogClient(ObjectAccess):
         return loop
 
 
-def _look_at(future: asyncio.Future[Any]) -> None:
+def _consume_error(future: asyncio.Future[Any]) -> None:
     """Keep asyncio from logging an exception that was never retrieved."""
     if not future.cancelled():
         future.exception()

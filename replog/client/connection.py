@@ -87,7 +87,7 @@ class Connection:
         self.has_shared_name = False
         """The host name stands for several machines, so a new connection may reach another node."""
         self.welcome = pb.Welcome()
-        self._leader_told = False
+        self._has_reported_leader = False
         self._on_broken = on_broken
         self._may_leave = may_leave
         self._on_leader = on_leader
@@ -169,9 +169,9 @@ class Connection:
 
     def take_leader(self) -> tuple[str, str]:
         """The leader's id and address from the handshake. Returned only once, as it goes stale."""
-        if self._leader_told:
+        if self._has_reported_leader:
             return "", ""
-        self._leader_told = True
+        self._has_reported_leader = True
         return self.welcome.leader, self.welcome.leader_address
 
     def submit(self, call: Sendable) -> None:

@@ -106,7 +106,7 @@ class Connections:
         if address not in self._opening:
             turn = ConnectPermit()
             task = asyncio.get_running_loop().create_task(self._connect(address, turn), context=self.context)
-            task.add_done_callback(partial(_look_at, turn))
+            task.add_done_callback(partial(_connect_ended, turn))
             self._opening[address] = turn, task
         turn, opening = self._opening[address]
         await turn.granted.wait()
@@ -193,7 +193,7 @@ class Connections:
         task.add_done_callback(self._closing.discard)
 
 
-def _look_at(turn: ConnectPermit, task: asyncio.Task[Connection]) -> None:
+def _connect_ended(turn: ConnectPermit, task: asyncio.Task[Connection]) -> None:
     """Release the permit, and keep asyncio from logging an exception that nobody retrieves."""
     turn.end()
     if not task.cancelled():

@@ -19,7 +19,7 @@ from replog.validation.arguments import check_seconds
 
 WAIT_SECONDS: Final = 5.0
 """A node that has no change for this long responds with an empty page."""
-_LOOK_SECONDS_MIN, _LOOK_SECONDS_MAX = 0.02, 0.5
+_POLL_SECONDS_MIN, _POLL_SECONDS_MAX = 0.02, 0.5
 """Polling backoff for nodes that respond immediately, as older releases do."""
 LONG_POLLS_MAX: Final = 2_048
 """Half of a node's per-session limit. Further queries are answered immediately."""
@@ -67,7 +67,7 @@ async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args:
     check_seconds("seconds", seconds)
     request = method.encode_compatibly(*args, **kwargs)
     clock = asyncio.get_running_loop().time
-    ends, pause = clock() + seconds, _LOOK_SECONDS_MIN
+    ends, pause = clock() + seconds, _POLL_SECONDS_MIN
     while True:
         asked = clock()
         try:
@@ -80,14 +80,14 @@ async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args:
         except TryLater:
             pass  # no leader at the moment
         now = clock()
-        if now - asked >= _LOOK_SECONDS_MAX and now < ends:
-            pause = _LOOK_SECONDS_MIN  # the node did wait, so no backoff is needed
+        if now - asked >= _POLL_SECONDS_MAX and now < ends:
+            pause = _POLL_SECONDS_MIN  # the node did wait, so no backoff is needed
             continue
         if now + pause >= ends:
             await asyncio.sleep(max(ends - now, 0.0))
             return False
         await asyncio.sleep(pause)
-        pause = min(2 * pause, _LOOK_SECONDS_MAX)
+        pause = min(2 * pause, _POLL_SECONDS_MAX)
 
 
 class LongPolls:

@@ -123,7 +123,7 @@ class KeyValueStore(BuiltInStateMachine):
         self.adoption = Adoption()
         self.alarms: frozenset[tuple[int, int]] = frozenset()
         """The raised alarms, as member ID and kind."""
-        self.on_written: Callable[[], None] = _nobody
+        self.on_written: Callable[[], None] = _ignore
         """Called when the revision has grown, except by `restore`, which runs in another thread."""
         self.changing = Lock()
         """Held while `restore` swaps the state, which happens outside the node's thread."""
@@ -402,7 +402,7 @@ class KeyValueStore(BuiltInStateMachine):
         lease = None if self.adoption.holds_leases(self.revision) else self.leases.next_end()
         if lease is not None:
             lease = max(lease, self.time + 1)  # `_expire_leases` may have left some
-        memory = self.versions.goes_on_at(self.time)
+        memory = self.versions.next_work_at(self.time)
         return min((time for time in (lease, memory) if time is not None), default=None)
 
     def state_digest(self) -> bytes:
@@ -657,7 +657,7 @@ class KeyValueStore(BuiltInStateMachine):
             self.history, self.alarms = head.history, frozenset(head.alarms)
             self.auth, self.adoption = head.auth, head.adoption
             self._damage, self._paused, self._expiring = Damage(), None, None
-        former.let_go()
+        former.release()
 
 
 _OWN_QUERIES: Final = KeyValueStore.query, KeyValueStore.query_batch, KeyValueStore.queries_at_once, KeyValueStore.find
@@ -695,7 +695,7 @@ def _encoded(steps: Generator[None, None, Answer]) -> Generator[None, None, byte
     return encode_answer((yield from steps))
 
 
-def _nobody() -> None:
+def _ignore() -> None:
     """The default `on_written`."""
 
 

@@ -31,7 +31,7 @@ from replog.types import NodeId
 _HEAD_BYTES_MAX: Final = 16 * 1024
 _REASON_BYTES_MAX: Final = 1_000
 _FORBIDDEN: Final = 403
-_LOOK_SECONDS_MAX: Final = 1.0
+_PROBE_SECONDS_MAX: Final = 1.0
 ADDRESS_SECONDS_MAX: Final = 1.0
 """Timeout per address if a name has several; a firewall may drop packets to some."""
 CONNECT_SECONDS_MAX: Final = 3.0
@@ -95,7 +95,7 @@ async def dial(
     """
     transport, credential = await _connected_to(address, certificates, node, on_shared_name)
     try:
-        await _upgraded(transport, _Asking(address, protocol_name, frames, headers))
+        await _upgraded(transport, _UpgradeRequest(address, protocol_name, frames, headers))
     except ConnectFailed as error:
         transport.abort()
         if certificates is None and error.status == _FORBIDDEN:
@@ -139,7 +139,7 @@ async def why_distrusted(address: str, certificates: Certificates | None) -> str
     This is for clients whose own errors do not reveal the cause.
     """
     try:
-        async with asyncio.timeout(_LOOK_SECONDS_MAX):
+        async with asyncio.timeout(_PROBE_SECONDS_MAX):
             await dial(address, "", None, certificates)
     except CertificateRejected as error:
         return str(error)
@@ -178,7 +178,7 @@ async def resolve(address: str) -> list[str]:
 async def machines_of(address: str) -> list[str]:
     """The numeric addresses of a name that stands for several machines; otherwise `address`."""
     with suppress(ConnectFailed, TimeoutError):  # the attempt to connect reports it
-        async with asyncio.timeout(_LOOK_SECONDS_MAX):
+        async with asyncio.timeout(_PROBE_SECONDS_MAX):
             if _are_several_machines(places := await _places(address)):
                 return _numeric(places)
     return [address]
@@ -276,13 +276,13 @@ def _no_tls(address: str, error: Exception) -> ConnectFailed:
     )
 
 
-async def _upgraded(transport: asyncio.Transport, asking: _Asking) -> None:
-    transport.set_protocol(asking)
-    asking.connection_made(transport)
-    await asking.done
+async def _upgraded(transport: asyncio.Transport, request: _UpgradeRequest) -> None:
+    transport.set_protocol(request)
+    request.connection_made(transport)
+    await request.done
 
 
-class _Asking(asyncio.Protocol):
+class _UpgradeRequest(asyncio.Protocol):
     """Sends the upgrade request, and hands the connection to `frames` on success."""
 
     def __init__(

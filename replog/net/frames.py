@@ -43,7 +43,7 @@ _PAYLOADS_AT_ONCE_MAX: Final = 1_024
 """Further payloads are deferred to the next loop iteration, with reading paused."""
 _CONTROLS_AT_ONCE_MAX: Final = 1_000
 """More pings and pongs in one read are a flood, unless they piled up under backpressure."""
-_LIFE_SECONDS: Final = 0.1
+_PONG_SECONDS: Final = 0.1
 """While a large frame is arriving, an unsolicited pong is sent at this interval."""
 _CLOSE_SECONDS_MAX: Final = 5.0
 """Time without progress allowed for flushing on close."""
@@ -111,7 +111,7 @@ class FramedConnection(asyncio.Protocol):
         """Data has arrived since the last keepalive check."""
         self._is_owed = False
         """Data was written since the last ping, so the other end must show activity."""
-        self._silent_looks = 0
+        self._silent_checks = 0
         self._is_pinged = False
         """The current read contains a ping."""
         self._shown_at = 0.0
@@ -177,7 +177,7 @@ class FramedConnection(asyncio.Protocol):
     def resume_reading(self) -> None:
         if self._is_paused:
             self._is_paused = False
-            self._piled_up_max += int(2 * (asyncio.get_running_loop().time() - self._paused_at) / _LIFE_SECONDS)
+            self._piled_up_max += int(2 * (asyncio.get_running_loop().time() - self._paused_at) / _PONG_SECONDS)
         if self._transport is not None and not self._transport.is_closing() and not self._is_resume_scheduled:
             self._transport.resume_reading()
 
@@ -230,7 +230,7 @@ class FramedConnection(asyncio.Protocol):
             self._partial += data
             if len(self._partial) < self._needed:
                 self._count()
-                self._show_life()
+                self._send_keepalive()
                 return
             came, self._partial = memoryview(self._partial), bytearray()
         length = len(came) - _LENGTH_BYTES
@@ -260,7 +260,7 @@ class FramedConnection(asyncio.Protocol):
         elif self._transport is not None:
             self._transport.abort()
 
-    def _go_on_later(self) -> None:
+    def _resume_later(self) -> None:
         if not self._is_resume_scheduled and self._transport is not None:
             self._is_resume_scheduled = True
             self._transport.pause_reading()
@@ -287,10 +287,10 @@ class FramedConnection(asyncio.Protocol):
         else:
             self._counted_bytes += change
 
-    def _show_life(self) -> None:
+    def _send_keepalive(self) -> None:
         """Send a pong unasked: on a slow link, the sender's ping is stuck behind a large frame."""
         now = asyncio.get_running_loop().time()
-        if now >= self._shown_at + _LIFE_SECONDS and self._transport is not None and not self.is_blocked:
+        if now >= self._shown_at + _PONG_SECONDS and self._transport is not None and not self.is_blocked:
             self._shown_at = now
             self._transport.write(_PONG)
 
@@ -322,7 +322,7 @@ class FramedConnection(asyncio.Protocol):
             at = begin + length
             payloads.append(data[begin:at])
             if len(payloads) >= _PAYLOADS_AT_ONCE_MAX:
-                self._go_on_later()
+                self._resume_later()
                 break
         if controls > _CONTROLS_AT_ONCE_MAX:
             self._piled_up_max -= controls - _CONTROLS_AT_ONCE_MAX
@@ -368,12 +368,12 @@ class FramedConnection(asyncio.Protocol):
         has_advanced, waiting = self._progress.check(transport), transport.get_write_buffer_size()
         is_owed = self._is_owed or self._is_waiting()
         if self._is_heard or has_advanced or (self._is_paused and not waiting):
-            self._silent_looks = 0
+            self._silent_checks = 0
             if not is_owed and not waiting:
                 return  # idle; the next write restarts the timer
         else:
-            self._silent_looks += 1
-            if self._silent_looks >= _CHECKS - 1 and self._gives_up():
+            self._silent_checks += 1
+            if self._silent_checks >= _CHECKS - 1 and self._gives_up():
                 unread = f"; {waiting} bytes unsent" if waiting else ""
                 if self._slot is not None:
                     self._slot.count_timeout()

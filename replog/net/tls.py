@@ -53,14 +53,14 @@ class TlsTransport(asyncio.Transport):
 
     def write_eof(self) -> None:
         """Stop writing. Unlike with TCP, further input is discarded."""
-        self._layer.say_goodbye()
+        self._layer.send_close_notify()
         self._below.write_eof()
 
     def can_write_eof(self) -> bool:
         return self._below.can_write_eof()
 
     def close(self) -> None:
-        self._layer.say_goodbye()
+        self._layer.send_close_notify()
         self._below.close()
 
     def abort(self) -> None:
@@ -142,7 +142,7 @@ class TlsProtocol(asyncio.Protocol):
         """The other end has half-closed, and the protocol above wants to keep writing."""
         self._has_ended = False
         """The other end closed its side."""
-        self._has_said_goodbye = False
+        self._has_sent_close_notify = False
         """We have sent close_notify."""
         self._is_deaf = False
         """Either side has closed, or the connection is broken. Further input is discarded."""
@@ -157,7 +157,7 @@ class TlsProtocol(asyncio.Protocol):
         self._step_later()
 
     def data_received(self, data: bytes) -> None:
-        if self._has_said_goodbye:
+        if self._has_sent_close_notify:
             return
         self._incoming.write(data)
         size = len(data) - _RECORD_HEAD_BYTES
@@ -263,7 +263,7 @@ class TlsProtocol(asyncio.Protocol):
 
     def encrypt(self, data: bytes | bytearray | memoryview[Any]) -> None:
         below = self._below
-        if below is None or below.is_closing() or self._has_said_goodbye or not data:
+        if below is None or below.is_closing() or self._has_sent_close_notify or not data:
             return
         if len(data) > _SENT_BYTES_MAX:
             for at in range(0, len(data), _SENT_BYTES_MAX):
@@ -276,11 +276,11 @@ class TlsProtocol(asyncio.Protocol):
             return
         below.write(self._outgoing.read())
 
-    def say_goodbye(self) -> None:
+    def send_close_notify(self) -> None:
         """Send close_notify."""
-        if self._below is None or self._below.is_closing() or not self._is_open or self._has_said_goodbye:
+        if self._below is None or self._below.is_closing() or not self._is_open or self._has_sent_close_notify:
             return
-        self._has_said_goodbye = self._is_deaf = True
+        self._has_sent_close_notify = self._is_deaf = True
         with contextlib.suppress(ssl.SSLError, OSError):  # do not wait for the other end's close_notify
             self.tls.unwrap()
         self._flush()

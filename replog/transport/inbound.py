@@ -36,8 +36,8 @@ HELLO_SECONDS_MAX: Final = 5.0
 class InboundConnections:
     """Accepts upgrades to the peer protocol between `start` and `stop`.
 
-    `on_called` gets the id and address of a peer that has connected, `on_gone` the id of one that
-    has disconnected.
+    `on_connected` gets the id and address of a peer that has connected, `on_disconnected` the id of
+    one that has disconnected.
     """
 
     def __init__(
@@ -48,8 +48,8 @@ class InboundConnections:
         limits: WireLimits,
         silence_seconds_max: float,
         counters: Counters,
-        on_called: Callable[[NodeId, str], None],
-        on_gone: Callable[[NodeId], None],
+        on_connected: Callable[[NodeId, str], None],
+        on_disconnected: Callable[[NodeId], None],
         audit: AuditLog | None = None,
     ) -> None:
         self.identity = identity
@@ -61,8 +61,8 @@ class InboundConnections:
         self.silence_seconds_max = silence_seconds_max
         self.counters = counters
         self.receive: Receive | None = None
-        self._on_called = on_called
-        self._on_gone = on_gone
+        self._on_connected = on_connected
+        self._on_disconnected = on_disconnected
         self._newest: dict[NodeId, _Inbound] = {}
         self._open: dict[_Inbound, None] = {}  # ordered, to keep simulations deterministic
         self._refusals: dict[NodeId, str] = {}
@@ -113,20 +113,20 @@ class InboundConnections:
         older, self._newest[source] = self._newest.get(source), inbound
         if older is not None:
             older.close(streams.ABORTED, "replaced by a newer connection from the same peer")
-        self._on_called(source, address)
+        self._on_connected(source, address)
 
     def ended(self, source: NodeId | None, inbound: _Inbound) -> None:
         self._open.pop(inbound, None)
         if source is not None and self._newest.get(source) is inbound:
             del self._newest[source]
-            self._on_gone(source)
+            self._on_disconnected(source)
 
-    def tell_malformed(self, where: str, caller: Caller, error: MalformedMessage) -> None:
+    def report_malformed(self, where: str, caller: Caller, error: MalformedMessage) -> None:
         self.counters.malformed += 1
         self._audit.refused(where, caller, PEER_PROTOCOL, str(error))
         logger.warning("%s: dropped the connection of %s: %s", self.identity.node_id, where, error)
 
-    def tell_refused(self, source: NodeId, where: str, caller: Caller, reason: str) -> None:
+    def report_refused(self, source: NodeId, where: str, caller: Caller, reason: str) -> None:
         """Count a refusal. The node keeps reconnecting, so each reason is a warning only once."""
         self.counters.refused += 1
         self._audit.refused(where, caller, PEER_PROTOCOL, f"{source}: {reason}")
@@ -139,8 +139,8 @@ class InboundConnections:
 
 
 class _Inbound:
-    def __init__(self, all_of_them: InboundConnections, request: Request) -> None:
-        self._all = all_of_them
+    def __init__(self, inbounds: InboundConnections, request: Request) -> None:
+        self._all = inbounds
         self._where = request.peer
         self._caller = request.caller
         self._slot = request.slot
@@ -149,8 +149,8 @@ class _Inbound:
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
         self.frames = FramedConnection(
-            payload_bytes_max=all_of_them.limits.envelope_bytes_max,
-            silence_seconds_max=all_of_them.silence_seconds_max,
+            payload_bytes_max=inbounds.limits.envelope_bytes_max,
+            silence_seconds_max=inbounds.silence_seconds_max,
             deliver=self._deliver,
             ended=self._ended,
             is_waiting=lambda: True,  # always expect heartbeats, so that a dead peer frees its slot
@@ -171,7 +171,7 @@ class _Inbound:
         self._deadline.cancel()
         self._gateway = None
         if isinstance(error, MalformedMessage):
-            self._all.tell_malformed(self._where, self._caller, error)
+            self._all.report_malformed(self._where, self._caller, error)
         self._all.ended(self._source, self)
 
     def _deliver(self, payloads: list[bytes]) -> None:
@@ -188,7 +188,7 @@ class _Inbound:
                 and inbounds.identity.expected_incarnation(gateway.source) is None
             ):
                 reason = "no longer a member of the cluster"
-                inbounds.tell_refused(gateway.source, self._where, self._caller, reason)
+                inbounds.report_refused(gateway.source, self._where, self._caller, reason)
                 self.close(streams.PERMISSION_DENIED, reason)
                 return
             messages: list[Message] = []
@@ -201,7 +201,7 @@ class _Inbound:
                     inbounds.counters.messages_received += len(messages)
                     receive(messages)
         except MalformedMessage as error:
-            self._all.tell_malformed(self._where, self._caller, error)
+            self._all.report_malformed(self._where, self._caller, error)
             self.close(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}")
 
     def _greet(self, first: bytes) -> None:
@@ -214,7 +214,7 @@ class _Inbound:
         refused = inbounds.identity.validate_hello(hello, shown.name if shown is not None else None)
         self._deadline.cancel()
         if refused is not None:
-            inbounds.tell_refused(hello.source, self._where, self._caller, describe(refused))
+            inbounds.report_refused(hello.source, self._where, self._caller, describe(refused))
             self.frames.write((pb.Notice(refused=refused).SerializeToString(),))
             self.frames.close()
             return

@@ -113,7 +113,7 @@ class Peer:
         self._silence_seconds_max = silence_seconds_max
         self._outbox_bytes_max = outbox_bytes_max
         self._counters = counters
-        self._reads_short = False
+        self._supports_compact = False
         """The peer supports `replog.transport.messages`."""
         self._certificates = certificates
         self._on_lost = on_lost
@@ -149,7 +149,7 @@ class Peer:
         frames = self._frames
         if frames is None or frames.is_blocked or self._outbox.size_bytes:
             return False
-        pieces = encode_one(message) if self._reads_short else (encode_envelope((message,)),)
+        pieces = encode_one(message) if self._supports_compact else (encode_envelope((message,)),)
         frames.write(pieces)
         counters = self._counters
         counters.messages_sent += 1
@@ -172,7 +172,7 @@ class Peer:
             # and each report costs it a turn.
             self._lost_unconnected = True
             self._count_dropped()
-        self._write_on()
+        self._write_queued()
 
     def skip_backoff(self) -> None:
         self._nudge.set()
@@ -216,7 +216,7 @@ class Peer:
         loop = asyncio.get_running_loop()
         self._nudge.clear()
         opened_at = loop.time()
-        attempt = _Attempt(self._write_on)
+        attempt = _Attempt(self._write_queued)
         frames = FramedConnection(
             payload_bytes_max=self._limits.notice_bytes_max,
             silence_seconds_max=self._silence_seconds_max,
@@ -232,7 +232,7 @@ class Peer:
             self._begin(frames)
             await self._until_ended(attempt, credential)
         except (ConnectionEnded, PeerError) as error:
-            self._tell_failed(error)
+            self._log_failure(error)
             if not self.connected and isinstance(error, ConnectionEnded):  # a peer that refuses us is alive
                 self._on_unreachable(self.node)
             if loop.time() - opened_at < _HELD_SECONDS:
@@ -276,7 +276,7 @@ class Peer:
             self._identity.refused_by(self.node, notice.refused)
             raise PeerRefused(f"{self._where} refused this node: {describe(notice.refused)}")
         self._identity.validate_accepted(notice.accepted, self.node)
-        self._reads_short = notice.accepted.version >= SHORT_VERSION
+        self._supports_compact = notice.accepted.version >= SHORT_VERSION
         return credential
 
     async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, Trust] | None) -> None:
@@ -303,7 +303,7 @@ class Peer:
         if self._lost_unconnected:
             self._lost_unconnected = False
             self._report_lost()
-        self._write_on()
+        self._write_queued()
 
     def _end(self) -> None:
         self._frames = None
@@ -312,13 +312,13 @@ class Peer:
             self._outbox.clear()
             self._report_lost()
 
-    def _write_on(self) -> None:
+    def _write_queued(self) -> None:
         """Write queued messages until the socket blocks."""
         frames, outbox = self._frames, self._outbox
         while outbox and frames is not None and frames.is_open and not frames.is_blocked:
             messages = outbox.take(ENVELOPE_BYTES_TARGET)
             self._counters.messages_sent += len(messages)
-            for pieces in encode_many(messages) if self._reads_short else [(encode_envelope(messages),)]:
+            for pieces in encode_many(messages) if self._supports_compact else [(encode_envelope(messages),)]:
                 self._counters.bytes_sent += sum(map(len, pieces))
                 frames.write(pieces)
 
@@ -329,13 +329,13 @@ class Peer:
         self._count_dropped()
         if not self._loss_scheduled:
             self._loss_scheduled = True
-            asyncio.get_running_loop().call_soon(self._say_lost)
+            asyncio.get_running_loop().call_soon(self._deliver_loss)
 
     def _count_dropped(self) -> None:
         self._counters.messages_dropped += self._outbox.dropped
         self._outbox.dropped = 0
 
-    def _say_lost(self) -> None:
+    def _deliver_loss(self) -> None:
         self._loss_scheduled = False
         self._on_lost(self.node)
 
@@ -343,7 +343,7 @@ class Peer:
     def _where(self) -> str:
         return f"{self.node} at {self.address}"
 
-    def _tell_failed(self, error: ReplogError) -> None:
+    def _log_failure(self, error: ReplogError) -> None:
         """Log a failure. Each new refusal is a warning, and so is the start of an outage."""
         text, now = str(error), asyncio.get_running_loop().time()
         if self._silent_since is None:
@@ -363,13 +363,13 @@ class Peer:
 class _Attempt:
     """What one outbound connection receives: the reply to the hello, and its end."""
 
-    def __init__(self, write_on: Callable[[], None]) -> None:
+    def __init__(self, write_queued: Callable[[], None]) -> None:
         loop = asyncio.get_running_loop()
         self.answer: asyncio.Future[bytes] = loop.create_future()
         self.ended: asyncio.Future[str] = loop.create_future()
         self.peer_stops = False
         """The peer announced that it is stopping."""
-        self.writable = write_on
+        self.writable = write_queued
 
     def deliver(self, payloads: list[bytes]) -> None:
         """After its reply the peer sends nothing here; it has its own connection to us."""

@@ -57,8 +57,8 @@ class PeerTransport:
             limits=limits,
             silence_seconds_max=silence_seconds_max,
             counters=self.counters,
-            on_called=self._called,
-            on_gone=self._forget,
+            on_connected=self._peer_connected,
+            on_disconnected=self._forget,
             audit=audit,
         )
         self._stopping: set[asyncio.Task[None]] = set()
@@ -180,7 +180,7 @@ class PeerTransport:
 
     # -- inbound ----------------------------------------------------------------------------------
 
-    def _called(self, source: NodeId, address: str) -> None:
+    def _peer_connected(self, source: NodeId, address: str) -> None:
         """`source` has connected, advertising `address`."""
         if address and self._callers.get(source) != address:
             self._callers[source] = address

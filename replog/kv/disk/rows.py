@@ -31,7 +31,7 @@ from replog.kv.versions import Version
 FORMAT: Final = 1
 SAVED_KEY: Final = b"s"
 INLINE_BYTES_MAX: Final = 256
-"""A put up to this size is in both its `HistoryRow` and its `Current`, so a get needs one lookup."""
+"""A put up to this size is in both its `HistoryRow` and `Current`, so a get needs one lookup."""
 POSITION: Final = struct.Struct(">QI")
 LEASE: Final = struct.Struct(">q")
 

@@ -68,7 +68,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             saved = _load(versions) if path is not None else None
             self._install(saved.head if saved is not None else KeyValueStore()._head(0), versions, DiskTransactions)
         except BaseException as error:
-            versions.let_go()
+            versions.release()
             if isinstance(error, SnapshotDamaged):
                 raise versions.database.corrupt(str(error)) from None
             raise
@@ -79,7 +79,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         return saved.record
 
     def close(self) -> None:
-        self.versions.let_go()
+        self.versions.release()
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         versions, generations = self._opened()
@@ -125,7 +125,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             self.__restore(source)
         except DiskFull:
             versions, generations = self._opened()
-            versions.let_go()
+            versions.release()
             generations.remove_all()
             source.seek(0)
             self.__restore(source)
@@ -139,7 +139,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             versions.seal()[1](())
             self._install(head, versions, DiskTransactions)
         except BaseException:
-            versions.let_go()
+            versions.release()
             generations.remove(path)
             raise
         self._disk = versions

@@ -405,7 +405,7 @@ class DiskVersions(KeySpace):
                     self.seal()[1](())
         self.compacted, self.kept, self.sum = compacted, compacted if kept is None else kept, total
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         self.database.close()
 
 

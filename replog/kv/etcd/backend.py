@@ -68,7 +68,7 @@ class ClockEstimate:
         self._store = store
         self._time_known = (-1, -1)
         """The cluster time and the term at their last change."""
-        self._seconds_known = self._seconds_looked = 0.0
+        self._seconds_known = self._seconds_polled = 0.0
         """The loop time of that change, and of the last `poll`."""
 
     def poll(self, *, has_leader: bool) -> None:
@@ -78,8 +78,8 @@ class ClockEstimate:
         if known != self._time_known:
             self._time_known, self._seconds_known = known, seconds
         elif not has_leader:
-            self._seconds_known += seconds - self._seconds_looked
-        self._seconds_looked = seconds
+            self._seconds_known += seconds - self._seconds_polled
+        self._seconds_polled = seconds
 
     def now(self) -> int:
         """The cluster time in milliseconds. A follower extrapolates it from the last write."""
@@ -343,7 +343,7 @@ class Backend:
             response = await self._run(method, request, call, seconds)
         except Refused as refused:
             self._audit_call(method, call, refused.text)
-            self.tell_refused(method.path, call, refused)
+            self.report_refused(method.path, call, refused)
             if method.package != "etcdserverpb":
                 raise errors.without_status(refused) from None
             raise
@@ -366,7 +366,7 @@ class Backend:
         if method.role is Role.ADMIN:
             self._audit.called(call.address, call.caller, method.path, result)
 
-    def tell_refused(self, path: str, call: Call, refused: Refused) -> None:
+    def report_refused(self, path: str, call: Call, refused: Refused) -> None:
         """Record authentication and permission failures in the audit log."""
         if (refused.status, refused.text) in errors.NOT_ALLOWED:
             self._audit.refused(call.address, call.caller, path, refused.text)
@@ -432,7 +432,7 @@ class Backend:
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
             if isinstance(refused := work.exception(), Refused):
-                self.tell_refused(method.path, call, refused)
+                self.report_refused(method.path, call, refused)
             work.result()
         except ReplogError as error:
             raise self.refused(error) from None

@@ -33,7 +33,7 @@ from replog.kv.mirror.reading import (
 )
 from replog.kv.mirror.targets import CopyTarget
 
-_LOOK_SECONDS: Final = 0.2
+_POLL_SECONDS: Final = 0.2
 FOLLOWING: Final = "following, at revision"
 
 Say = Callable[[str, int, int], None]
@@ -90,7 +90,7 @@ class Copying:
         self._say("copied: clients may use the target now; comparing both sides", 0, 0)
         if reading.revision != revision:
             try:
-                reading = await read_all(self._source, _nobody, revision=revision)
+                reading = await read_all(self._source, _ignore, revision=revision)
             except HistoryLost:
                 raise Differs(
                     f"copied up to revision {revision}, but could not verify the copy: {self._source.where} has"
@@ -134,7 +134,7 @@ class Copying:
             await asyncio.wait([work, waiting], return_when=asyncio.FIRST_COMPLETED)
             last = await newest_revision(self._source) if not work.done() else 0
             while seen < last and not work.done():
-                await asyncio.wait([work], timeout=_LOOK_SECONDS)
+                await asyncio.wait([work], timeout=_POLL_SECONDS)
             if work.done():
                 work.result()
             async with writing:  # let the write in flight finish
@@ -165,5 +165,5 @@ class Copying:
         )
 
 
-def _nobody(_done: int, _total: int) -> None:
+def _ignore(_done: int, _total: int) -> None:
     """A no-op progress callback."""

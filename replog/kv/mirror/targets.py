@@ -63,7 +63,7 @@ class Adopting:
         self._source = self._revision = 0
 
     async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
-        known = await read_all(self._client, _nobody, keys_only=True)
+        known = await read_all(self._client, _ignore, keys_only=True)
         self._source, self._revision = reading.cluster_number or 1, known.revision
         there = {item.key: item.revision for item in known.items}
         new: list[Item] = []
@@ -139,7 +139,7 @@ class Putting:
         self._has_shorter = asyncio.Event()
 
     async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
-        there = {item.key: item for item in (await read_all(self._client, _nobody)).items}
+        there = {item.key: item for item in (await read_all(self._client, _ignore)).items}
         if there and not self._replaces:
             raise NotACopy(
                 f"{self._client.where} has {len(there)} keys already. Check the address, or delete them with --replace"
@@ -163,7 +163,7 @@ class Putting:
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         await self._grant(leases)
-        await self._write(items, _nobody, follows=True)
+        await self._write(items, _ignore, follows=True)
 
     def can_finish(self, leases: Mapping[int, int]) -> bool:
         return not _changed(self._leases, leases)
@@ -319,5 +319,5 @@ def _transactions(items: Iterable[Item], *, follows: bool) -> Iterator[list[Item
         yield [*step.values()]
 
 
-def _nobody(_done: int, _total: int) -> None:
+def _ignore(_done: int, _total: int) -> None:
     """A no-op progress callback."""

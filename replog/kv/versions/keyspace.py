@@ -346,7 +346,7 @@ class KeySpace(ABC):
         self.kept = self.compacted
         return self._cleaning is not None or self._cleaned != self.kept
 
-    def goes_on_at(self, time: Time) -> Time | None:
+    def next_work_at(self, time: Time) -> Time | None:
         """When an idle store next needs `forget` or `clean`; None if no work is pending."""
         if self.removals or self._cleaning is not None or self._cleaned < self._freeable():
             return time + 1
@@ -374,5 +374,5 @@ class KeySpace(ABC):
         """
 
     @abstractmethod
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Release all resources, from any thread. The instance is unusable afterwards."""

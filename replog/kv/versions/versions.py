@@ -542,7 +542,7 @@ class MemoryVersions(KeySpace):
         self.kept = compacted if kept is None else kept
         self.sum = total
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Frees everything in small steps."""
         drop_chains(self.newest)
         if not any((frozen := each()) and frozen.has(self.log) for each in self._frozen):

@@ -71,11 +71,11 @@ class SmallCall(SmallRequest):
 
     def take(self, data: bytes, begin: int, end: int) -> bool:
         message = data[begin + PREFIX_BYTES : end]
-        size, told_size = end - begin, self.head.length
+        size, declared_size = end - begin, self.head.length
         if self.is_received or not PREFIX_BYTES <= size <= _SMALL_BYTES_MAX:
             return False
         is_packed, length = _unpack_prefix(data, begin)
-        if is_packed or length != len(message) or (told_size is not None and told_size != size):
+        if is_packed or length != len(message) or (declared_size is not None and declared_size != size):
             return False
         self.is_received = True
         answer, refusal = self.method

@@ -133,7 +133,7 @@ class SmallRequest(Struct, eq=False):
         connection.streams[self.number] = stream
         return stream
 
-    # -- called by the connection, as on a `Http2Stream` -----------------------------------------------
+    # -- called by the connection, as on a `Http2Stream` -------------------------------------------
 
     def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
         if not self.is_sent:

@@ -18,7 +18,7 @@ from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, in_background, is_passing, to_its_end
+from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, in_background, is_transient, shielded
 
 _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""
@@ -148,7 +148,7 @@ class LeaseKeeper(ABC):
     async def release(self) -> None:
         """Release the lock. If no node is reachable, it expires after its TTL."""
         self.on_release()
-        await to_its_end(self._release())
+        await shielded(self._release())
 
     async def _release(self) -> None:
         lease, self.lease = self.lease, None
@@ -243,7 +243,7 @@ class Holder(LeaseKeeper):
             except NodeStopped:
                 raise
             except ReplogError as error:
-                if not is_passing(error):
+                if not is_transient(error):
                     raise
                 first, failure = False, error
                 await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10, max(gives_up - clock(), 0)))

@@ -27,12 +27,12 @@ def in_background(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
     return task
 
 
-async def to_its_end(work: Coroutine[Any, Any, _R]) -> _R:
+async def shielded(work: Coroutine[Any, Any, _R]) -> _R:
     """Await `work`, shielded from the caller's cancellation."""
     return await asyncio.shield(in_background(work))
 
 
-def is_passing(error: ReplogError) -> bool:
+def is_transient(error: ReplogError) -> bool:
     """Whether `error` is transient, so that a retry may succeed without intervention."""
     return isinstance(error, TryLater | OutcomeUnknown) and not isinstance(error, UpgradePending | ClientClosed)
 
@@ -45,6 +45,6 @@ async def call_until_answered(
         try:
             return await access.call(method, *args, **kwargs)
         except ReplogError as error:
-            if not is_passing(error):
+            if not is_transient(error):
                 raise
         await asyncio.sleep(PAUSE_SECONDS)

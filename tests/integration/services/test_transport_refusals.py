@@ -94,12 +94,12 @@ def test_refusals_of_ever_new_names_are_not_remembered_for_ever(
         limits=LIMITS,
         silence_seconds_max=10.0,
         counters=Counters(),
-        on_called=lambda _node, _address: None,
-        on_gone=lambda _node: None,
+        on_connected=lambda _node, _address: None,
+        on_disconnected=lambda _node: None,
     )
 
     for stranger in ("s1", "s1", "s2", "s3", "s1", "s4", "s1"):
-        connections.tell_refused(stranger, "somewhere", STRANGER, "no")
+        connections.report_refused(stranger, "somewhere", STRANGER, "no")
 
     told = [record.getMessage().split()[2] for record in caplog.records]
     assert told == ["s1", "s2", "s3", "s4", "s1"]

@@ -107,10 +107,10 @@ def test_a_read_delays_the_freeing_of_its_revision_only_while_it_lasts():
     for _ in range(10):
         versions.clean(1)
     assert len(versions.log) == 2
-    assert versions.goes_on_at(0) is None, "the leader would write an entry each tick to free nothing"
+    assert versions.next_work_at(0) is None, "the leader would write an entry each tick to free nothing"
 
     steps.close()
-    assert versions.goes_on_at(0) is not None
+    assert versions.next_work_at(0) is not None
     for _ in range(10):
         versions.clean(1)
     assert len(versions.log) == 1

@@ -98,11 +98,11 @@ class ElectionService:
                     continue
                 if told is None or (told.key, told.revision) != (leader.key, leader.revision):
                     await self._tell(stream, leader)
-                told = await self._tell_proclaimed(stream, queue, leader)
+                told = await self._send_proclaimed(stream, queue, leader)
         finally:
             queue.forget(watch)
 
-    async def _tell_proclaimed(self, stream: Stream, queue: WatchQueue, told: Item | Version) -> Item | Version:
+    async def _send_proclaimed(self, stream: Stream, queue: WatchQueue, told: Item | Version) -> Item | Version:
         """Send each new value of the leader's key, and return the last one sent.
 
         Ends when the key is deleted or the observer falls behind.

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _SMALL_BYTES: Final = 64 * 1024
 """Responses up to this size are not charged to the quota."""
 _JOINED_BYTES_MAX: Final = 1024 * 1024
-_GOES_ON: Final = pb.WatchResponse(fragment=True).SerializeToString()
+_FRAGMENT: Final = pb.WatchResponse(fragment=True).SerializeToString()
 
 
 class WatchResponseBuilder:
@@ -60,7 +60,7 @@ class WatchResponseBuilder:
         resume.
         """
         if in_fragments and self._parts:
-            self._parts.append(_GOES_ON)
+            self._parts.append(_FRAGMENT)
             await self.send()
         self._parts.append(data)
         self._size_bytes += len(data)

@@ -30,7 +30,7 @@ from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
-_SAID_MAX: Final = 1_000
+_CONTROL_RESPONSES_MAX: Final = 1_000
 """Unsent control responses at which reading requests pauses (backpressure)."""
 _AT_ONCE: Final = 500
 """More events than this are encoded in parts."""
@@ -52,7 +52,7 @@ _CODES: Final = {
 }
 _FILTERS: Final = frozenset(pb.WatchCreateRequest.FilterType.values())
 """Unknown filters are dropped, because a request may list very many."""
-_NOBODY: Final = -1
+_NO_WATCH_ID: Final = -1
 """The watch ID of a failed creation, and of a progress notification for the whole stream."""
 
 
@@ -96,7 +96,7 @@ class _Watched:
         "name",
         "number",
         "start",
-        "tells_progress",
+        "wants_progress",
         "watch",
         "with_previous",
     )
@@ -110,7 +110,7 @@ class _Watched:
         self.filters = _FILTERS.intersection(request.filters)
         self.with_previous = request.prev_kv
         self.in_fragments = request.fragment
-        self.tells_progress = request.progress_notify
+        self.wants_progress = request.progress_notify
         self.has_news = False
         """Whether it has had events since the last periodic progress notification."""
 
@@ -131,10 +131,10 @@ class _Watching:
         self._watched: dict[int, _Watched] = {}
         self._by_watch: dict[Watch, _Watched] = {}
         self._next_number = 0
-        self._said: deque[pb.WatchResponse] = deque()
+        self._control_responses: deque[pb.WatchResponse] = deque()
         """Pending control responses, which are sent before events."""
         self._response = WatchResponseBuilder(stream, api.answers, call.client)
-        self._has_said = asyncio.Event()
+        self._control_response_sent = asyncio.Event()
         self._progress_requests = 0
         self._seen = 0
         """The store's revision at the last request. Progress is never reported below it."""
@@ -145,7 +145,7 @@ class _Watching:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.write())
-                tasks.create_task(self.tell_progress())
+                tasks.create_task(self.notify_progress())
                 await self.read()
         except (asyncio.CancelledError, ExceptionGroup) as error:
             error.__traceback__ = None  # in Python 3.11 the group's frame has the error: a cycle
@@ -160,9 +160,9 @@ class _Watching:
 
     async def read(self) -> None:
         while (data := await next_message(self._stream, self._api.options)) is not None:
-            while len(self._said) >= _SAID_MAX:
-                self._has_said.clear()
-                await self._has_said.wait()
+            while len(self._control_responses) >= _CONTROL_RESPONSES_MAX:
+                self._control_response_sent.clear()
+                await self._control_response_sent.wait()
             self._take(data)
             del data  # an idle stream keeps no message
 
@@ -177,7 +177,7 @@ class _Watching:
             case "cancel_request":
                 self._cancel(request.cancel_request.watch_id)
             case "progress_request":
-                self._progress_requests = min(self._progress_requests + 1, _SAID_MAX)
+                self._progress_requests = min(self._progress_requests + 1, _CONTROL_RESPONSES_MAX)
         self._seen = self._api.store.revision
         self._queue.wake()
 
@@ -200,11 +200,11 @@ class _Watching:
             number = self._next_number
             self._next_number += 1
         self._watched[number] = self._by_watch[watch] = _Watched(number, watch, request)
-        self._said.append(pb.WatchResponse(header=header, watch_id=number, created=True))
+        self._control_responses.append(pb.WatchResponse(header=header, watch_id=number, created=True))
 
     def _refuse(self, header: pb.ResponseHeader, reason: str) -> None:
-        self._said.append(
-            pb.WatchResponse(header=header, watch_id=_NOBODY, created=True, canceled=True, cancel_reason=reason)
+        self._control_responses.append(
+            pb.WatchResponse(header=header, watch_id=_NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason)
         )
 
     def _refusal(self, request: pb.WatchCreateRequest, key: bytes, end: bytes) -> str:
@@ -214,7 +214,7 @@ class _Watching:
         try:
             self._api.guard.check_range(self._call, key, end)
         except Refused as refused:
-            self._api.tell_refused("Watch/Watch", self._call, refused)
+            self._api.report_refused("Watch/Watch", self._call, refused)
             # The Go client matches this exact text to refresh its token.
             return f"rpc error: code = {_CODES[refused.status]} desc = {refused.text}"
         if end and end != TO_THE_END and key >= end:
@@ -227,7 +227,7 @@ class _Watching:
         watched = self._watched.pop(number, None)
         if watched is not None:
             self._forget(watched)
-            self._said.append(pb.WatchResponse(header=self._api.header(), watch_id=number, canceled=True))
+            self._control_responses.append(pb.WatchResponse(header=self._api.header(), watch_id=number, canceled=True))
 
     def _forget(self, watched: _Watched) -> None:
         self._watched.pop(watched.number, None)
@@ -239,9 +239,9 @@ class _Watching:
     async def write(self) -> None:
         queue = self._queue
         while True:
-            while self._said:
-                await self._send(self._said.popleft())
-                self._has_said.set()
+            while self._control_responses:
+                await self._send(self._control_responses.popleft())
+                self._control_response_sent.set()
             if queue or queue.behind:
                 # Some clients resume after the header's revision, so it must not cover unsent
                 # events.
@@ -250,7 +250,7 @@ class _Watching:
                     await self._send_events(watch, versions, revision or versions[-1].revision)
                 if queue.behind:
                     await self._api.query_time.wait()  # thousands of streams may be behind
-                if queue.behind and not self._said:
+                if queue.behind and not self._control_responses:
                     await self._catch_up(next(iter(queue.behind)))
             elif (self._progress_requests or self._is_time) and self._is_hub_behind():
                 queue.hub.poll()
@@ -259,25 +259,25 @@ class _Watching:
                 await self._answer_progress_requests()
             elif self._is_time and queue.hub.has_handed_on(queue):
                 self._is_time = False
-                await self._tell_quiet_ones()
+                await self._notify_idle_watches()
             else:
-                wake, queue.on_news = queue.on_news, self._take_news
+                wake, queue.on_news = queue.on_news, self._take_events
                 try:
                     await queue.wait()
                 finally:
                     queue.on_news = wake
 
-    def _take_news(self) -> None:
+    def _take_events(self) -> None:
         """Send small events inline while `write` is idle, or else wake it."""
         queue = self._queue
-        if not self._said and not queue.behind and queue.queued_bytes <= _SMALL_BYTES:
+        if not self._control_responses and not queue.behind and queue.queued_bytes <= _SMALL_BYTES:
             taken = queue.take()
-            if self._tell_at_once(taken):
+            if self._send_inline(taken):
                 return
             queue.put_back(taken)
         queue.wake()
 
-    def _tell_at_once(self, taken: dict[Watch, list[Version]]) -> bool:
+    def _send_inline(self, taken: dict[Watch, list[Version]]) -> bool:
         """Send all of `taken` without blocking, or nothing. Returns which."""
         header = self._header(self._api.hub.delivered)
         messages = []
@@ -389,21 +389,21 @@ class _Watching:
         header = self._progress()
         if self._watched and all(watched.start <= header.revision for watched in self._watched.values()):
             self._progress_requests -= 1
-            await self._send(pb.WatchResponse(header=header, watch_id=_NOBODY))
+            await self._send(pb.WatchResponse(header=header, watch_id=_NO_WATCH_ID))
             await self._api.query_time.wait()
         else:
             self._progress_requests = 0
 
-    async def tell_progress(self) -> None:
+    async def notify_progress(self) -> None:
         while True:
             await asyncio.sleep(self._api.options.progress_seconds)
             self._is_time = True
             self._queue.wake()
 
-    async def _tell_quiet_ones(self) -> None:
+    async def _notify_idle_watches(self) -> None:
         header = self._progress()  # taken once, up front: events may be queued while sending
         for watched in [*self._watched.values()]:
-            if watched.tells_progress and not watched.has_news and watched.start <= header.revision:
+            if watched.wants_progress and not watched.has_news and watched.start <= header.revision:
                 await self._send(pb.WatchResponse(header=header, watch_id=watched.number))
             watched.has_news = False
 
