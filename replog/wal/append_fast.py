@@ -148,7 +148,7 @@ class AppendPosition:
             attention = offset
 
         self.append, self.place, self.move, self.enter, self.attend_from = append, place, move, enter, attend_from
-        self.attention = lambda: attention
+        self.attention: Callable[[], int] = lambda: attention
 
     @property
     def next_sequence(self) -> int:
