@@ -343,7 +343,7 @@ class Backend:
             response = await self._run(method, request, call, seconds)
         except Refused as refused:
             self._audit_call(method, call, refused.text)
-            self.report_refused(method.path, call, refused)
+            self.tell_refused(method.path, call, refused)
             if method.package != "etcdserverpb":
                 raise errors.without_status(refused) from None
             raise
@@ -366,7 +366,7 @@ class Backend:
         if method.role is Role.ADMIN:
             self._audit.called(call.address, call.caller, method.path, result)
 
-    def report_refused(self, path: str, call: Call, refused: Refused) -> None:
+    def tell_refused(self, path: str, call: Call, refused: Refused) -> None:
         """Record authentication and permission failures in the audit log."""
         if (refused.status, refused.text) in errors.NOT_ALLOWED:
             self._audit.refused(call.address, call.caller, path, refused.text)
@@ -432,7 +432,7 @@ class Backend:
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
             if isinstance(refused := work.exception(), Refused):
-                self.report_refused(method.path, call, refused)
+                self.tell_refused(method.path, call, refused)
             work.result()
         except ReplogError as error:
             raise self.refused(error) from None

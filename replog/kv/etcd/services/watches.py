@@ -214,7 +214,7 @@ class _Watching:
         try:
             self._api.guard.check_range(self._call, key, end)
         except Refused as refused:
-            self._api.report_refused("Watch/Watch", self._call, refused)
+            self._api.tell_refused("Watch/Watch", self._call, refused)
             # The Go client matches this exact text to refresh its token.
             return f"rpc error: code = {_CODES[refused.status]} desc = {refused.text}"
         if end and end != TO_THE_END and key >= end:
