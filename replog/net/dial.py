@@ -208,8 +208,9 @@ async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> lis
     Its threads may all be waiting for this very connection, or for a lookup that hangs. So each
     name gets its own thread, shared by concurrent callers.
     """
-    if getattr(loop.getaddrinfo, "__func__", None) is not asyncio.BaseEventLoop.getaddrinfo:
-        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # a custom resolver, as in uvloop
+    is_uvloop = type(loop).__module__ == "uvloop"  # libuv runs only two lookups at a time
+    if not is_uvloop and getattr(loop.getaddrinfo, "__func__", None) is not asyncio.BaseEventLoop.getaddrinfo:
+        return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # a custom resolver
     ask = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
     with suppress(socket.gaierror):
         return ask(flags=socket.AI_NUMERICHOST)  # this never waits

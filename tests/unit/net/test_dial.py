@@ -12,6 +12,7 @@ import pytest
 
 from replog.net.dial import ConnectFailed, connect
 from replog.net.fetch import PageReader
+from replog.server.process import loop_factory
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
@@ -32,7 +33,8 @@ def test_a_node_is_reached_while_all_threads_of_the_loop_wait(host: str) -> None
         runner.run(reach(server.getsockname()[1]))
 
 
-def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("make_loop", [asyncio.SelectorEventLoop, loop_factory()], ids=["asyncio", "serve"])
+def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatch, make_loop) -> None:
     gate, asked = threading.Event(), []
 
     def slowly(host: str, *_: Any, flags: int = 0, **__: Any) -> None:
@@ -54,7 +56,7 @@ def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatc
         assert len(asked) == 2, "no answer is kept"
 
     monkeypatch.setattr(socket, "getaddrinfo", slowly)
-    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+    with asyncio.Runner(loop_factory=make_loop) as runner:
         runner.run(ask())
 
 
