@@ -1,8 +1,9 @@
-# A three-node cluster of the key-value store, with one volume per node.
+# A three-node cluster of the key-value store, with one volume per node. docs/deployment.md is the guide.
 #
 #     docker compose up --build --detach                     (the older docker-compose works too)
 #     docker compose exec node1 replog kv put greeting hello
 #     docker compose exec node3 replog kv get greeting
+#     cluster/compose.sh scale 5                             (two more nodes; `scale 3` removes them)
 #     docker compose --profile monitoring up --detach        (Grafana on http://127.0.0.1:3000, Prometheus on port 9090)
 #     docker compose --profile patroni up --build --detach   (three PostgreSQL servers with failover by Patroni)
 #     docker compose exec postgres1 patronictl list
@@ -76,6 +77,12 @@ x-environment: &environment
   REPLOG_CLUSTER_ID: compose
   REPLOG_CERTIFICATES: /certificates
   REPLOG_INITIAL_MEMBERS: node1=node1:7000,node2=node2:7000,node3=node3:7000
+  REPLOG_BACKUP_TO: # from .env, if it is set there
+
+x-joining: &joining
+  <<: *environment
+  REPLOG_INITIAL_MEMBERS: ""
+  REPLOG_JOIN: node1:7000,node2:7000,node3:7000
 
 services:
   certificates:
@@ -88,10 +95,13 @@ services:
     environment:
       REPLOG_DIR: /store
     volumes:
+      - backups:/backups
       - authority:/store/certificates
       - node1-certificates:/store/certificates/node1
       - node2-certificates:/store/certificates/node2
       - node3-certificates:/store/certificates/node3
+      - node4-certificates:/store/certificates/node4
+      - node5-certificates:/store/certificates/node5
       - prometheus-certificates:/store/certificates/prometheus
       - postgres1-certificates:/store/certificates/postgres1
       - postgres2-certificates:/store/certificates/postgres2
@@ -99,18 +109,20 @@ services:
     entrypoint: ["sh", "-euc"]
     command:
       - |
+        cd /store/certificates
+        issue() { [ -e $$2/tls.crt ] || replog cert "$$@"; }
         replog cert ca --if-missing
-        for node in node1 node2 node3; do
-          replog cert node $$node --host $$node --if-missing
+        for node in node1 node2 node3 node4 node5; do
+          issue node $$node --host $$node
         done
-        replog cert client prometheus --role reader --if-missing
+        issue client prometheus --role reader
         for server in postgres1 postgres2 postgres3; do
-          replog cert client $$server --role writer --host $$server --host localhost --host 127.0.0.1 --if-missing
+          issue client $$server --role writer --host $$server --host localhost --host 127.0.0.1
         done
         replog cert renew
-        cd /store/certificates
-        chown -R 10001:10001 node1 node2 node3 postgres1 postgres2 postgres3
+        chown -R 10001:10001 node1 node2 node3 node4 node5 postgres1 postgres2 postgres3
         chown -R 65534:65534 prometheus
+        chown 10001:10001 /backups
 
   node1:
     <<: *node
@@ -119,8 +131,9 @@ services:
       REPLOG_NODE_ID: node1
       REPLOG_ADVERTISE_ADDRESS: node1:7000
     volumes:
-      - node1:/var/lib/replog
+      - ${REPLOG_VOLUME_1:-node1}:/var/lib/replog
       - node1-certificates:/certificates:ro
+      - backups:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_1:-7001}:7000"
 
@@ -131,8 +144,9 @@ services:
       REPLOG_NODE_ID: node2
       REPLOG_ADVERTISE_ADDRESS: node2:7000
     volumes:
-      - node2:/var/lib/replog
+      - ${REPLOG_VOLUME_2:-node2}:/var/lib/replog
       - node2-certificates:/certificates:ro
+      - backups:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_2:-7002}:7000"
 
@@ -143,10 +157,39 @@ services:
       REPLOG_NODE_ID: node3
       REPLOG_ADVERTISE_ADDRESS: node3:7000
     volumes:
-      - node3:/var/lib/replog
+      - ${REPLOG_VOLUME_3:-node3}:/var/lib/replog
       - node3-certificates:/certificates:ro
+      - backups:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_3:-7003}:7000"
+
+  node4:
+    <<: *node
+    profiles: ["five"]
+    environment:
+      <<: *joining
+      REPLOG_NODE_ID: node4
+      REPLOG_ADVERTISE_ADDRESS: node4:7000
+    volumes:
+      - ${REPLOG_VOLUME_4:-node4}:/var/lib/replog
+      - node4-certificates:/certificates:ro
+      - backups:/backups
+    ports:
+      - "127.0.0.1:${REPLOG_PORT_4:-7004}:7000"
+
+  node5:
+    <<: *node
+    profiles: ["five"]
+    environment:
+      <<: *joining
+      REPLOG_NODE_ID: node5
+      REPLOG_ADVERTISE_ADDRESS: node5:7000
+    volumes:
+      - ${REPLOG_VOLUME_5:-node5}:/var/lib/replog
+      - node5-certificates:/certificates:ro
+      - backups:/backups
+    ports:
+      - "127.0.0.1:${REPLOG_PORT_5:-7005}:7000"
 
   postgres1:
     <<: *postgres
@@ -223,10 +266,15 @@ volumes:
   node1:
   node2:
   node3:
+  node4:
+  node5:
+  backups:
   authority:
   node1-certificates:
   node2-certificates:
   node3-certificates:
+  node4-certificates:
+  node5-certificates:
   prometheus-certificates:
   prometheus:
   postgres1:

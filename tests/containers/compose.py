@@ -18,6 +18,7 @@ from tests.containers import images
 
 FILE = "docker-compose.yml"
 NODES = ("node1", "node2", "node3")
+FIVE = (*NODES, "node4", "node5")
 SECONDS_MAX = 240.0
 """For what ends in seconds on a machine that is idle, and in minutes on one that is not."""
 
@@ -29,19 +30,33 @@ class Compose:
 
     def __init__(self, directory: Path, settings: dict[str, str]) -> None:
         """`settings`: variables that the file knows."""
-        self._directory = directory
-        self.name = f"replogtest{os.getpid()}"
-        self._command = [*images.compose_command(), "--project-name", self.name]
-        ports = free_ports(6)
+        self.directory = directory
+        self.name = f"replogtest{os.getpid()}{directory.name}"
+        self._command = images.compose_command()
+        ports = free_ports(8)
         self.ports = dict(zip(NODES, ports[:3], strict=True))
-        settings = settings | {f"REPLOG_PORT_{number + 1}": str(ports[number]) for number in range(3)}
-        settings |= {f"REPLOG_POSTGRES_PORT_{number + 1}": str(ports[3 + number]) for number in range(3)}
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
-        self._environment = {**inherited, **settings, "DOCKER_BUILDKIT": "0"}
+        self.addresses = [f"127.0.0.1:{port}" for port in ports[:5]]
+        settings = settings | {f"REPLOG_PORT_{number + 1}": str(ports[number]) for number in range(5)}
+        settings |= {f"REPLOG_POSTGRES_PORT_{number + 1}": str(ports[5 + number]) for number in range(3)}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("REPLOG_", "COMPOSE_"))}
+        self._environment = {**inherited, **settings, "DOCKER_BUILDKIT": "0", "COMPOSE_PROJECT_NAME": self.name}
+        self.override(FIVE)
+
+    def override(self, nodes: tuple[str, ...], **more: str) -> None:
+        """Keep stopped nodes' names from the host's DNS server, and allow for a busy machine."""
+        health = {"interval": "5s", "timeout": "60s"}
+        services = {node: {"dns": ["127.0.0.1"], "healthcheck": health, **more} for node in nodes}
+        (self.directory / "docker-compose.override.yml").write_text(json.dumps({"services": services}))
+
+    def shell(self, script: str) -> str:
+        script = script.replace("docker compose", " ".join(self._command))
+        # Unlike a timeout of `run`, this also ends the script's children.
+        command = ("timeout", "600", "sh", "-euc", script)
+        return images.run(*command, seconds=660, directory=self.directory, environment=self._environment)
 
     def __call__(self, *arguments: str, seconds: float = 300) -> str:
         return images.run(
-            *self._command, *arguments, seconds=seconds, directory=self._directory, environment=self._environment
+            *self._command, *arguments, seconds=seconds, directory=self.directory, environment=self._environment
         )
 
     def replog(self, service: str, *arguments: str) -> str:
@@ -57,10 +72,10 @@ class Compose:
 
         Made as the head of the compose file says.
         """
-        (command,) = re.findall(r"run --rm -T certificates '(.+)' \| tar x", (self._directory / FILE).read_text())
+        (command,) = re.findall(r"run --rm -T certificates '(.+)' \| tar x", (self.directory / FILE).read_text())
         done = subprocess.run(
             [*self._command, "run", "--rm", "-T", "certificates", command],
-            cwd=self._directory,
+            cwd=self.directory,
             env=self._environment,
             capture_output=True,
             timeout=120,
@@ -76,7 +91,7 @@ class Compose:
 
     def remove(self) -> None:
         """All of it, whichever profiles were in use."""
-        self("--profile", "patroni", "down", "--volumes", "--remove-orphans", "--timeout", "1")
+        self("--profile", "patroni", "--profile", "five", "down", "--volumes", "--remove-orphans", "--timeout", "1")
 
     def container(self, service: str) -> dict[str, object]:
         """Its state, as the engine has it."""

@@ -14,8 +14,8 @@ from tests.containers.compose import NODES, Compose
 
 
 @pytest.fixture(scope="session")
-def compose(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Compose]:
-    """The three nodes, healthy at first. Each test leaves them so."""
+def built(tmp_path_factory: pytest.TempPathFactory) -> Compose:
+    """A project whose image exists."""
     missing = images.engine_missing()
     if missing:
         pytest.skip(missing)
@@ -28,10 +28,16 @@ def compose(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Compose]:
     context.mkdir()
     images.build_context(context, images.python_version(settings.get("REPLOG_BASE_IMAGE", images.PULLED)))
     project = Compose(context, settings)
+    project("build", "certificates", seconds=600)  # its image is that of the nodes
+    return project
+
+
+@pytest.fixture(scope="session")
+def compose(built: Compose) -> Iterator[Compose]:
+    """The three nodes, healthy at first. Each test leaves them so."""
     try:
-        project("build", "certificates", seconds=600)  # its image is that of the nodes
-        project("up", "--detach", "--no-build")
-        project.wait_healthy(*NODES)
-        yield project
+        built("up", "--detach", "--no-build")
+        built.wait_healthy(*NODES)
+        yield built
     finally:
-        project.remove()
+        built.remove()

@@ -14,6 +14,9 @@ from tests import ROOT
 PULLED = "python:3.13-slim"
 """The compose file's own."""
 BUILT = "replog-test-base"
+BUILD = ("env", "DOCKER_BUILDKIT=0", "docker", "build", "--network=none", "--tag")
+EARLIER = "ef75da4a"
+"""The release that deployments are upgraded from."""
 _SUITES = ("bookworm", "trixie")
 """Debian releases whose python3 is new enough."""
 _UNUSED = (
@@ -153,3 +156,23 @@ def build_context(directory: Path, python: str) -> None:
             *("--require-hashes", "-r", str(directory / "cluster" / "requirements" / f"{needed}.txt")),
             seconds=300,
         )
+
+
+def extract_earlier(directory: Path, *paths: str) -> None:
+    """Files of the release `EARLIER`."""
+    directory.mkdir(exist_ok=True)
+    archive = subprocess.run(["git", "archive", EARLIER, *paths], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "-x", "--no-same-permissions", "-C", directory], input=archive.stdout, check=True)
+
+
+def build_earlier(directory: Path, current: str, tag: str) -> None:
+    """The image `current` with the code of `EARLIER`, which is much faster than a full build."""
+    extract_earlier(directory, "replog", "replog_program.py")
+    run(sys.executable, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", str(directory))
+    container = run("docker", "create", "--env=PYTHONPATH=/opt/earlier", current).strip()
+    try:
+        directory.chmod(0o755)
+        run("docker", "cp", str(directory), f"{container}:/opt/earlier")
+        run("docker", "commit", container, tag, seconds=300)
+    finally:
+        run("docker", "rm", "--volumes", container)

@@ -9,7 +9,7 @@ import pytest
 from tests.containers import images
 from tests.containers.compose import Compose, wait_for
 
-pytestmark = [pytest.mark.containers, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 SERVERS = ("postgres1", "postgres2", "postgres3")
 PRIMARY = (
     f"host={','.join(SERVERS)} target_session_attrs=read-write connect_timeout=5 user=postgres dbname=postgres "

@@ -1,0 +1,127 @@
+#!/bin/sh
+# Operations on the cluster of docker-compose.yml. docs/deployment.md is the guide.
+# Run it where you run Compose. It follows .env, override files and the COMPOSE_* variables.
+set -eu
+
+usage() {
+    cat <<END
+usage: $0 scale 3|5                    run this many nodes
+       $0 recover                      stop all nodes, and show what each log has
+       $0 recover NODE --yes           continue from NODE's log; this can lose writes
+       $0 restore SOURCE [OPTION]...   replace all data; options as for replog backup restore
+END
+}
+
+three="node1 node2 node3"
+five="$three node4 node5"
+data=/var/lib/replog
+
+program="docker compose"
+$program version >/dev/null 2>&1 || program=docker-compose
+
+compose() { $program --profile five "$@" </dev/null; }
+offline() { compose run --rm --no-deps -T "$@"; } # NODE ARGUMENT...: replog on that node's volume
+start() { compose up --detach --no-deps --no-recreate "$1"; }
+
+fail() {
+    echo "$0: $1" >&2
+    exit 1
+}
+
+find_contact() { # sets $contact to a running node that knows a leader
+    for contact in $five; do
+        if compose exec -T "$contact" replog status >/dev/null 2>&1; then return 0; fi
+    done
+    return 1
+}
+
+wait_for_voter() { # NODE
+    echo "Waiting until $1 is a voter. If that stalls, see: $program logs $1"
+    until compose exec -T "$1" sh -c 'python3 /opt/replog/healthcheck.py && replog member list --json' 2>/dev/null |
+        grep -q "\"voters\":\[[^]]*\"$1\""; do
+        sleep 1
+    done
+}
+
+# Empty nodes start one at a time, and only as members, so that they cannot found another cluster.
+set_members() { # NODE...
+    members=$(for node; do printf '%s=%s:7000,' "$node" "$node"; done)
+    compose exec -T "$contact" replog member set "${members%,}"
+    for node; do
+        start "$node"
+        wait_for_voter "$node"
+    done
+}
+
+reset_all_but() { # NODE
+    for node in $five; do
+        [ "$node" = "$1" ] || offline "$node" reset $data --yes
+    done
+}
+
+continue_from() { # NODE: the only one with data
+    contact=$1
+    start "$contact"
+    wait_for_voter "$contact"
+    extra=$(compose ps --all --quiet node4 node5)
+    if [ -n "$extra" ]; then set_members $five; else set_members $three; fi
+}
+
+scale() {
+    find_contact || fail "no running node knows a leader; nothing was changed"
+    if [ "$1" = 5 ]; then
+        compose run --rm -T certificates
+        set_members $five
+    else
+        set_members $three
+        compose rm --stop --force node4 node5
+        for node in node4 node5; do offline $node reset $data --yes; done
+    fi
+}
+
+stop_for_recovery() {
+    if find_contact; then fail "the cluster has a leader; to recover it anyway, stop all nodes first"; fi
+    compose stop $five
+}
+
+restore() {
+    offline node1 backup restore "$@" --dry-run
+    for option; do
+        case $option in --dry-run | --help | -h) exit ;; esac
+    done
+    compose stop $five
+    reset_all_but none
+    offline node1 backup restore "$@" --initial-members node1=node1:7000
+    continue_from node1
+}
+
+case "$*" in
+"scale "[35]) scale "$2" ;;
+recover)
+    stop_for_recovery
+    for node in $five; do
+        echo "== $node"
+        offline "$node" recover $data || true # it may be empty
+    done
+    exit
+    ;;
+"recover node"[1-5]" --yes")
+    stop_for_recovery
+    offline "$2" recover $data --yes
+    reset_all_but "$2"
+    continue_from "$2"
+    ;;
+"restore "?*)
+    shift
+    restore "$@"
+    ;;
+-h | --help)
+    usage
+    exit
+    ;;
+*)
+    usage >&2
+    exit 2
+    ;;
+esac
+compose exec -T node1 replog status
