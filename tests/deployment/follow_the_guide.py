@@ -1,40 +1,44 @@
 """Runs the commands of docs/kubernetes.md on a local Kubernetes, under load.
 
-`test_kubernetes.py` starts it in namespaces of its own, with a directory and an image archive.
+`test_kubernetes.py` starts it in namespaces of its own, with a directory, an image archive and the
+names of scenarios.
 """
 
-import asyncio
 import base64
 import json
 import re
+import shutil
 import subprocess
 import sys
+import tempfile
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
-from cluster.writers import Writers, judge, read_everything
-from replog import ReplogClient
+from replog import __version__
+from replog.security.authority import Authority
+from replog.security.identity import Role
 from tests import ROOT
-from tests.containers.images import run
+from tests.containers.guide import Load, commands, refusal
+from tests.containers.images import EARLIER, run
 from tests.deployment.local_kubernetes import LocalKubernetes, get, kubectl, until
 
 IMAGE = "localhost/replog"
 BACKUP = "/var/lib/replog/backup.rbk"
-GUIDE = (ROOT / "docs/kubernetes.md").read_text()
+CHART = "cluster/helm/replog"
 BEGAN = time.monotonic()
 
 
-def follow(heading):
+def follow(heading, replacements=None):
     """Run the first shell block under `heading`."""
     print(f"{time.monotonic() - BEGAN:4.0f} s: {heading}", flush=True)
-    block = re.search(rf"^## {heading}\n.*?```sh\n(.*?)```", GUIDE, re.MULTILINE | re.DOTALL)[1]
-    commands = [line for line in block.splitlines() if not re.match("docker |.*kubectl patch pvc", line)]
-    script = "\n".join(commands).replace("registry.example.com/replog", IMAGE).replace("s3://bucket/replog", BACKUP)
+    block = commands("kubernetes", heading, replacements).replace("registry.example.com/replog", IMAGE)
+    script = "\n".join(line for line in block.splitlines() if not re.match("docker |.*kubectl patch pvc", line))
     run("sh", "-euc", script, seconds=900, directory=ROOT)
 
 
 def upgrade(*values):
-    command = ["helm", "upgrade", "replog", "cluster/helm/replog", "--reuse-values", "--wait", "--set", *values]
+    command = ["helm", "upgrade", "replog", CHART, "--reuse-values", "--wait", "--set", *values]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
 
 
@@ -57,103 +61,178 @@ def wait_for_voters(count):
     return until(f"{count} voters", settled)
 
 
-def operate():
-    first = pods()
-    refused = upgrade("config.node.cash_bytes=1MiB")
-    assert refused.returncode
-    assert "cache_bytes (nearest)" in refused.stdout + refused.stderr + kubectl("logs", "job/replog-check")
-
-    follow("Scaling up")
-    wait_for_voters(5)
-    follow("Scaling down")
-    wait_for_voters(3)
-    certificate = get("secret", "replog-tls-0")["data"]["tls.crt"]
-    follow("Renewing a certificate")
-    assert get("secret", "replog-tls-0")["data"]["tls.crt"] != certificate
-    assert pods() == first, "neither a wrong setting, nor scaling, nor a renewal restarts a pod"
-
-    follow("Rolling restart")
-    before = wait_for_voters(3)
-    assert not set(pods().values()) & set(first.values())
-
-    follow("A lost volume")
-    until("a new incarnation", lambda: wait_for_voters(3)["replog-1"] not in (0, before["replog-1"]))
-
-    assert upgrade("replicas=4").returncode == 0  # with the volume of a removed member
-    wait_for_voters(4)
-    run("helm", "rollback", "replog", "--wait", seconds=600)
-    wait_for_voters(3)
-
-    follow("Stopping all nodes")
-    wait_for_voters(3)
-
-
 def history():
     """The id that all nodes have."""
     wait_for_voters(3)
-    (found,) = {
-        node["history_id"]
-        for node in json.loads(kubectl("exec", "replog-0", "--", "replog", "status", "--json"))["nodes"]
-    }
-    assert found
-    return found
+    nodes = json.loads(kubectl("exec", "replog-0", "--", "replog", "status", "--json"))["nodes"]
+    found = {node["history_id"] for node in nodes}
+    assert len(found) == 1, nodes
+    assert all(found), nodes
+    return found.pop()
 
 
 def address(ordinal):
     return f"replog-{ordinal}.replog-headless.default.svc.cluster.local:7000"
 
 
-async def main(directory, images):
-    LocalKubernetes(directory, images).add_volumes(6)
-    kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+def mount_client_secret(directory):
+    """Replaces the files atomically, as a kubelet does. Returns their directory."""
+    files = Path(tempfile.mkdtemp(dir=directory))
+    for name, content in get("secret", "replog-client-app")["data"].items():
+        (files / name).touch(0o600)
+        (files / name).write_bytes(base64.b64decode(content))
+    (directory / "link").symlink_to(files)
+    return (directory / "link").replace(directory / "app")
+
+
+def load_with(certificates):
+    return Load([address(ordinal) for ordinal in range(3)], certificates)
+
+
+def check(load):
+    """Every node has the acknowledged writes. Returns their history."""
+    until("the acknowledged writes", load.is_on_every_node)
+    return until("one history", history)
+
+
+def lose_volume(pod):
+    before = wait_for_voters(3)
+    follow("A lost volume", {"replog-1": pod})
+    until("a new incarnation", lambda: wait_for_voters(3)[pod] not in (0, before[pod]))
+
+
+# -- Scenarios ------------------------------------------------------------------------------------
+
+
+def installation(directory):
     follow("Installation")
     founded = until("one history", history)
-    (certificates := directory / "app").mkdir(mode=0o700)
-    for name, content in get("secret", "replog-client-app")["data"].items():
-        (certificates / name).write_bytes(base64.b64decode(content))
-    removal = [sys.executable, "-m", "replog_program", "member", "remove", "replog-2", "-e", address(0)]
-    denied = subprocess.run([*removal, "--certificates", certificates], capture_output=True, text=True, timeout=120)
-    assert denied.returncode
-    assert "admin" in denied.stderr, denied.stderr
+    certificates = mount_client_secret(directory)
+    assert "admin" in refusal(address(0), certificates, "member", "remove", "replog-2")
+    with load_with(certificates) as load:
+        lose_volume("replog-1")
+    assert check(load) == founded
 
-    def client(ordinals=(0, 1, 2)):
-        return ReplogClient([address(ordinal) for ordinal in ordinals], tls=str(certificates))
 
-    async with Writers(client, clients=1, in_flight=1) as writers:
-        await asyncio.to_thread(operate)
-        await writers.wait_acknowledged(100, seconds=120)
+def upgrade_in_place(directory):
+    follow("Installation", {CHART: f"{directory}/earlier/{CHART} --set image.tag={EARLIER}"})
+    first = pods()
+    with load_with(mount_client_secret(directory)) as load:
+        follow("Upgrading", {"TAG": EARLIER})
+        assert pods() == first, "the chart alone restarts no pod"
+        lose_volume("replog-0")
+        follow("Upgrading", {"TAG": __version__})
+    assert not set(pods().values()) & set(first.values())
+    assert "node.join" in kubectl("exec", "replog-0", "--", "cat", "/config/replog-0.toml")
+    check(load)
 
-    def check_writes():
-        for ordinal in range(3):
-            until(f"replog-{ordinal}", lambda ordinal=ordinal: holds(writers.record, client([ordinal])))
-        return until("one history", history)
 
-    def survive_disasters():
-        assert check_writes() == founded
-        kubectl("exec", "replog-0", "--", "replog", "backup", "create", BACKUP)
-        follow("Recovering from quorum loss")
-        recovered = check_writes()
-        follow("Restoring a backup")
-        assert len({founded, recovered, check_writes()}) == 3
-        follow("Growing the volumes")
+def operations(directory):
+    follow("Installation")
+    founded, first = until("one history", history), pods()
+    with load_with(mount_client_secret(directory)) as load:
+        refused = upgrade("config.node.cash_bytes=1MiB")
+        assert refused.returncode
+        assert "cache_bytes (nearest)" in refused.stdout + refused.stderr + kubectl("logs", "job/replog-check")
+
+        follow("Scaling up")
+        wait_for_voters(5)
+        follow("Scaling down")
         wait_for_voters(3)
+        certificate = get("secret", "replog-tls-0")["data"]["tls.crt"]
+        follow("Renewing a certificate")
+        assert get("secret", "replog-tls-0")["data"]["tls.crt"] != certificate
+        assert pods() == first, "neither a wrong setting, nor scaling, nor a renewal restarts a pod"
+
+        follow("Rolling restart")
+        wait_for_voters(3)
+        assert not set(pods().values()) & set(first.values())
+
+        assert upgrade("replicas=4").returncode == 0  # with the volume of a removed member
+        wait_for_voters(4)
+        run("helm", "rollback", "replog", "--wait", seconds=600)
+        wait_for_voters(3)
+
+        follow("Stopping all nodes")
+        load.wait_for_writes()
+        assert upgrade("replicas=0").returncode == 0
+        until("no pods", lambda: not pods())
+        run("helm", "rollback", "replog", "--wait", seconds=600)  # without a leader
+        follow("Growing the volumes")
+    assert check(load) == founded
+
+
+def rotation(directory):
+    follow("Installation")
+    founded = until("one history", history)
+    certificates = mount_client_secret(directory)
+    former = certificates.resolve()
+    with load_with(certificates) as load:
+        for step in ("trust", "sign", "done"):
+            follow("Rotating the CA", {"$step": step})
+            load.wait_for_writes()  # with the files of the step before
+            mount_client_secret(directory)
         run("helm", "uninstall", "replog", "--wait", seconds=600)
-        follow("Installation")
-        check_writes()  # with the client's certificate from before
+        follow("Installation")  # the client keeps its certificate
+    assert check(load) == founded
+    shutil.copy(certificates / "ca.crt", former)  # so that it is the node that refuses
+    assert "certificate" in refusal(address(0), former, "kv", "put", "former", "CA")
 
-    await asyncio.to_thread(survive_disasters)
+
+def disasters(directory):
+    follow("Installation")
+    with load_with(mount_client_secret(directory)) as load:
+        founded = until("one history", history)
+    assert check(load) == founded
+    moment = datetime.now(UTC).isoformat()
+    kubectl("exec", "replog-0", "--", "replog", "kv", "put", "mistake", "1")
+    kubectl("exec", "replog-0", "--", "replog", "backup", "create", BACKUP)
+    follow("Restoring a backup", {"s3://bucket/replog": f"{BACKUP} --to-time {moment}"})
+    restored = check(load)
+
+    kubectl("delete", "pvc", "data-replog-1", "data-replog-2", "--wait=false")
+    kubectl("delete", "pod", "replog-1", "replog-2")
+    until("new pods", lambda: kubectl("wait", "--for=jsonpath={.status.phase}=Running", "pod/replog-1", "pod/replog-2"))
+    follow("Recovering from quorum loss")
+    assert len({founded, restored, check(load)}) == 3
+
+
+def rendered(directory):
+    """A cluster that began with one pod loses that pod's volume."""
+    authority = Authority.create(str(directory / "authority"))
+    authority.certify_client(str(directory / "writer"), "app", Role.WRITER)
+    for ordinal in range(3):
+        authority.certify_node(files := str(directory / f"node{ordinal}"), f"replog-{ordinal}")
+        kubectl("create", "secret", "generic", f"nodes-{ordinal}", f"--from-file={files}")
+
+    def apply(replicas):
+        values = f"image.repository={IMAGE},tls.existingSecretPrefix=nodes,replicas={replicas}"
+        run("sh", "-c", f"helm template replog {CHART} --no-hooks --set {values} | kubectl apply -f -", directory=ROOT)
+        wait_for_voters(replicas)
+
+    apply(1)
+    with load_with(directory / "writer") as load:
+        apply(3)
+        founded = until("one history", history)
+        lose_volume("replog-0")
+    assert check(load) == founded
+
+
+def main(directory, images, *scenarios):
+    kubernetes = LocalKubernetes(directory, images)
+    kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+    for scenario in scenarios:
+        print(f"{time.monotonic() - BEGAN:4.0f} s: == {scenario}", flush=True)
+        kubectl("delete", "statefulset,job,pod,pdb,service,configmap", "-l", "app.kubernetes.io/name=replog")
+        kubectl("delete", "secret,pvc", "--all")  # a Helm release is a Secret
+        kubernetes.add_volumes(5)
+        globals()[scenario](directory)
     print(f"{time.monotonic() - BEGAN:4.0f} s: every node has all acknowledged writes")
-
-
-def holds(record, client):
-    verdict = judge(record, asyncio.run(read_everything(client)))
-    assert verdict.holds, verdict
-    return True
 
 
 if __name__ == "__main__":
     try:
-        asyncio.run(main(Path(sys.argv[1]), sys.argv[2]))
+        main(Path(sys.argv[1]), *sys.argv[2:])
     except BaseException:
         report = "kubectl get pods,pvc; kubectl get events | tail -20; kubectl logs -l app.kubernetes.io/name=replog --prefix"
         subprocess.run(report, shell=True, timeout=60)

@@ -51,7 +51,8 @@ class LocalKubernetes:
         self._start_node(images)
 
     def add_volumes(self, count):
-        for number in range(count):
+        first = len(list(self.directory.glob("volume[0-9]*")))
+        for number in range(first, first + count):
             (path := self.directory / f"volume{number}").mkdir()
             node = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["node"]}
             spec = {

@@ -9,13 +9,17 @@ import subprocess
 
 import pytest
 import yaml
+from cryptography import x509
 
 from replog import __version__
 from replog.config import CertificateFiles
 from replog.security.description import describe
 from replog.security.identity import CERTIFIED_NAME
+from replog.security.trust import has_signed
 from replog.server.config_file import load
 from tests import ROOT
+from tests.containers.guide import commands
+from tests.containers.images import extract_earlier
 
 pytestmark = pytest.mark.long
 
@@ -42,14 +46,23 @@ def configuration(manifests, pod, tmp_path):
 
 
 def installed(manifests, directory):
-    """A copy of the chart whose `lookup` finds the ConfigMap and StatefulSet in `manifests`."""
+    """A copy of the chart whose `lookup` finds the objects in `manifests`."""
     chart = shutil.copytree(CHART, directory / "installed", dirs_exist_ok=True)
-    for kind in ("ConfigMap", "StatefulSet"):
-        (chart / f"{kind}.json").write_text(json.dumps(manifests.get((kind, "db-replog"), {})))
+    live = {}
+    for (kind, name), each in manifests.items():
+        live.setdefault(kind, {})[name] = each
+    (chart / "live.json").write_text(json.dumps(live))
     for template in (chart / "templates").iterdir():
-        lookup = r'lookup "\S+" "(ConfigMap|StatefulSet)" \.Release\.Namespace \$name'
-        template.write_text(re.sub(lookup, r'.Files.Get "\1.json" | fromJson', template.read_text()))
+        lookup = r'lookup "\S+" ("\w+") \$?\.Release\.Namespace (\$\w+|\(.*?\))'
+        template.write_text(
+            re.sub(lookup, r'dig \1 \2 dict ($.Files.Get "live.json" | fromJson)', template.read_text())
+        )
     return chart
+
+
+def earlier_chart(directory):
+    extract_earlier(directory, "cluster/helm")
+    return directory / "cluster/helm/replog"
 
 
 def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
@@ -131,8 +144,7 @@ kubectl() {
     ],
 )
 def test_a_disaster_procedure_covers_every_node_and_stops_at_an_error(heading, failing, emptied):
-    guide = (ROOT / "docs/kubernetes.md").read_text()
-    block = re.search(rf"^## {heading}\n.*?```sh\n(.*?)```", guide, re.MULTILINE | re.DOTALL)[1]
+    block = commands("kubernetes", heading)
     environment = {**os.environ, "FAILING": failing}
 
     done = subprocess.run(["sh", "-c", FAKE_TOOLS + block], env=environment, capture_output=True, text=True, timeout=60)
@@ -206,14 +218,54 @@ def test_two_subcharts_of_one_release_share_nothing(tmp_path):
 
 def test_the_values_of_an_earlier_release_give_the_same_pods(tmp_path):
     """`helm upgrade --reuse-values` renders the new templates with the old defaults."""
-    archive = subprocess.run(["git", "archive", "ef75da4a:cluster/helm"], cwd=ROOT, capture_output=True, check=True)
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
+    earlier = earlier_chart(tmp_path)
     shutil.copytree(CHART, tmp_path / "new")
-    shutil.copy(tmp_path / "replog/values.yaml", tmp_path / "new")
+    shutil.copy(earlier / "values.yaml", tmp_path / "new")
 
-    old, new = (render(chart=tmp_path / name)["StatefulSet", "db-replog"]["spec"] for name in ("replog", "new"))
+    old, new = (render(chart=each)["StatefulSet", "db-replog"]["spec"] for each in (earlier, tmp_path / "new"))
 
     assert new == old
+
+
+def test_the_image_of_an_earlier_release_gets_neither_seeds_nor_initial_members(tmp_path):
+    own = "--set=tls.existingSecretPrefix=nodes"
+    manifests = render(own, "--set=replicas=1", chart=earlier_chart(tmp_path))
+    for _ in range(2):
+        manifests = render(own, chart=installed(manifests, tmp_path))
+        assert not re.search(r"node\.join|expected_size|initial_members", str(manifests))
+
+    for change in ("image.tag=new", "maintenance=true"):
+        changed = render(own, f"--set={change}", chart=installed(manifests, tmp_path))
+        assert "node.join" in str(changed["Job", "db-replog-check"])
+        assert configuration(changed, "db-replog-0", tmp_path).node.expected_size == 3
+
+
+def certificates(manifests, file):
+    content = manifests["Secret", "db-replog-tls-0"]["data"][file]
+    return x509.load_pem_x509_certificates(base64.b64decode(content))
+
+
+def trusts(one, other):
+    return any(has_signed(ca, *certificates(other, "tls.crt")) for ca in certificates(one, "ca.crt"))
+
+
+def test_consecutive_steps_of_a_ca_rotation_trust_each_other(tmp_path):
+    def take(step, manifests, run=render):
+        return run(f"--set=replicas=1,tls.caRotation={step}", chart=installed(manifests, tmp_path))
+
+    first = before = render("--set=replicas=1")
+    assert take("done", take("trust", first)) == first
+    for step, forbidden in (("trust", None), ("sign", "trust"), ("done", "sign")):
+        after = take(step, before)
+        assert trusts(before, after)
+        assert trusts(after, before)
+        assert take(step, after) == after
+        if forbidden:
+            assert "the order is trust, sign, done" in take(forbidden, after, helm).stderr
+        before = after
+
+    assert not trusts(after, first)
+    assert first["Secret", "db-replog-ca"]["data"]["tls.key"] not in str(after)
 
 
 def test_each_generated_certificate_has_one_identity(tmp_path):
@@ -255,6 +307,7 @@ def test_the_pod_monitor_selects_the_nodes_and_has_the_certificate_and_job_that_
         ("persistence.size=8GB", "/persistence/size"),
         ("tls.clients.app=owner", "/tls/clients/app"),
         ("tls.clients.app=writer,tls.existingSecretPrefix=nodes", "use your own CA"),
+        ("tls.caRotation=trust,tls.existingSecretPrefix=nodes", "rotate your own CA"),
         ("podMonitor.enabled=true", "set tls.clients.prometheus=reader"),
         ("backup.to=/backups", "/backup/to"),
         ("config.node.Data-Dir=/data", "config.node.Data-Dir is set by the chart"),

@@ -32,6 +32,8 @@ tls:
   # Additional DNS names for generated node certificates.
   extraHosts: []
   days: 825
+  # To replace the generated CA, upgrade with trust, then sign, then done.
+  caRotation: done
 
 # The Service for clients. Add its external names to tls.extraHosts.
 service:

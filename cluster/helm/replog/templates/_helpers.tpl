@@ -93,10 +93,30 @@ priorityClassName: {{ quote . }}
 {{- end }}
 {{- end -}}
 
-{{- define "replog.container" -}}
+{{- define "replog.image" -}}
 {{- $repository := required "image.repository is required: build cluster/Dockerfile and push it to your registry" .Values.image.repository -}}
 {{- $tagged := printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"") -}}
-image: {{ list $tagged .Values.image.digest | compact | join "@" | quote }}
+{{ list $tagged .Values.image.digest | compact | join "@" }}
+{{- end -}}
+
+{{/*
+The image, if the release has run it since a chart without `join`: it may not know that setting. Its
+empty nodes then wait for the leader, and never found a cluster. Maintenance relies on `join`.
+*/}}
+{{- define "replog.imageWithoutJoin" -}}
+{{- $name := include "replog.name" . -}}
+{{- $data := (lookup "v1" "ConfigMap" .Release.Namespace $name).data | default dict -}}
+{{- $image := get $data "imageWithoutJoin" -}}
+{{- if hasKey $data "initialReplicas" -}}
+{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- if eq .name "replog" }}{{ $image = .image }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- if and (eq $image (include "replog.image" .)) (not .Values.maintenance) }}{{ $image }}{{ end -}}
+{{- end -}}
+
+{{- define "replog.container" -}}
+image: {{ include "replog.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources: {{ toJson .Values.resources }}
 terminationMessagePolicy: FallbackToLogsOnError

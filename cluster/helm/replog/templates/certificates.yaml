@@ -1,16 +1,34 @@
+{{- $step := .Values.tls.caRotation | default "done" }}
 {{- if .Values.tls.existingSecretPrefix }}
+{{- if ne $step "done" }}
+{{- fail "tls.caRotation needs generated certificates; with tls.existingSecretPrefix, rotate your own CA" }}
+{{- end }}
 {{- if or .Values.tls.clients .Values.tls.extraHosts }}
 {{- fail "tls.clients and tls.extraHosts need generated certificates; with tls.existingSecretPrefix, use your own CA for them" }}
 {{- end }}
 {{- else }}
 {{- $name := include "replog.name" . }}
 {{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
-{{- $stored := (lookup "v1" "Secret" .Release.Namespace (printf "%s-ca" $name)).data }}
+{{- $stored := (lookup "v1" "Secret" .Release.Namespace (printf "%s-ca" $name)).data | default dict }}
 {{- $ca := dict }}
 {{- if $stored }}
 {{- $ca = buildCustomCert (get $stored "tls.crt") (get $stored "tls.key") }}
 {{- else }}
 {{- $ca = genCA (printf "%s CA" $name) 3650 }}
+{{- end }}
+
+{{- /* A rotation trusts a second CA: first the next one, then the previous one, whose key is dropped. */}}
+{{- $other := dict "Cert" (get $stored "other.crt" | b64dec) "Key" (get $stored "other.key" | b64dec) }}
+{{- $reached := empty $other.Cert | ternary "done" (empty $other.Key | ternary "sign" "trust") }}
+{{- if eq $step "done" }}
+{{- $other = dict "Cert" "" "Key" "" }}
+{{- else if and (eq $reached "done") (eq $step "trust") }}
+{{- $other = genCA (printf "%s CA %s" $name (randAlphaNum 8)) 3650 }}
+{{- else if and (eq $reached "trust") (eq $step "sign") }}
+{{- $other = dict "Cert" $ca.Cert "Key" "" }}
+{{- $ca = buildCustomCert (get $stored "other.crt") (get $stored "other.key") }}
+{{- else if ne $reached $step }}
+{{- fail (printf "tls.caRotation=%s cannot follow %s: the order is trust, sign, done" $step $reached) }}
 {{- end }}
 apiVersion: v1
 kind: Secret
@@ -24,6 +42,8 @@ metadata:
 data:
   tls.crt: {{ b64enc $ca.Cert }}
   tls.key: {{ b64enc $ca.Key }}
+  other.crt: {{ b64enc $other.Cert | quote }}
+  other.key: {{ b64enc $other.Key | quote }}
 
 {{- /* The common name and the DNS names, by Secret. */}}
 {{- $wanted := dict }}
@@ -51,7 +71,7 @@ metadata:
   annotations:
     checksum/subject: {{ quote $checksum }}
 data:
-  ca.crt: {{ b64enc $ca.Cert }}
+  ca.crt: {{ list $ca.Cert $other.Cert | compact | join "\n" | b64enc }}
   {{- if eq $checksum (dig "metadata" "annotations" "checksum/subject" "" $live) }}
   tls.crt: {{ get $live.data "tls.crt" }}
   tls.key: {{ get $live.data "tls.key" }}
