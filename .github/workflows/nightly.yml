@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [sweeps, long, exhaustive, hypothesis, install]
+        step: [sweeps, long, exhaustive, hypothesis, install, procedures]
     uses: ./.github/workflows/steps.yml
     with:
       steps: ${{ matrix.step }}
