@@ -76,7 +76,8 @@ def test_an_index_that_was_unsafe_before_is_read_only(machine, hazard):
         for write in (WRITE, "DELETE FROM f", *["SELECT optimize(f) FROM f"] * (module == "fts4")):
             with pytest.raises(RefusedSQL, match=r"can crash SQLite|transaction control"):
                 run(machine, write)
-        run(machine, f"CREATE TABLE other AS {COUNT}; DROP TABLE other")
+        if hazard != "column":  # which newer versions of SQLite cannot read
+            run(machine, f"CREATE TABLE other AS {COUNT}; DROP TABLE other")
     if hazard != "view":  # which SQLite does not drop
         run(machine, "DROP TABLE IF EXISTS c; DROP TABLE f")
     checkpoint(machine)()
