@@ -48,6 +48,8 @@ class Budget:
     rows: int | None = None
     """The rows in the database before the command. They are counted only for an exact run."""
     steps: int = 0
+    drift: int = 0
+    """Adds to `_ERROR_MAX`: a trial that is not charged still moves its statement's remainder."""
 
     @property
     def is_limited(self) -> bool:
@@ -68,8 +70,8 @@ class Budget:
     @property
     def is_kept(self) -> bool:
         """Whether the command is within its limit on every node."""
-        return self.steps <= (self.allowed - _ERROR_MAX if self.rows is None else self.limit(self.rows))
+        return self.steps <= (self.allowed - _ERROR_MAX - self.drift if self.rows is None else self.limit(self.rows))
 
     def is_exceeded(self, rows: int) -> bool:
         """Whether the command is beyond its limit on every node."""
-        return self.steps > self.limit(rows) + (0 if self.is_exact else _ERROR_MAX)
+        return self.steps > self.limit(rows) + (0 if self.is_exact else _ERROR_MAX + self.drift)

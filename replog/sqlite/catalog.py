@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from replog.sqlite.failures import depends_on_machine, suggests_corruption
 from replog.sqlite.reentry import Definition, find_hazards
+from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import may_recurse, without_prefix
 
 _DEFINITIONS: Final = """
@@ -18,7 +19,22 @@ _DEFINITIONS: Final = """
     FROM (SELECT * FROM main.sqlite_master UNION ALL SELECT * FROM sqlite_temp_master) WHERE sql NOT NULL ORDER BY 2, 1
 """
 _MATTERS: Final = "SELECT 1 FROM main.sqlite_master WHERE NOT rootpage AND (type = 'table' OR sql LIKE '%UNION%')"
+_TABLES: Final = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage"
 _serial: Final = count()
+Columns = frozenset[tuple[str, str | None]]
+"""Pairs of a table and a column, or `None` for all columns."""
+
+
+class Recursion(NamedTuple):
+    """What the trials need to know of a recursive statement."""
+
+    uses_index: bool
+    hides_limit: bool
+    """A value beyond the limit may become NULL or cause another error, so no trial is kept."""
+    rows: int = 0
+    """Those of the tables that it reads. They are measured only for an exact run."""
+    row_bytes: int = 0
+    """The sum of the largest values of the columns that it reads."""
 
 
 class Catalog:
@@ -30,21 +46,38 @@ class Catalog:
         self.has_virtual_tables = any(each.kind == "virtual" for each in schema)
         self.may_recurse = any(each.kind in ("view", "trigger") and may_recurse(each.sql) for each in schema)
         self.hazards = find_hazards(connection, schema, partial(opcodes, connection))
-        self.not_recursive: set[str] = set()
-        """Statements that need not be compiled again to find that out."""
+        self.serial = next(_serial)
+        self.recursions: dict[str, Recursion | None] = {}
+        """By statement, so that it need not be compiled again."""
+        self._sizes: dict[Columns, tuple[int, int]] = {}
 
-
-def uncached(sql: str) -> str:
-    """The statement in a form that SQLite compiles anew, and whose steps it counts from zero."""
-    return f"/* {next(_serial)} */ {sql}"
+    def measure(self, columns: Columns, connection: sqlite3.Connection) -> tuple[int, int]:
+        """`Recursion.rows` and `row_bytes` as of the first call: this scan is not charged."""
+        if columns not in self._sizes:
+            rows = row_bytes = 0
+            for table in {table for table, _ in columns} & {name for (name,) in connection.execute(_TABLES)}:
+                sizes = [
+                    f", max(length(CAST({quoted(name)} AS BLOB)))"
+                    for _, name, *_ in connection.execute(f"PRAGMA main.table_info({quoted(table)})")
+                    if (table, name) in columns or (table, None) in columns
+                ]
+                scan = f"SELECT count(*){''.join(sizes)} FROM main.{quoted(table)}"  # noqa: S608 - quoted
+                ((found, *largest),) = connection.execute(scan)
+                rows, row_bytes = rows + found, row_bytes + sum(filter(None, largest))
+            self._sizes[columns] = rows, row_bytes
+        return self._sizes[columns]
 
 
 def opcodes(connection: sqlite3.Connection, sql: str, parameters: Any = ()) -> set[bytes]:
-    """Compile a statement with its triggers. An invalid one has no instructions."""
+    """Compile a statement anew, with its triggers. A call appears as the name of its function.
+
+    The result is empty if the statement or a parameter is invalid.
+    """
     try:
         with _undecoded(connection), closing(connection.cursor()) as cursor:
-            return {row[1] for row in cursor.execute(uncached(f"EXPLAIN {without_prefix(sql)}"), parameters)}
-    except sqlite3.Error as error:
+            program = cursor.execute(f"/* {next(_serial)} */ EXPLAIN {without_prefix(sql)}", parameters)
+            return {row[5].partition(b"(")[0] if row[1] in (b"Function", b"PureFunc") else row[1] for row in program}
+    except Exception as error:
         if ends_transaction(error):
             raise
         return set()

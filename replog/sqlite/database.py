@@ -10,9 +10,11 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from copy import copy
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8
@@ -27,7 +29,7 @@ from replog.sqlite.budget import (
     Budget,
     parameter_steps,
 )
-from replog.sqlite.catalog import Catalog, opcodes
+from replog.sqlite.catalog import Catalog, Recursion, opcodes
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
 from replog.sqlite.functions import (
@@ -43,7 +45,7 @@ from replog.sqlite.functions import (
 )
 from replog.sqlite.index_settings import IndexSettings, index_tables, reload_schema
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
-from replog.sqlite.recursion import Trials
+from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
 from replog.sqlite.statements import calls, has_keyword, keywords, may_recurse, split, write_verb
@@ -111,6 +113,8 @@ class _Statement(NamedTuple):
     """It may change the schema."""
     is_pragma: bool = False
     may_recurse: bool = False
+    returns_rows: bool = False
+    """From cluster version 8 on: a write with `RETURNING`."""
 
 
 _QUERY: Final = _Statement()
@@ -136,7 +140,14 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
         is_upsert = "CONFLICT" in words.upper()
-        return _Statement(write=write, is_upsert=is_upsert, is_uncounted=is_uncounted, may_recurse=may_recurse(sql))
+        returns_rows = cluster_version >= VERSION_8 and bool(re.search(r"(?i)\bRETURNING\b", words))
+        return _Statement(
+            write=write,
+            is_upsert=is_upsert,
+            is_uncounted=is_uncounted,
+            may_recurse=may_recurse(sql),
+            returns_rows=returns_rows,
+        )
     return _Statement(
         change,
         is_trigger=bool(re.match(r"(?i)[\s;]*CREATE\s+TRIGGER\b", words)),
@@ -172,6 +183,8 @@ class Database:
         """Whether the current statement may need a trial."""
         self._is_recursive = False
         """Set when the authorizer sees a recursion."""
+        self._columns: set[tuple[str, str | None]] | None = None
+        """While a statement is examined, the authorizer adds the columns that it reads."""
         self._is_schema = False
         self._now = ""
         self._random: RandomStream | Entry | bytes | None = None
@@ -184,6 +197,7 @@ class Database:
         """That of the current command, and otherwise unlimited."""
         self._distinct: set[str] = set()
         """The command's first statements."""
+        self._tick = TICK_STEPS
         self._cluster_version = VERSION_2
         self._settings = IndexSettings()
         self._plain = sqlite3.connect(":memory:")
@@ -202,26 +216,67 @@ class Database:
         self._budget.steps += parameter_steps(parameters)
         return self._run(self._execute_one, sql, parameters)
 
-    def _execute_one(self, cursor: sqlite3.Cursor, sql: str, parameters: Parameters) -> None:
-        cursor.execute(sql, self._tried(parameters) if self._may_recurse else parameters)
+    def _execute_one(self, cursor: sqlite3.Cursor, sql: str, parameters: Parameters) -> Rows:
+        if self._may_recurse and (recursion := self._recursion(sql, parameters)):
+            return self._run_recursion(recursion, partial(self._fetch, cursor, parameters), sql, parameters)
+        return self._fetch(cursor, parameters, sql)
+
+    def _fetch(self, cursor: sqlite3.Cursor, parameters: Parameters, sql: str) -> Rows:
+        return self._rows(cursor.execute(sql, parameters))
+
+    def _rows(self, cursor: sqlite3.Cursor) -> Rows:
+        is_limited = cursor.description and (self._mode == "query" or self._cluster_version >= VERSION_6)
+        bytes_max = self._query_bytes_max if self._mode == "query" else RESULT_BYTES_MAX
+        try:
+            rows = fetch(cursor, bytes_max) if is_limited else Rows(cursor.fetchall())
+        except sqlite3.Error:
+            if self._may_recurse:
+                cursor.execute("")  # an active statement would block the trial's savepoint
+            raise
+        rows.rowcount = cursor.rowcount
+        return rows
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
         """Run an INSERT, UPDATE or DELETE once for each item of `parameters`."""
         return self._run(self._execute_many, sql, parameters)
 
-    def _execute_many(self, cursor: sqlite3.Cursor, sql: str, parameters: Iterable[Parameters]) -> int:
-        """Return the number of changed rows."""
+    def _execute_many(self, cursor: sqlite3.Cursor, sql: str, parameters: Iterable[Parameters]) -> Rows:
+        rows, text, statement, is_recursive = Rows(), self._sql, self._statement, False
         if self._budget.is_limited:
             parameters = map(self._charged, parameters)
+
+        def recursion_for(each: Parameters) -> Recursion | None:
+            self._prepare(text, statement)  # a generator of parameters may have run other statements
+            return self._recursion(sql, each)
+
+        def execute(each: Parameters, sql: str) -> int:
+            # Versions of `executemany` differ on a statement with rows, and some leave it active.
+            if self._cluster_version < VERSION_8:
+                return cursor.executemany(sql, [each]).rowcount
+            with closing(self._connection.cursor()) as own:
+                if not statement.returns_rows:
+                    return own.executemany(sql, [each]).rowcount
+                count = self._fetch(own, each, sql).rowcount
+                rows.columns = tuple([column[0] for column in own.description or ()])
+                return count
+
         if self._may_recurse:
-            parameters = map(partial(self._tried_again, self._sql, self._statement), parameters)
-        if not self._statement.is_uncounted:
-            return cursor.executemany(sql, parameters).rowcount
-        count = 0
+            first = [*islice(parameters := iter(parameters), 1)]
+            parameters, is_recursive = chain(first, parameters), any(map(recursion_for, first))
+        if not (statement.is_uncounted or statement.returns_rows or is_recursive):
+            count = cursor.executemany(sql, parameters).rowcount
+            rows = self._rows(cursor)
+            rows.rowcount = count  # without what the fetch has added
+            return rows
+        rows.rowcount = 0
         for each in parameters:
-            cursor.executemany(sql, [each])
-            count += self._internally(lambda _: self._probe.changes())
-        return count
+            if is_recursive and (recursion := recursion_for(each)):
+                count = self._run_recursion(recursion, partial(execute, each), sql, each)
+            else:
+                count = execute(each, sql)
+            rows.rowcount += self._internally(lambda _: self._probe.changes()) if statement.is_uncounted else count
+        rows += self._rows(cursor)
+        return rows
 
     def _charged(self, parameters: Parameters) -> Parameters:
         self._budget.steps += parameter_steps(parameters)
@@ -229,59 +284,80 @@ class Database:
             self._abort(sqlite3.OperationalError("interrupted"))
         return parameters
 
-    def _tried_again(self, sql: str, statement: _Statement, parameters: Parameters) -> Parameters:
-        self._prepare(sql, statement)  # a generator of parameters may have run other statements
-        return self._tried(parameters)
-
-    def _tried(self, parameters: Parameters) -> Parameters:
-        """Abort unless the current statement, if it is recursive, passes its trials."""
-        catalog, sql = self._catalog, self._sql
-        if catalog is None or sql in catalog.not_recursive:
-            return parameters
-        self._is_recursive = False
-        program = opcodes(self._connection, sql, parameters)  # which also validates the parameters
-        if program and self._is_recursive:
-            try:
-                self._run_trials(parameters, catalog, program)
-            except Exception as error:  # noqa: BLE001 - nothing of a trial may remain
-                self._abort(error)
-        elif program:
-            if len(catalog.not_recursive) >= CACHED_STATEMENTS:
-                catalog.not_recursive.clear()
-            catalog.not_recursive.add(sql)
-        self._refusal = ""
-        return parameters
-
-    def _run_trials(self, parameters: Parameters, catalog: Catalog, program: set[bytes]) -> None:
-        writes = bool(self._statement.write or self._statement.is_definition)
+    def _recursion(self, sql: str, parameters: Parameters) -> Recursion | None:
+        """Describe the current statement if it is recursive, even if its parameters are invalid."""
+        catalog, recursion = self._catalog, None
+        assert catalog is not None
+        if sql in catalog.recursions:
+            return catalog.recursions[sql]
+        self._is_recursive, self._columns = False, set()
+        program = opcodes(self._connection, sql, parameters)
+        columns, self._columns, self._refusal = frozenset(self._columns), None, ""
         uses_index = catalog.has_virtual_tables and not program.isdisjoint((b"VOpen", b"VUpdate"))
-        # The cached statements of virtual tables would make the steps differ between nodes.
-        reloads = uses_index or (catalog.has_virtual_tables and writes)
+        if self._is_recursive:
+            hides_limit = uses_index or self._statement.is_definition or not program.isdisjoint((b"printf", b"format"))
+            sizes = self._internally(partial(catalog.measure, columns)) if self._budget.is_exact else (0, 0)
+            recursion = Recursion(uses_index, hides_limit, *sizes)
+        # With invalid parameters, only a node that had cached `uses_index` would flush the indexes.
+        if program and not (recursion and uses_index):
+            if len(catalog.recursions) >= CACHED_STATEMENTS:
+                catalog.recursions.clear()
+            catalog.recursions[sql] = recursion
+        return recursion
 
-        def control(*statements: str) -> None:
-            for sql in statements if writes else ():
-                self._connection.execute(sql)
-            if reloads:
-                reload_schema(self._connection)
-            if writes or reloads:  # loading the schema takes steps too
-                self._connection.execute("SELECT 1 FROM sqlite_master LIMIT 0")
+    def _run_recursion(
+        self, recursion: Recursion, execute: Callable[[str], _T], sql: str, parameters: Parameters
+    ) -> _T:
+        writes, result = bool(self._statement.write or self._statement.is_definition), None
+        try:
+            if writes:  # also in a redo, since it flushes indexes
+                self._internally(lambda connection: connection.execute("SAVEPOINT trial"))
+            if recursion.uses_index:  # or their caches would make the trials differ between nodes
+                self._internally(reload_schema)
+            if self._budget.is_limited:
+                size = largest_parameter(sql, parameters)
+                if writes and not (recursion.hides_limit or self._budget.is_exact):
+                    size = max(size, INDEX_VALUE_BYTES)  # only stricter, and it saves most rollbacks
+                trials = Trials(self._connection, recursion, self._budget, self._on_tick, size)
+                while not trials.have_passed:
+                    result = self._run_trial(trials, recursion, execute, sql, writes=writes)
+            if writes:
+                self._internally(lambda connection: connection.execute("RELEASE trial"))
+        except Exception as error:  # noqa: BLE001 - nothing of a trial may remain
+            self._abort(error)
+        return execute(sql) if result is None else result
 
-        budget, steps, random = self._budget, self._budget.steps, self._random
-        self._internally(lambda _: control("SAVEPOINT trial"))  # also in a redo, since it flushes indexes
-        if budget.is_limited:
-            trials = Trials(self._connection, budget.allowed, self._on_tick, uses_index=uses_index)
-            has_passed = False
-            while not has_passed:
-                self._random = copy(random) if isinstance(random, RandomStream) else random
-                has_passed = trials.passes(self._sql, parameters)
-                if not budget.is_kept:
-                    raise sqlite3.OperationalError("interrupted")
-                self._set_tick()
-                self._internally(lambda _: control("ROLLBACK TO trial"))
-                budget.steps, self._random = steps, random
-        if writes:
-            self._internally(lambda connection: connection.execute("RELEASE trial"))
-            self._internally(lambda _: self._probe.forget_rowid())
+    def _run_trial(
+        self, trials: Trials, recursion: Recursion, execute: Callable[[str], _T], sql: str, *, writes: bool
+    ) -> _T | None:
+        """Return its result, or take back all of its effects."""
+        catalog, budget, steps = self._catalog, self._budget, self._budget.steps
+        assert catalog is not None
+        random = copy(self._random) if isinstance(self._random, RandomStream) else self._random
+        # SQLite would notice another schema only after the start, and compile under the limit.
+        prefix = f"/* {catalog.serial} {trials.value_bytes} */ "
+        self._count_distinct(prefix + sql)
+        result = trials.run(execute, prefix, sql, self._tick)
+        self._set_tick()
+        if result is not None:
+            return result
+        if not budget.is_kept:
+            raise sqlite3.OperationalError("interrupted")
+
+        def undo(connection: sqlite3.Connection) -> None:
+            if writes:
+                connection.execute("ROLLBACK TO trial")
+                self._probe.forget_rowid()
+            # A rollback reloads them too, but only if the schema has changed since the checkpoint.
+            if recursion.uses_index or (writes and catalog.has_virtual_tables):
+                reload_schema(connection)
+            connection.execute("SELECT 1 FROM sqlite_master LIMIT 0")  # loading the schema takes steps
+
+        self._internally(undo)
+        budget.steps, self._random, self._refusal = steps, random, ""
+        if not recursion.hides_limit:
+            budget.drift += trials.tick
+        return None
 
     def executescript(self, script: str) -> None:
         """Run several statements that are separated by semicolons."""
@@ -318,8 +394,14 @@ class Database:
             raise sqlite3.ProgrammingError("allow_steps must precede the first statement of a command")
         self._budget.allowed = max(self._budget.allowed, steps)
 
+    def _count_distinct(self, sql: str) -> None:
+        if len(self._distinct) < DISTINCT_STATEMENTS and self._budget.is_limited:
+            self._distinct.add(sql)
+            if len(self._distinct) == DISTINCT_STATEMENTS:
+                self._set_tick()
+
     def _set_tick(self) -> None:
-        steps = TICK_STEPS if len(self._distinct) < DISTINCT_STATEMENTS else FINE_TICK_STEPS
+        steps = self._tick = TICK_STEPS if len(self._distinct) < DISTINCT_STATEMENTS else FINE_TICK_STEPS
         self._connection.set_progress_handler(partial(self._on_tick, steps), steps)
 
     def _on_tick(self, steps: int) -> bool:
@@ -342,10 +424,7 @@ class Database:
         statement = _QUERY
         if self._mode == "command":
             statement = _screen(sql, self._cluster_version, is_schema=self._is_schema)
-            if len(self._distinct) < DISTINCT_STATEMENTS and budget.is_limited:
-                self._distinct.add(sql)
-                if len(self._distinct) == DISTINCT_STATEMENTS:
-                    self._set_tick()
+            self._count_distinct(sql)
         rows = self._run_statement(run, sql, parameters, statement)
         if self._pragma is not None:
             self._internally(partial(self._keys.apply_pragma, *self._pragma))
@@ -375,13 +454,9 @@ class Database:
         try:
             # The authorizer does not see a cached statement again, so its text has the mode.
             mode = self._mode if self._budget.rows is None else "exact"
-            count = run(cursor, f"/* {mode} {self._cluster_version} {self._keys.is_off} */ {sql}", parameters)
-            is_limited = cursor.description and (self._mode == "query" or self._cluster_version >= VERSION_6)
-            bytes_max = self._query_bytes_max if self._mode == "query" else RESULT_BYTES_MAX
-            rows = fetch(cursor, bytes_max) if is_limited else Rows(cursor.fetchall())
+            rows: Rows = run(cursor, f"/* {mode} {self._cluster_version} {self._keys.is_off} */ {sql}", parameters)
             if cursor.description:
                 rows.columns = tuple([column[0] for column in cursor.description])
-            rows.rowcount = count if isinstance(count, int) else cursor.rowcount
             if rows.rowcount < 0 and statement.write:
                 rows.rowcount = self._internally(lambda _: self._probe.changes())
             if statement.write == "INSERT" and rows.rowcount and cursor.lastrowid != NO_ROWID:
@@ -467,6 +542,8 @@ class Database:
             reason = reason or self._objection_to_hazard(self._catalog.hazards, action, name, trigger)
         if not reason:
             self._is_recursive |= action == sqlite3.SQLITE_RECURSIVE
+            if self._columns is not None and action in (sqlite3.SQLITE_READ, sqlite3.SQLITE_UPDATE):
+                self._columns.add((first or "", second if action == sqlite3.SQLITE_READ else None))
             if action in _WRITES:
                 self._settings.compiling_write(first or "")
             return sqlite3.SQLITE_OK

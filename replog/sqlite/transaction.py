@@ -32,7 +32,6 @@ from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.files import DatabaseFile
-from replog.sqlite.recursion import RecursionTooLarge
 from replog.sqlite.shortage import DiskWatch, NoSpace, has_spare_memory
 from replog.sqlite.space import is_full
 from replog.types import CommandError, Entry
@@ -145,8 +144,6 @@ class Transaction:
                     f"the command exceeded its limit of {budget.limit(rows):,.0f} SQL steps; look for an endless"
                     " recursion, split the command, or call Database.allow_steps"
                 )
-            elif isinstance(error, RecursionTooLarge) and budget.is_kept:
-                self._aborted[entry] = sqlite3.OperationalError(str(error))
             elif budget.is_exact:
                 self._aborted[entry] = sqlite3.OperationalError(_NO_CAPACITY) if is_full(error) else error
             budget = Budget(allowed, rows)

@@ -47,5 +47,5 @@ def test_the_limits_of_cluster_version_6_keep_their_values():
 
 
 def test_the_limits_of_cluster_version_8_keep_their_values():
-    limits = recursion.TICK_STEPS, recursion.VALUE_BYTES, recursion.INDEX_VALUE_BYTES, recursion.GRACE_STEPS
-    assert (*limits, recursion.VALUE_BYTES_MAX) == (100, 256, 8192, 1000, 64 << 20)
+    limits = recursion.VALUE_BYTES, recursion.INDEX_VALUE_BYTES, recursion.VALUE_BYTES_MAX, recursion.GROWTH
+    assert (*limits, recursion.TICKS_MIN, recursion.TICK_STEPS_MAX) == (512, 8192, 64 << 20, 4, 64, 10_000)

@@ -1,13 +1,15 @@
 """A recursion over large values fails on every node, and the trials that find it leave no trace."""
 
 import sqlite3
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
+from itertools import product
 
 import pytest
 
 from replog.cluster_version import VERSION_7, VERSION_8
-from replog.sqlite import recursion
+from replog.sqlite import database, recursion
+from replog.sqlite.functions import DATE_FUNCTIONS, VOLATILE
 from tests.unit.sqlite.test_containment import BASES, ENDLESS, opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import rows, run
 
@@ -53,11 +55,12 @@ RUNAWAYS = {
 
 @pytest.mark.parametrize("runaway", RUNAWAYS)
 def test_a_recursion_over_large_values_fails_before_it_fills_the_disk(machine, runaway):
-    machine._submit(partial(machine._file._run, "PRAGMA max_page_count = 500")).result()
-    machine.calls = 0
+    connect = machine._file._connect
+    limit_pages = partial(machine._file._run, "PRAGMA max_page_count = 500")
+    machine._file._connect = lambda: (connect(), limit_pages())
+    machine._submit(limit_pages).result()
     with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
         run(machine, RUNAWAYS[runaway])
-    assert machine.calls == 2  # with the redo of CREATE; a full disk would take another try
     run(machine, "INSERT INTO big VALUES (zeroblob(1000000))")
     assert rows(machine, "SELECT count(*) FROM big") == "[(1,)]"
 
@@ -95,13 +98,88 @@ def test_a_view_that_a_rollback_restores_is_tried_again(machine):
         run(machine, copy)
 
 
+@pytest.mark.parametrize(("verb", "size"), [("", 400), ("INSERT INTO big", 4000)])
+def test_a_recursion_over_small_values_runs_once_and_stays_compiled(tmp_path, monkeypatch, verb, size):
+    calls, authorize = [], database.Database._authorize
+    monkeypatch.setattr(database.Database, "_date", lambda *_: calls.append("run"))
+    monkeypatch.setattr(database.Database, "_authorize", lambda *given: calls.append(given[1]) or authorize(*given))
+    with opened(tmp_path, VERSION_8) as machine:
+        run(machine, f"CREATE TABLE big (a); {INDEX}")
+        for _ in range(2):
+            calls.clear()
+            run(machine, f"{verb} {numbers(3)} SELECT ifnull(date(n), zeroblob({size})) FROM r")
+    assert (calls.count("run"), calls.count(sqlite3.SQLITE_RECURSIVE)) == (3, 0)
+
+
+def test_one_large_row_fails_a_walk_over_its_table_only_if_that_is_endless(machine):
+    run(machine, "CREATE TABLE tree (id INTEGER PRIMARY KEY, next, body)")
+    run(machine, f"INSERT INTO tree {numbers(100)} SELECT n, n + 1, '' FROM r")
+    run(machine, "UPDATE tree SET body = zeroblob(5000) WHERE id = 1")
+    walk = "WITH w AS (SELECT * FROM tree WHERE id = 1 UNION ALL SELECT tree.* FROM w JOIN tree ON tree.id = w.next)"
+    run(machine, f"{walk} INSERT INTO big SELECT body FROM w")
+    run(machine, f"{numbers(100)} UPDATE tree SET next = next % 100 + (id = 99) * 100 WHERE id IN r")
+    with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
+        run(machine, f"{walk} SELECT count(body) FROM w")
+    assert rows(machine, "SELECT count(*), sum(length(a)) FROM big") == "[(100, 5000)]"
+
+
+@pytest.mark.parametrize("insert", ["INSERT INTO big SELECT ?", f"{numbers(1)} INSERT INTO big SELECT ? FROM r"])
+def test_executemany_with_returning_runs_once_for_each_item(machine, insert):
+    run(machine, f"python:self.result = db.executemany('{insert} RETURNING a', iter([[1], [2]]))")
+    assert (machine.result, machine.result.rowcount, machine.result.lastrowid) == ([], 2, None)
+    assert rows(machine, "SELECT a FROM big") == "[(1,), (2,)]"
+
+
+def test_an_unused_parameter_does_not_count(machine):
+    run(machine, f"python:db.execute('{numbers(':n')} SELECT n FROM r', dict(n=300, body=bytes(6000)))")
+
+
+def test_only_printf_hides_the_limit():
+    """Otherwise a trial that is kept could have a wrong result."""
+    values = "'[\"' || hex(zeroblob(250)) || '\"]'", "zeroblob(500)", "'%999s'", "'$[#]'", "0", "999"
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.text_factory = bytes
+
+        def result(sql, limit):
+            connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+            with suppress(sqlite3.Error):
+                return connection.execute(sql).fetchall()
+
+        hiding = set()
+        for name, count in result("SELECT DISTINCT name, narg FROM pragma_function_list WHERE builtin", 10**6):
+            for arguments in product(values, repeat=3 if count < 0 else count):
+                sql = f'SELECT "{name.decode()}"({", ".join(arguments)}) FROM (VALUES (1), (2))'
+                if (usual := result(sql, 10**6)) and result(sql, 512) not in (None, usual):
+                    hiding.add(name.decode())
+    assert hiding - {*VOLATILE, *DATE_FUNCTIONS} <= {"printf", "format"}
+
+
+@pytest.mark.parametrize("table", ["big", "f"])
+@pytest.mark.parametrize("invalid", ["[]", "[2**70]"])
+def test_invalid_parameters_leave_the_same_index_on_a_restarted_node(tmp_path, table, invalid):
+    def segments(base):
+        insert = f"db.execute('INSERT INTO {table} {numbers('?')} SELECT n FROM r', %s)"
+        write = "db.execute('INSERT INTO f VALUES (1)')"
+        with opened(tmp_path / base, VERSION_8) as machine:
+            run(machine, f"CREATE TABLE big (a); {INDEX}")
+            run(machine, f"python:{insert % [1]}")
+            BASES[base](machine)
+            run(machine, f"python:{write}\nwith suppress(Exception): {insert % invalid}\n{write}")
+            return rows(machine, "SELECT * FROM f_data")
+
+    assert segments("new") == segments("restored")
+
+
 ORDINARY = {
+    "work after a large result": f"{numbers(100)} SELECT value FROM json_each((SELECT json_group_array(n * 99999) FROM r))",
+    "late large value": f"{numbers(9)} INSERT OR FAIL INTO t SELECT randomblob(n * 99) FROM r RETURNING rowid",
+    "undecodable": f"INSERT INTO t {numbers(9)} SELECT n FROM r RETURNING CAST(x'ff' AS TEXT)",
     "large result": f"INSERT INTO t {numbers(500)} SELECT group_concat(n || 'abcdefgh') FROM r",
     "large JSON": f"{numbers(500)} SELECT json_group_array(n || 'abcdefgh') FROM r",
-    "printf": f"INSERT INTO t {numbers(300)} SELECT printf('%.*c', iif(n = 200, 9000, 1), 'x') || n FROM r",
-    "long names": f"{numbers(20)} SELECT n{' + 1' * 99} FROM r",
-    "wide new table": f"CREATE TABLE {'c' * 240} AS {numbers(20)} SELECT n{' + 1' * 99} FROM r",
-    "long message": f"{numbers(20)} SELECT json_extract('1', '{'x' * 250}') FROM r",
+    "printf": f"INSERT INTO t {numbers(50)} SELECT printf('%.*c', iif(n = 20, 900, 1), 'x') || n FROM r",
+    "long names": f"{numbers(20)} SELECT n{' + 1' * 199} FROM r",
+    "wide new table": f"CREATE TABLE {'c' * 490} AS {numbers(20)} SELECT n{' + 1' * 99} FROM r",
+    "long message": f"{numbers(20)} SELECT json_extract('1', '{'x' * 500}') FROM r",
     "pragma": f"{numbers(20)} SELECT n, name FROM r, pragma_table_info('t')",
     "random": f"INSERT INTO t {numbers(50)} SELECT random() FROM r RETURNING x",
     "partial failure": f"INSERT OR FAIL INTO t {numbers(200)} SELECT n % 150 FROM r",
@@ -160,3 +238,21 @@ def test_the_largest_accepted_value_does_not_depend_on_a_nodes_history(tmp_path,
 
     (size,) = {largest(base, warm_ups) for warm_ups, base in enumerate(BASES)}
     assert 4000 < size < 100_000
+
+
+def test_the_longest_accepted_recursion_does_not_depend_on_a_nodes_history(tmp_path):
+    def longest(base, warm_up):
+        command = f"python:db.execute('INSERT INTO big {numbers('?')} SELECT zeroblob(3000) FROM r', [%d]); 1 / 0"
+        with opened(tmp_path / base, VERSION_8) as machine:
+            run(machine, "CREATE TABLE big (a)")
+            BASES[base](machine)
+            count = 0
+            for bit in reversed(range(8)):
+                for each in (warm_up, count + 2**bit):
+                    with pytest.raises((ZeroDivisionError, sqlite3.OperationalError)) as raised:
+                        run(machine, command % each)
+                count += 2**bit * (raised.type is ZeroDivisionError)
+            return count
+
+    (count,) = {longest(base, warm_up) for warm_up, base in enumerate(BASES)}
+    assert 20 < count < 200
