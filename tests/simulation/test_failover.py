@@ -15,7 +15,7 @@ from replog.kv.store import KeyValueStore
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
-from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.simulation.end_to_end.grpc_client import GrpcClient
 from tests.sweeps import exhaustive
 
 PUT = encode_put(b"k", b"v")

@@ -15,7 +15,7 @@ from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
 from replog.testing.shell.running import virtual_loop
 from replog.testing.stores import ChannelFailed
-from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.simulation.end_to_end.grpc_client import GrpcClient
 
 GET = pb.RangeRequest(key=b"k")
 READS = {

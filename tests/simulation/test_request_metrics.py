@@ -21,7 +21,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
 from replog.testing.stores import ChannelFailed
-from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.simulation.end_to_end.grpc_client import GrpcClient
 
 
 def play(scene):

@@ -9,7 +9,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.cluster import PORT
 from tests.simulation.disks.support import virtual
-from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.simulation.end_to_end.grpc_client import GrpcClient
 
 
 @virtual

@@ -30,7 +30,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.cluster import PORT
 from tests.simulation.disks.support import until, virtual
-from tests.simulation.shell_storm.grpc_client import GrpcClient
+from tests.simulation.end_to_end.grpc_client import GrpcClient
 from tests.unit.kv.disk.test_beside_memory import body_of
 
 READ_SECONDS = 0.005

@@ -25,8 +25,8 @@ from replog.rpc.failures import error_of
 from replog.rpc.methods import BACKUP_BEGIN, HEALTH, PROTOCOL_VERSION, SESSION, admin_method
 from replog.testing.shell.cluster import PORT
 from replog.testing.stores import ChannelFailed
+from tests.simulation.end_to_end.grpc_client import UNAVAILABLE, Connection
 from tests.simulation.gate.states import COUNTER, KEY, LOCKS
-from tests.simulation.shell_storm.grpc_client import UNAVAILABLE, Connection
 
 HELD = b"held"
 """A lock that another client holds."""

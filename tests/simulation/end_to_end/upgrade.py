@@ -1,4 +1,4 @@
-"""A storm over a cluster whose application is upgraded node by node, while callers of both versions
+"""The workload of an application that is upgraded node by node, while callers of both versions
 use it. Commands are counted: each name is sold once, and given back at most once.
 """
 
@@ -8,20 +8,14 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from random import Random
-from typing import Final
 
 import replog
 from replog.errors import OutcomeUnknown, ReplogError, UpgradePending
 from replog.objects.machine import ObjectMachine
-from replog.testing.shell import VirtualLoop, run
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import HOST
-from replog.testing.shell.running import virtual_loop
-from tests.simulation.shell_storm.ledger import Broken, Witness
-from tests.simulation.shell_storm.weather import Weather, end
-
-_HEALING_SECONDS_MAX: Final = 30.0
-_FAREWELL_SECONDS: Final = 6.0
+from tests.simulation.end_to_end.faults import HEALING_SECONDS_MAX, ClusterFaults, end, eventually
+from tests.simulation.end_to_end.ledger import Broken, Recorder
 
 
 class Shop(replog.Replicated):
@@ -52,17 +46,12 @@ class NewShop(Shop):
         return self.sold[what]
 
 
-def upgrade_storm(seed: int, seconds: float = 4.0) -> Counter[str]:
-    """Run the storm of `seed`; returns what it met. Raises `Broken` and its kin."""
-    witness = Witness()
-    with witness:
-        run(_storm(Random(f"upgrade storm {seed}"), witness, seconds), loop=VirtualLoop(seed), seconds_max=600.0)
-    if witness.broken:
-        raise Broken("\n".join(witness.broken[:20]))
-    return witness.met
+def run_upgrade(seed: int, seconds: float = 4.0) -> Counter[str]:
+    recorder = Recorder()
+    return recorder.run(_run(Random(f"upgrade storm {seed}"), recorder, seconds), seed)
 
 
-async def _storm(random: Random, witness: Witness, seconds: float) -> None:
+async def _run(random: Random, recorder: Recorder, seconds: float) -> None:
     upgraded: set[str] = set()
 
     def application() -> Shop:
@@ -71,43 +60,38 @@ async def _storm(random: Random, witness: Witness, seconds: float) -> None:
         return replog.named("Shop", NewShop() if host.name in upgraded else Shop())
 
     cluster = VirtualCluster(application, count=random.choice((3, 3, 5)), cluster_options={"state_digest_entries": 16})
-    callers = [_Caller(cluster, f"c{number}", random, witness) for number in range(3)]
-    weather = Weather(cluster, [*cluster.names, *(caller.name for caller in callers)], witness, random)
+    callers = [_Caller(cluster, f"c{number}", random, recorder) for number in range(3)]
+    faults = ClusterFaults(cluster, [caller.name for caller in callers], recorder, random)
     await cluster.start()
     await callers[0].sell()  # so the cluster has seen version 1
-    calling = [asyncio.create_task(caller.go_on()) for caller in callers]
-    striking = asyncio.create_task(weather.strike())
-    for name in random.sample(cluster.names, len(cluster.names)):
-        await asyncio.sleep(random.uniform(0, 2 * seconds / len(cluster.names)))
-        upgraded.add(name)
-        if name in cluster.nodes:
-            weather.kill(name)  # it starts again soon
-    await asyncio.sleep(seconds / 4)
-    await end(striking)
-    weather.end()
-
-    keeping = asyncio.create_task(weather.keep_nodes_running())
-    try:
-        await _until_all_know_the_new_command(cluster)
-    except TimeoutError:  # as when the nodes refuse to replay a command that had another outcome
-        raise Broken("the cluster does not know the new command after the storm") from None
-    await end(*calling)
-    for caller in callers:
-        await caller.client.close()
-    await _until_states_are_equal(cluster)
-    await end(keeping)
-    sold, notes = _state(cluster)[0]
-    for caller in callers:
-        witness.broken += caller.judge(sold, notes)
-    await cluster.stop()
-    await asyncio.sleep(_FAREWELL_SECONDS)
+    calling = [asyncio.create_task(caller.run()) for caller in callers]
+    async with faults.active():
+        for name in random.sample(cluster.names, len(cluster.names)):
+            await asyncio.sleep(random.uniform(0, 2 * seconds / len(cluster.names)))
+            upgraded.add(name)
+            faults.kill(name)  # it restarts soon
+        await asyncio.sleep(seconds / 4)
+        await faults.heal()
+        try:
+            await _until_all_know_the_new_command(cluster)
+        except TimeoutError:  # as when the nodes refuse to replay a command that had another outcome
+            raise Broken("the cluster does not know the new command after the faults") from None
+        await end(*calling)
+        for caller in callers:
+            await caller.client.close()
+        await eventually(
+            lambda: bool(states := _state(cluster)) and states == states[:1] * len(cluster.names),
+            lambda: f"the states differ: {_state(cluster)}",
+        )
+        for caller in callers:
+            recorder.broken += caller.verify(*_state(cluster)[0])
 
 
 class _Caller:
     """Sells one thing after the other, with the old application's words or the new one's."""
 
-    def __init__(self, cluster: VirtualCluster, name: str, random: Random, witness: Witness) -> None:
-        self.name, self._random, self._witness = name, random, witness
+    def __init__(self, cluster: VirtualCluster, name: str, random: Random, recorder: Recorder) -> None:
+        self.name, self._random, self._recorder = name, random, recorder
         self.client = cluster.client(timeout=random.choice((0.5, 2.0)))
         self._machine = cluster.machine(name)
         self._is_new = name != "c0"
@@ -115,7 +99,7 @@ class _Caller:
         self._outcomes: dict[str, list[str]] = {}
         """By thing: what became of its sale, and of its return."""
 
-    async def go_on(self) -> None:
+    async def run(self) -> None:
         while True:
             what = await self.sell()
             if isinstance(self.shop, NewShop) and self._outcomes[what] == ["ok"]:
@@ -130,7 +114,7 @@ class _Caller:
 
     async def _ask(self, method: Callable[[str], int], what: str) -> None:
         outcomes, place = self._outcomes[what], len(self._outcomes[what])
-        outcomes.append("unknown")  # it stays so when the storm ends meanwhile
+        outcomes.append("unknown")  # it stays so when the run ends meanwhile
         outcome = "unknown"
         with self._machine:
             asking = asyncio.create_task(self.client.call(method, what))
@@ -144,11 +128,11 @@ class _Caller:
         except ReplogError:
             outcome = "refused"
         except LookupError as error:  # `Shop` raises none
-            self._witness.broken.append(f"{what}: a node does not know the command: {error!r}")
+            self._recorder.broken.append(f"{what}: a node does not know the command: {error!r}")
         outcomes[place] = outcome
-        self._witness.met[f"{method.__name__} {outcome}"] += 1
+        self._recorder.met[f"{method.__name__} {outcome}"] += 1
 
-    def judge(self, sold: dict[str, int], notes: list[str]) -> list[str]:
+    def verify(self, sold: dict[str, int], notes: list[str]) -> list[str]:
         """What does not fit the state."""
         allowed = {"ok": {1}, "unknown": {0, 1}, "refused": {0}, "pending": {0}}
         broken = []
@@ -170,9 +154,9 @@ def _state(cluster: VirtualCluster) -> list[tuple[dict[str, int], list[str]]]:
 
 
 async def _until_all_know_the_new_command(cluster: VirtualCluster) -> None:
-    """Soon after the storm, as all members have been upgraded."""
+    """Soon after the faults, as all members have been upgraded."""
     shop, number = replog.named("Shop", NewShop()), 0
-    async with asyncio.timeout(_HEALING_SECONDS_MAX), cluster.client() as client:
+    async with asyncio.timeout(HEALING_SECONDS_MAX), cluster.client() as client:
         while True:
             number += 1
             try:
@@ -182,11 +166,3 @@ async def _until_all_know_the_new_command(cluster: VirtualCluster) -> None:
                 await asyncio.sleep(0.1)
             else:
                 return
-
-
-async def _until_states_are_equal(cluster: VirtualCluster) -> None:
-    until = virtual_loop().time() + _HEALING_SECONDS_MAX
-    while len(cluster.nodes) < len(cluster.names) or any(state != _state(cluster)[0] for state in _state(cluster)):
-        if virtual_loop().time() > until:
-            raise Broken(f"the states differ after the storm: {_state(cluster)}")
-        await asyncio.sleep(0.1)

@@ -1,4 +1,4 @@
-"""Those who use the cluster during a storm: over the network, or in a node's own process."""
+"""Callers that use the cluster under faults: over the network, or in a node's own process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from replog.statemachine import CommandError
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import Host
 from replog.testing.simulator.workload import Step
-from tests.simulation.shell_storm.ledger import Asked, Ledger, Mischief, look_at
+from tests.simulation.end_to_end.ledger import Asked, CallRecorder, InjectedError, retrieve_error
 
 TIMEOUTS: Final = (0.05, 0.5, 1.0, 3.0, 8.0)
 LATE_SECONDS_MAX: Final = 0.05
@@ -23,7 +23,7 @@ _NOTHING_APPENDED: Final = (DiskFull, TryElsewhere, TryLater, NodeStopped)
 class Callers:
     """Draws operations, and tells the ledger how each of them ended."""
 
-    def __init__(self, cluster: VirtualCluster, ledger: Ledger, random: Random) -> None:
+    def __init__(self, cluster: VirtualCluster, ledger: CallRecorder, random: Random) -> None:
         self._cluster, self._ledger, self._random = cluster, ledger, random
         self._numbers = 0
         self.cancels = 0.0
@@ -67,7 +67,7 @@ class Callers:
                 await self._ends(call, machine, seconds + LATE_SECONDS_MAX)
         finally:
             call.cancel()  # unless it has ended
-            call.add_done_callback(look_at)
+            call.add_done_callback(retrieve_error)
         if call.done():
             self._settle(asked, call)
         return asked
@@ -88,7 +88,7 @@ class Callers:
             ledger.answered(asked, call.result())
         elif isinstance(error, CommandFailed):
             ledger.answered(asked, CommandError(error.kind, error.detail))
-        elif isinstance(error, Mischief) or (isinstance(error, QueryFailed) and error.kind == "Mischief"):
+        elif isinstance(error, InjectedError) or (isinstance(error, QueryFailed) and error.kind == "InjectedError"):
             asked.outcome, asked.result = "refused", repr(error)
             ledger.met["queries that raised"] += 1
         elif isinstance(error, _NOTHING_APPENDED):

@@ -1,4 +1,4 @@
-"""Those who follow the log during a storm: each change once, in order, and none left out."""
+"""Readers that follow the log under faults: each change once, in order, and none left out."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from replog.node.node import Node
 from replog.objects.changes import Changes
 from replog.testing.shell.cluster import VirtualCluster
 from replog.types import Index
-from tests.simulation.shell_storm.ledger import Ledger
+from tests.simulation.end_to_end.ledger import CallRecorder
 
 
 class Reader:
     """Follows by `index`, whatever happens to those who answer."""
 
-    def __init__(self, name: str, ledger: Ledger) -> None:
+    def __init__(self, name: str, ledger: CallRecorder) -> None:
         self.name = name
         self.index: Index = 0
         self._ledger = ledger
@@ -34,7 +34,7 @@ class Reader:
             self._gone.append(range(self.index + 1, gone.oldest + 1))
             self.index = gone.oldest
 
-    def judge(self) -> None:
+    def verify(self) -> None:
         seen, ledger = self._seen, self._ledger
         ledger.met["changes followed"] += len(seen)
         if sorted(set(seen)) != seen:
@@ -57,7 +57,7 @@ async def through_a_client(cluster: VirtualCluster, reader: Reader) -> None:
                     await asyncio.sleep(0.1)
 
 
-async def on_a_node(name: str, node: Node, ledger: Ledger) -> None:
+async def on_a_node(name: str, node: Node, ledger: CallRecorder) -> None:
     """Read again all that the node has applied."""
     reader, last = Reader(f"a reader on {name}", ledger), max(ledger.effective, default=0)
     try:
@@ -66,4 +66,4 @@ async def on_a_node(name: str, node: Node, ledger: Ledger) -> None:
                 await reader.follow(node.changes(since=reader.index), last)
     except TimeoutError:
         ledger.broken.append(f"{reader.name} is stuck at {reader.index} of {last}")
-    reader.judge()
+    reader.verify()

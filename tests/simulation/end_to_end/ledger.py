@@ -5,22 +5,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Coroutine, Hashable
 from random import Random
-from typing import Any, Final, Self
+from typing import Any, Final
 
 from replog.statemachine import CommandError, StateMachine
 from replog.testing.histories import Verdict, check
 from replog.testing.histories.history import NEVER, Operation, Outcome
+from replog.testing.shell import VirtualLoop, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
+from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.workload import KvMachine, KvModel, KvWorkload, Step
 from replog.types import Entry, Index, SnapshotWriter
 
 _LOGGERS: Final = ("replog", "asyncio")
 
 
-class Mischief(Exception):
+class InjectedError(Exception):
     """What the application's own code raises here. It may stand in the log."""
 
 
@@ -50,39 +52,49 @@ class Asked:
         )
 
 
-class Witness(logging.Handler):
-    """Sees what strikes in one run, and what is logged."""
+class Recorder(logging.Handler):
+    """Collects the violations and counts of one run, and checks what is logged."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
-        self.met: Counter[str] = Counter()
-        """How often each fault struck, and each outcome came."""
+        self.coverage = Coverage()
+        self.met = self.coverage.counts
+        """How often each fault and outcome occurred."""
         self.broken: list[str] = []
         self.paused_until: dict[str, float] = {}
-        """When each machine went on after its last pause."""
+        """When each machine resumes after its last pause."""
 
-    def __enter__(self) -> Self:
+    def run(self, workload: Coroutine[Any, Any, None], seed: int) -> Counter[str]:
+        """Run `workload` in virtual time, and return the counts. Raises `Broken`."""
+        loop = VirtualLoop(seed)
         for name in _LOGGERS:
             logging.getLogger(name).addHandler(self)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for name in _LOGGERS:
-            logging.getLogger(name).removeHandler(self)
+        try:
+            run(workload, loop=loop, seconds_max=600.0)
+        except Exception as error:
+            error.add_note(f"seed {seed}")
+            raise
+        finally:
+            for name in _LOGGERS:
+                logging.getLogger(name).removeHandler(self)
+        if self.broken:
+            raise Broken("\n".join([f"seed {seed}:", *self.broken[:20]]))
+        self.met["callbacks"] = loop.callbacks
+        return self.met
 
     def emit(self, record: logging.LogRecord) -> None:
-        """An error in the log that no fault of the storm explains breaks a promise as well."""
+        """An error in the log that no fault explains breaks a promise as well."""
         host = HOST.get()
         if host is not None and host.crashed:
             return
         error = record.exc_info[1] if record.exc_info else None
-        is_strange = error is not None and not isinstance(error, (Mischief, SystemExit))
+        is_strange = error is not None and not isinstance(error, (InjectedError, SystemExit))
         has_failed_in_order = error is None and "this node has failed, and has stopped" in record.getMessage()
         if is_strange or (record.levelno >= logging.ERROR and not has_failed_in_order):
             self.broken.append(f"logged by {record.name}: {record.getMessage()} {error!r}")
 
 
-class Ledger(Witness):
+class CallRecorder(Recorder):
     """Collects all that callers and state machines do in one run."""
 
     def __init__(self) -> None:
@@ -115,7 +127,7 @@ class Ledger(Witness):
         if self._number_at.setdefault(index, number) != number:
             self.broken.append(f"index {index} is command {self._number_at[index]} here and {number} there")
 
-    def dawdle(self, random: Random) -> None:
+    def maybe_block(self, random: Random) -> None:
         """The application's code takes long, now and then."""
         if self.slow_share and random.random() < self.slow_share:
             self.met["slow code"] += 1
@@ -126,8 +138,8 @@ class Ledger(Witness):
 
     # -- the verdict ------------------------------------------------------------------------------
 
-    def judge(self) -> None:
-        """Raise `Broken` with everything that was wrong."""
+    def verify(self) -> None:
+        """Add what is wrong with the history to `broken`."""
         for asked in self.asked:
             if asked.step.payload is None:
                 continue
@@ -138,8 +150,6 @@ class Ledger(Witness):
         history = check([asked.operation() for asked in self.asked], _Model(), configurations_max=300_000)
         if history.verdict is Verdict.NOT_LINEARIZABLE:
             self.broken += [key.explain() for key in history.failed]
-        if self.broken:
-            raise Broken("\n".join(self.broken[:20]))
 
 
 class _Model(KvModel):
@@ -151,21 +161,21 @@ class _Model(KvModel):
         return super().step(state, operation)
 
 
-class StormMachine(KvMachine):
+class FaultyMachine(KvMachine):
     """A key-value store that tells the ledger what it does, and misbehaves in every method."""
 
-    __slots__ = ("_is_naughty", "_ledger", "_random")
+    __slots__ = ("_ledger", "_random", "_should_fail")
 
-    def __init__(self, ledger: Ledger, is_naughty: Callable[[], bool]) -> None:
-        """`is_naughty`: whether to misbehave this time; `apply` does so by the command alone."""
+    def __init__(self, ledger: CallRecorder, should_fail: Callable[[], bool]) -> None:
+        """`should_fail`: whether to misbehave this time; `apply` does so by the command alone."""
         super().__init__()
-        self._ledger, self._is_naughty = ledger, is_naughty
+        self._ledger, self._should_fail = ledger, should_fail
         self._random = Random(f"slow {virtual_loop().seed}")
 
     def apply(self, entry: Entry) -> bytes:
         number = int(entry.payload[: entry.payload.index(b" ")])
         self._ledger.applied(entry.index, number)
-        self._ledger.dawdle(self._random)
+        self._ledger.maybe_block(self._random)
         if b"poison" not in entry.payload:
             result = super().apply(entry)
             self._ledger.effective.add(entry.index)
@@ -174,35 +184,35 @@ class StormMachine(KvMachine):
             return 7  # type: ignore[return-value]
         if number % 4 == 1:
             raise SystemExit(1)
-        raise Mischief("half a character: \ud800" if number % 4 == 2 else "poison")
+        raise InjectedError("half a character: \ud800" if number % 4 == 2 else "poison")
 
     apply_batch = StateMachine.apply_batch
 
     def query(self, request: bytes) -> bytes:
-        self._ledger.dawdle(self._random)
-        if self._is_naughty():
-            raise Mischief("no answer today")
+        self._ledger.maybe_block(self._random)
+        if self._should_fail():
+            raise InjectedError("no answer today")
         return super().query(request)
 
     def snapshot(self) -> SnapshotWriter:
-        if self._is_naughty():
+        if self._should_fail():
             self._ledger.met["snapshots that raised"] += 1
-            raise Mischief("no snapshot today")
-        if self._is_naughty():
+            raise InjectedError("no snapshot today")
+        if self._should_fail():
             return 7  # type: ignore[return-value]
         return super().snapshot()
 
     def state_digest(self) -> bytes:
-        if self._is_naughty():
-            raise Mischief("no digest today")
+        if self._should_fail():
+            raise InjectedError("no digest today")
         return b""
 
     def close(self) -> None:
-        if self._is_naughty():
-            raise Mischief("not closed today")
+        if self._should_fail():
+            raise InjectedError("not closed today")
 
 
-def look_at(task: asyncio.Task[Any]) -> None:
+def retrieve_error(task: asyncio.Task[Any]) -> None:
     """For the error of a task when whoever waited for it was stopped."""
     if not task.cancelled():
         task.exception()

@@ -1,4 +1,4 @@
-"""Nodes, connections and clients as they ship, under storms that a seed draws."""
+"""Nodes, connections and clients as they ship, under seeded faults."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from replog.client.sessions import NumberedBatch
 from replog.net.frames import FramedConnection
 from replog.node.driver.read_batches import Queries, QueryBatch
 from replog.replica.sessions.ranges import Ranges
-from tests.simulation.shell_storm.ledger import Broken
-from tests.simulation.shell_storm.storm import storm
+from tests.simulation.end_to_end.commands import run_commands
+from tests.simulation.end_to_end.ledger import Broken
 from tests.sweeps import fresh_seeds, sweep
 
 pytestmark = pytest.mark.long
@@ -22,38 +22,30 @@ SEEDS = range(6)
 
 
 @pytest.mark.slow
-def test_what_callers_were_told_holds_after_a_storm() -> None:
+def test_what_callers_were_told_holds_under_faults() -> None:
     met: Counter[str] = Counter()
     for seed in SEEDS:
-        met += hold(seed)
+        met += run_commands(seed)
 
-    assert met["answered"] > 50 * len(SEEDS), "a storm in which nobody gets an answer is no evidence"
+    assert met["answered"] > 50 * len(SEEDS), "a run in which nobody gets an answer is no evidence"
     assert met["callers cancelled"]
     assert met["crashes"]
 
 
 @pytest.mark.timeout(0)
-def test_sweep_for_a_storm_that_breaks_a_promise() -> None:
+def test_sweep_for_a_run_that_breaks_a_promise() -> None:
     for seed in fresh_seeds():
-        hold(seed)
+        run_commands(seed)
 
 
 @pytest.mark.slow
-def test_a_seed_is_the_same_storm_each_time() -> None:
-    assert hold(3, seconds=2.0) == hold(3, seconds=2.0)
+def test_a_seed_is_the_same_run_each_time() -> None:
+    assert run_commands(3, seconds=2.0) == run_commands(3, seconds=2.0)
 
 
-def storms(first_seed: int, count: int) -> None:
+def run_seeds(first_seed: int, count: int) -> None:
     for seed in range(first_seed, first_seed + count):
-        storm(seed)
-
-
-def hold(seed: int, seconds: float = 4.0) -> Counter[str]:
-    try:
-        return storm(seed, seconds)
-    except Exception as error:
-        error.add_note(f"again: storm({seed}, {seconds})")
-        raise
+        run_commands(seed)
 
 
 def answer_at_once(self: Queries, request: bytes) -> asyncio.Future[bytes]:
@@ -70,10 +62,10 @@ PLANTED: dict[str, tuple[object, str, object, str, int]] = {
         "and again at",
         6,
     ),
-    "reads are answered without asking the others": (Queries, "ask", answer_at_once, "no order explains", 0),
+    "reads are answered without asking the others": (Queries, "ask", answer_at_once, "no order explains", 1),
     "a call's deadline is forgotten": (Call, "time_is_up", lambda _: None, "had not ended after", 0),
-    "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 0),
-    "nobody looks for silence": (FramedConnection, "_schedule_check", lambda _: None, "after the storm", 5),
+    "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 1),
+    "nobody looks for silence": (FramedConnection, "_schedule_check", lambda _: None, "after the faults", 5),
 }
 """Where a fault is planted, what the verdict says then, and a seed that finds it.
 
@@ -83,9 +75,9 @@ If the code has moved that seed, some more are tried.
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", sweep(PLANTED, always=["reads are answered without asking the others"]))
-def test_storms_find_a_fault_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runs_find_a_fault_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     place, name, wrong, verdict, first_seed = PLANTED[fault]
     monkeypatch.setattr(place, name, wrong)
 
     with pytest.raises(Broken, match=verdict):
-        storms(first_seed, 30)
+        run_seeds(first_seed, 30)

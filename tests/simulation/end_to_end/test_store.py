@@ -1,4 +1,4 @@
-"""Transactions, leases and watches of the store as they ship, under storms that a seed draws."""
+"""Transactions, leases and watches of the store as they ship, under seeded faults."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from replog.kv.versions import Version
 from replog.kv.watch import Watch, WatchQueue
 from replog.node.group import Group
 from replog.testing.shell.cluster import VirtualNode
-from tests.simulation.shell_storm.ledger import Broken
-from tests.simulation.shell_storm.store_storm import store_storm
+from tests.simulation.end_to_end.ledger import Broken
+from tests.simulation.end_to_end.store import run_store
 from tests.sweeps import fresh_seeds, sweep
 
 pytestmark = pytest.mark.long
@@ -22,39 +22,31 @@ SEEDS = range(3)
 
 
 @pytest.mark.slow
-def test_what_users_of_the_store_saw_holds_after_a_storm() -> None:
+def test_what_users_of_the_store_saw_holds_under_faults() -> None:
     met: Counter[str] = Counter()
     for seed in SEEDS:
-        met += hold(seed)
+        met += run_store(seed)
 
     for kind in ("txn", "range", "watch", "renew"):
-        assert met[f"{kind} ok"] > 2 * len(SEEDS), f"storms with next to no {kind} are no evidence"
+        assert met[f"{kind} ok"] > 2 * len(SEEDS), f"runs with next to no {kind} are no evidence"
     assert met["watch broken"]
     assert met["compact ok"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_disk_engine_holds_in_a_storm(seed: int) -> None:
-    assert hold(seed, on_disk=True)["txn ok"]
+def test_the_disk_engine_holds_under_faults(seed: int) -> None:
+    assert run_store(seed, on_disk=True)["txn ok"]
 
 
 @pytest.mark.timeout(0)
-def test_sweep_for_a_storm_that_breaks_a_promise_of_the_store() -> None:
+def test_sweep_for_a_run_that_breaks_a_promise_of_the_store() -> None:
     for seed in fresh_seeds():
-        hold(seed, on_disk=seed % 5 == 0)
+        run_store(seed, on_disk=seed % 5 == 0)
 
 
-def hold(seed: int, *, on_disk: bool = False) -> Counter[str]:
-    try:
-        return store_storm(seed, on_disk=on_disk)
-    except Exception as error:
-        error.add_note(f"again: store_storm({seed}, {on_disk=})")
-        raise
-
-
-def storms(first_seed: int, count: int) -> None:
+def run_seeds(first_seed: int, count: int) -> None:
     for seed in range(first_seed, first_seed + count):
-        store_storm(seed)
+        run_store(seed)
 
 
 async def ask_nobody(self: VirtualNode, **_: Any) -> int:
@@ -93,7 +85,7 @@ def keep_what_is_queued(self: WatchQueue, watch: Watch, version: Version) -> Non
 
 
 PLANTED: dict[str, tuple[type, str, object, int]] = {
-    "reads are answered without asking the others": (VirtualNode, "read_barrier", ask_nobody, 12),
+    "reads are answered without asking the others": (VirtualNode, "read_barrier", ask_nobody, 23),
     "every node takes itself for a leader with a lease": (Group, "has_newest_state", always, 37),
     "leases end a little early": (Leases, "grant", end_early, 16),
     "a renewal is answered and does nothing": (Leases, "renew", do_not_renew, 5),
@@ -109,9 +101,9 @@ If the code has moved that seed, some more are tried.
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", sweep(PLANTED, always=["a watch loses events"]))
-def test_storms_find_a_fault_of_the_store_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runs_find_a_fault_of_the_store_that_is_planted(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     place, name, wrong, first_seed = PLANTED[fault]
     monkeypatch.setattr(place, name, wrong)
 
     with pytest.raises(Broken, match="no order explains"):
-        storms(first_seed, 30)
+        run_seeds(first_seed, 30)
