@@ -45,6 +45,10 @@ EXIT_UNUSABLE: Final = 2
 EXIT_REPLOG: Final = 4
 
 
+class _UsageError(Exception):
+    pass
+
+
 def main(arguments: Sequence[str], out: TextIO | None = None) -> int:
     """Run one command and return its exit code."""
     out = out if out is not None else sys.stdout
@@ -53,7 +57,7 @@ def main(arguments: Sequence[str], out: TextIO | None = None) -> int:
         code = chosen.run(chosen, out)
     except BrokenPipeError:
         raise
-    except (HistoryMalformed, NotAStateMachine, OSError) as error:
+    except (_UsageError, HistoryMalformed, NotAStateMachine, OSError) as error:
         print(f"replog.testing {chosen.command}: {error}", file=sys.stderr)  # noqa: T201 - a command line prints
         return EXIT_UNUSABLE
     assert isinstance(code, int)
@@ -376,29 +380,17 @@ def _add_fault_seconds(parser: argparse.ArgumentParser, default: float) -> None:
     parser.add_argument("--storm-seconds", dest="fault_seconds", type=positive, help=argparse.SUPPRESS)  # former name
 
 
-def _mutant(name: str | None) -> Mutant | None:
-    """The mutant with this name. Raises KeyError if there is none."""
-    if name is None:
-        return None
-    found = next((one for one in ALL if one.name == name), None)
-    if found is None:
-        raise KeyError(name)
-    return found
-
-
-def _unusable(chosen: argparse.Namespace, text: str) -> int:
-    print(f"replog.testing {chosen.command}: {text}", file=sys.stderr)  # noqa: T201 - a command line prints
-    return EXIT_UNUSABLE
+def _mutant(name: str) -> Mutant:
+    for mutant in ALL:
+        if mutant.name == name:
+            return mutant
+    raise _UsageError(f"no mutant {name!r}; see replog.testing mutants")
 
 
 def _run(chosen: argparse.Namespace, out: TextIO) -> int:
-    try:
-        mutant = _mutant(chosen.mutant)
-    except KeyError:
-        return _unusable(chosen, f"no mutant {chosen.mutant!r}; see replog.testing mutants")
     options = (f" --mutant {chosen.mutant!r}" if chosen.mutant else "") + " --shrink" * chosen.shrink
     failed = 0
-    with planted(mutant) if mutant is not None else nullcontext():
+    with planted(_mutant(chosen.mutant)) if chosen.mutant is not None else nullcontext():
         for seed in range(chosen.seed, chosen.seed + chosen.seeds):
             history: list[Operation] = []
             plan = Plan(seed=seed, profile=chosen.profile, storm_seconds=chosen.fault_seconds)
@@ -421,11 +413,7 @@ def _run(chosen: argparse.Namespace, out: TextIO) -> int:
 
 def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
     if chosen.seeds is None and chosen.minutes is None:
-        return _unusable(chosen, "a limit is required: pass --seeds or --minutes")
-    try:
-        _mutant(chosen.mutant)
-    except KeyError:
-        return _unusable(chosen, f"no mutant {chosen.mutant!r}; see replog.testing mutants")
+        raise _UsageError("a limit is required: pass --seeds or --minutes")
     plan = Sweep(
         profiles=tuple(chosen.profile or ALL_PROFILES),
         first_seed=chosen.first_seed,
@@ -433,7 +421,7 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
         seeds_max=chosen.seeds,
         seconds_max=chosen.minutes * 60 if chosen.minutes is not None else None,
         processes=chosen.processes,
-        mutant=chosen.mutant,
+        mutant=_mutant(chosen.mutant).name if chosen.mutant is not None else None,
     )
 
     totals, stopped = Totals(), None
@@ -472,10 +460,7 @@ def _write_json(path: str | None, totals: Totals) -> None:
 
 
 def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:
-    try:
-        mutants = [one for name in chosen.names if (one := _mutant(name)) is not None] or list(ALL)
-    except KeyError as unknown:
-        return _unusable(chosen, f"no mutant {unknown}; see replog.testing mutants")
+    mutants = [*map(_mutant, chosen.names)] or ALL
     living = 0
     for mutant in mutants:
         if chosen.judge:

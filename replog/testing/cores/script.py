@@ -24,10 +24,10 @@ N is a node and A->B a link::
     transfer A->B              transfer A (to the best follower)
     compact N INDEX [FIRST]    take a snapshot at INDEX; the log begins at FIRST (INDEX + 1)
     snapshot-sent A->B INDEX   snapshot-failed A->B
-    lost A->B                  say to A that its connection to B broke
-    down A->B                  say to A that B is down
+    lost A->B                  tell A that its connection to B broke
+    down A->B                  tell A that B is down
     leases-on-demand N         as leader, N holds a lease only while it serves lease reads
-    limit A->B BYTES           let so much be on its way
+    limit A->B BYTES           limit the bytes in flight
 
     ready N ...                take one Ready of each node and do what it says
     deliver A->B [COUNT]       deliver the oldest messages, all without COUNT
@@ -42,7 +42,7 @@ N is a node and A->B a link::
     wipe N                     restart with an empty disk
     hold-disk N                finish-write N            step 2 of a Ready waits until then
 
-    status   log N   progress N   links                  look
+    status   log N   progress N   links                  inspect
     silently COMMAND           leave out the trace
 
 `CoreCluster.check` runs after every command. A broken invariant ends the script.
@@ -52,6 +52,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from replog.errors import ReplogError
@@ -66,6 +67,19 @@ __all__ = ["Script", "ScriptError", "run_script"]
 STEPS_MAX = 10_000
 """The step limit of `stabilize`."""
 DEFAULTS: dict[str, Any] = {"heartbeat_ticks": 2, "election_timeout_ticks_min": 10, "election_timeout_ticks_max": 20}
+_CORE_CALLS = {
+    "bootstrap": ("bootstrap", False),
+    "time": ("observe_time", False),
+    "read": ("read_index", False),
+    "leases-on-demand": ("take_leases_on_demand", False),
+    "step-down": ("step_down", False),
+    "snapshot-sent": ("snapshot_sent", True),
+    "snapshot-failed": ("snapshot_failed", True),
+    "lost": ("peer_lost", True),
+    "down": ("peer_down", True),
+    "limit": ("limit_in_flight", True),
+}
+"""Commands that only call a method of `RaftCore`, and whether they name a link or just a node."""
 
 
 class Script:
@@ -74,11 +88,12 @@ class Script:
     def __init__(self) -> None:
         self.cluster = CoreCluster()
         self.config: dict[str, Any] = dict(DEFAULTS)
-        self._commands: dict[str, Callable[[list[str]], Iterator[str]]] = {
+        self._commands: dict[str, Callable[[list[str]], Iterator[str] | None]] = {
             name.removeprefix("do_").replace("_", "-"): getattr(self, name)
             for name in dir(self)
             if name.startswith("do_")
         }
+        self._commands |= {name: partial(self._call_core, *call) for name, call in _CORE_CALLS.items()}
 
     def run(self, line: str) -> list[str]:
         """Run one command line, and return its trace.
@@ -94,7 +109,7 @@ class Script:
             raise ScriptError(f"unknown command {name!r}; expected one of {', '.join(sorted(self._commands))}")
         trace: list[str] = []
         try:
-            trace.extend(command(words))
+            trace.extend(command(words) or ())
         except ReplogError as error:
             if isinstance(error, ScriptError):
                 raise
@@ -118,14 +133,9 @@ class Script:
                 self.node(name).restart()
         yield membership_line(membership)
 
-    def do_bootstrap(self, words: list[str]) -> Iterator[str]:
-        self.node(words[0]).core.bootstrap()
-        yield from ()
-
-    def do_join(self, words: list[str]) -> Iterator[str]:
+    def do_join(self, words: list[str]) -> None:
         for name in words:
             self._add(name, Membership())
-        yield from ()
 
     def _add(self, name: NodeId, membership: Membership) -> None:
         config = CoreConfig(node_id=name, **self.config)
@@ -139,18 +149,16 @@ class Script:
 
     # -- verbs ------------------------------------------------------------------------------------
 
-    def do_campaign(self, words: list[str]) -> Iterator[str]:
-        self.node(words[0]).core.campaign(force="force" in words[1:])
-        yield from ()
+    def _call_core(self, method: str, takes_link: bool, words: list[str]) -> None:
+        name, *peer = parse_link(words[0]) if takes_link else words[:1]
+        getattr(self.node(name).core, method)(*peer, *map(int, words[1:]))
 
-    def do_tick(self, words: list[str]) -> Iterator[str]:
+    def do_campaign(self, words: list[str]) -> None:
+        self.node(words[0]).core.campaign(force="force" in words[1:])
+
+    def do_tick(self, words: list[str]) -> None:
         for _ in range(int(words[1]) if len(words) > 1 else 1):
             self.node(words[0]).core.tick()
-        yield from ()
-
-    def do_time(self, words: list[str]) -> Iterator[str]:
-        self.node(words[0]).core.observe_time(int(words[1]))
-        yield from ()
 
     def do_propose(self, words: list[str]) -> Iterator[str]:
         entry = self.node(words[0]).propose(words[1:])
@@ -167,63 +175,24 @@ class Script:
         )
         yield f"entry {entry.index} of term {entry.term}: {membership_line(self.node(words[0]).core.membership)}"
 
-    def do_read(self, words: list[str]) -> Iterator[str]:
-        self.node(words[0]).core.read_index(int(words[1]))
-        yield from ()
-
     def do_lease_read(self, words: list[str]) -> Iterator[str]:
         core = self.node(words[0]).core
         yield "lease holds" if core.lease_is_valid() else "no lease"
         core.lease_read(int(words[1]))
 
-    def do_transfer(self, words: list[str]) -> Iterator[str]:
+    def do_transfer(self, words: list[str]) -> None:
         source, _, target = words[0].partition("->")
         self.node(source).core.transfer_leadership(target or None)
-        yield from ()
 
     def do_compact(self, words: list[str]) -> Iterator[str]:
         index = int(words[1])
         meta = self.node(words[0]).compact(index, int(words[2]) if len(words) > 2 else index + 1)
         yield f"snapshot {meta.index}/{meta.term}, {membership_line(meta.membership)}"
 
-    def do_snapshot_sent(self, words: list[str]) -> Iterator[str]:
-        source, target = parse_link(words[0])
-        self.node(source).core.snapshot_sent(target, int(words[1]))
-        yield from ()
-
-    def do_snapshot_failed(self, words: list[str]) -> Iterator[str]:
-        source, target = parse_link(words[0])
-        self.node(source).core.snapshot_failed(target)
-        yield from ()
-
-    def do_lost(self, words: list[str]) -> Iterator[str]:
-        source, target = parse_link(words[0])
-        self.node(source).core.peer_lost(target)
-        yield from ()
-
-    def do_down(self, words: list[str]) -> Iterator[str]:
-        source, target = parse_link(words[0])
-        self.node(source).core.peer_down(target)
-        yield from ()
-
-    def do_leases_on_demand(self, words: list[str]) -> Iterator[str]:
-        self.node(words[0]).core.take_leases_on_demand()
-        yield from ()
-
-    def do_limit(self, words: list[str]) -> Iterator[str]:
-        source, target = parse_link(words[0])
-        self.node(source).core.limit_in_flight(target, int(words[1]))
-        yield from ()
-
-    def do_step_down(self, words: list[str]) -> Iterator[str]:
-        self.node(words[0]).core.step_down()
-        yield from ()
-
     # -- faults -----------------------------------------------------------------------------------
 
-    def do_crash(self, words: list[str]) -> Iterator[str]:
+    def do_crash(self, words: list[str]) -> None:
         self.node(words[0]).crash()
-        yield from ()
 
     def do_restart(self, words: list[str]) -> Iterator[str]:
         node = self.node(words[0])
@@ -238,23 +207,20 @@ class Script:
             f"log {core.first_index}..{core.last_index}, applied {core.applied_index}"
         )
 
-    def do_wipe(self, words: list[str]) -> Iterator[str]:
+    def do_wipe(self, words: list[str]) -> None:
         node = self.node(words[0])
         node.disk = CoreDisk(initial=node.disk.initial if node.is_initial_member else Membership(), wiped=True)
         node.restart()
-        yield from ()
 
-    def do_hold_disk(self, words: list[str]) -> Iterator[str]:
+    def do_hold_disk(self, words: list[str]) -> None:
         self.node(words[0]).disk_held = True
-        yield from ()
 
-    def do_finish_write(self, words: list[str]) -> Iterator[str]:
+    def do_finish_write(self, words: list[str]) -> None:
         node = self.node(words[0])
         node.disk_held = False
         node.finish_write()
-        yield from ()
 
-    def do_cut(self, words: list[str]) -> Iterator[str]:
+    def do_cut(self, words: list[str]) -> None:
         for word in words:
             links = (
                 [parse_link(word)]
@@ -264,11 +230,9 @@ class Script:
             for link in links:
                 self.cluster.cut.add(link)
                 self.cluster.links.pop(link, None)
-        yield from ()
 
-    def do_heal(self, _words: list[str]) -> Iterator[str]:
+    def do_heal(self, _words: list[str]) -> None:
         self.cluster.cut.clear()
-        yield from ()
 
     # -- messages ---------------------------------------------------------------------------------
 
@@ -308,10 +272,9 @@ class Script:
         queue.append(queue[0])
         yield f"again: {message_line(queue[0])}"
 
-    def do_message(self, words: list[str]) -> Iterator[str]:
+    def do_message(self, words: list[str]) -> None:
         message = parse_message(words)
         self.cluster.links.setdefault((message.source, message.target), deque()).append(message)
-        yield from ()
 
     def do_stabilize(self, words: list[str]) -> Iterator[str]:
         names = words or list(self.cluster.nodes)
@@ -337,7 +300,7 @@ class Script:
         self.cluster.check()
         return [f"{node.node_id} ready", *(f"  {line}" for line in ready_lines(ready))]
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- inspection -------------------------------------------------------------------------------
 
     def do_status(self, _words: list[str]) -> Iterator[str]:
         for name, node in self.cluster.nodes.items():

@@ -29,7 +29,8 @@ assumes leaves no garbage, no zeros over data, and no torn sectors. Images with 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from random import Random
@@ -194,7 +195,7 @@ class Coverage:
     checked: int = 0
     opened: int = 0
     refused: int = 0
-    kinds: dict[str, int] = field(default_factory=dict)
+    kinds: Counter[str] = field(default_factory=Counter)
     """How many operations of each kind the record has."""
 
     def add(self, other: Coverage) -> None:
@@ -204,8 +205,7 @@ class Coverage:
         self.checked += other.checked
         self.opened += other.opened
         self.refused += other.refused
-        for kind, count in other.kinds.items():
-            self.kinds[kind] = self.kinds.get(kind, 0) + count
+        self.kinds += other.kinds
 
 
 class Variant(NamedTuple):
@@ -273,22 +273,15 @@ def check_record(
     Only prefixes with at least `first` operations are checked.
     """
     record = tuple(recording.record)
-    coverage = Coverage(operations=len(record))
-    for operation in record:
-        kind = type(operation).__name__
-        coverage.kinds[kind] = coverage.kinds.get(kind, 0) + 1
+    coverage = Coverage(operations=len(record), kinds=Counter(type(operation).__name__ for operation in record))
     chance = Random(seed)
-    images: list[Image] = []
-    for image in crash_images(
-        recording, random_per_prefix=random_per_prefix, chance=chance, first=first, coverage=coverage
-    ):
-        if images_max is None:
-            _check_image(image, record, check, coverage)
-        else:
-            images.append(image)
+    images: Iterable[Image]
+    images = crash_images(recording, random_per_prefix=random_per_prefix, chance=chance, first=first, coverage=coverage)
     if images_max is not None:
-        for image in images if len(images) <= images_max else chance.sample(images, images_max):
-            _check_image(image, record, check, coverage)
+        every = list(images)
+        images = every if len(every) <= images_max else chance.sample(every, images_max)
+    for image in images:
+        _check_image(image, record, check, coverage)
     return coverage
 
 

@@ -18,7 +18,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from types import FunctionType
@@ -122,18 +122,15 @@ def _load_file(path: str) -> Any:
 
 def new(make: Made) -> StateMachine:
     """A new state machine. Raises `NotAStateMachine` if `make` does not return one."""
+    name = getattr(make, "__qualname__", make)
     try:
         machine = make()
     except (Exception, SystemExit) as error:
         missing = sorted(getattr(make, "__abstractmethods__", ()))
         if missing:
-            raise NotAStateMachine(
-                f"{getattr(make, '__qualname__', make)} does not have: {', '.join(missing)}"
-            ) from error
+            raise NotAStateMachine(f"{name} does not have: {', '.join(missing)}") from error
         found = refusal(error)
-        raise NotAStateMachine(
-            f"{getattr(make, '__qualname__', make)} cannot be created without arguments: {found.kind}: {found.message}"
-        ) from error
+        raise NotAStateMachine(f"{name} cannot be created without arguments: {found.kind}: {found.message}") from error
     if isinstance(machine, DiskStateMachine):
         scratch.open_machine(machine)
     if isinstance(machine, StateMachine):
@@ -141,11 +138,10 @@ def new(make: Made) -> StateMachine:
     try:
         return CheckedObjects(machine)
     except WrongClass as error:
-        raise NotAStateMachine(f"{getattr(make, '__qualname__', make)}: {error}") from error
+        raise NotAStateMachine(f"{name}: {error}") from error
     except TypeError as error:
         raise NotAStateMachine(
-            f"{getattr(make, '__qualname__', make)} returns a {type(machine).__name__}, not a replog.StateMachine or"
-            " a replog.Replicated"
+            f"{name} returns a {type(machine).__name__}, not a replog.StateMachine or a replog.Replicated"
         ) from error
 
 
@@ -183,7 +179,7 @@ def observe(machine: StateMachine, commands: Sequence[bytes], queries: Sequence[
         digests.append(_shown(_attempt(machine.state_digest)))
         if index in looked_at:
             snapshots.append(_shown(_attempt(lambda: snapshot_body(machine))))
-    answers = [_shown(_attempt(lambda query=query: machine.query(query))) for query in queries]  # type: ignore[misc]  # as above
+    answers = [_shown(_attempt(partial(machine.query, query))) for query in queries]
     return Observed(results=results, digests=digests, answers=answers, snapshots=snapshots)
 
 
@@ -327,13 +323,7 @@ def _finish(process: subprocess.Popen[bytes], name: str, given: bytes) -> Observ
             f"{name}: the process that applies the commands failed:"
             f" {lines[-1] if lines else f'exit code {process.returncode}'}"
         )
-    shown = json.loads(out)
-    return Observed(
-        results=[(one[0], one[1]) for one in shown["results"]],
-        digests=[(one[0], one[1]) for one in shown["digests"]],
-        answers=[(one[0], one[1]) for one in shown["answers"]],
-        snapshots=[(one[0], one[1]) for one in shown["snapshots"]],
-    )
+    return Observed(**json.loads(out))
 
 
 # --- In each process
@@ -361,9 +351,8 @@ def _main(name: str, alive: int) -> None:
     with scratch.scope():
         machine = new(named(name))
         observed = observe(machine, *([bytes.fromhex(one) for one in given[what]] for what in ("commands", "queries")))
-    shown = {what: getattr(observed, what) for what in ("results", "digests", "answers", "snapshots")}
     with answer:
-        json.dump(shown, answer)
+        json.dump(asdict(observed), answer)
 
 
 if __name__ == "__main__":

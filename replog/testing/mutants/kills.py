@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from typing import Final, Protocol
+from typing import Final
 
 from replog.testing.disks.enumerator import CrashFault
 from replog.testing.properties.ledger import PropertyBroken
@@ -35,31 +35,6 @@ class Found:
     """The virtual time at which a simulated run failed."""
 
 
-class Kill(Protocol):
-    """A run that can be repeated."""
-
-    @property
-    def breaks(self) -> tuple[str, ...]:
-        """The mutant must break one of these properties first. Others do not count."""
-        ...
-
-    def play(self) -> Found | None:
-        """Run it. None: nothing was broken. The same code always gives the same result."""
-        ...
-
-    def control(self, found: Found) -> Found | None:
-        """Run it again, at least as far as where `found` was broken."""
-        ...
-
-    def spares(self) -> Iterator[Kill]:
-        """What to try if this one does not find the mutant any more."""
-        ...
-
-    def describe(self) -> str:
-        """How to reproduce it."""
-        ...
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Seed:
     """A run of the simulator."""
@@ -67,14 +42,16 @@ class Seed:
     profile: str
     seed: int
     breaks: tuple[str, ...]
+    """The mutant must violate one of these properties first. Others do not count."""
     storm_seconds: float = STORM_SECONDS
     more: int = 40
-    """How many of the next seeds are spare ones."""
+    """How many further seeds to try if this one no longer detects the mutant."""
 
     def play(self) -> Found | None:
         return _outcome(self.plan())
 
     def control(self, found: Found) -> Found | None:
+        """Run it again, at least up to the time of `found`."""
         seconds = found.seconds + _CONTROL_MARGIN_SECONDS
         if seconds >= self.storm_seconds:
             return self.play()
@@ -113,6 +90,10 @@ class Scenario:
 
     def describe(self) -> str:
         return f"scenario {self.steps.__name__}"
+
+
+Kill = Seed | Scenario
+"""A reproducible run. Its `play` returns None if no property is violated."""
 
 
 def _outcome(plan: Plan) -> Found | None:

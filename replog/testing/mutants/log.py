@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from replog import wal
 from replog.cluster_version import VERSION_3
 from replog.errors import ReplogError, WalDamaged, WalError
-from replog.filesystem import SECTOR_BYTES, Bytes, File, FileSystem
+from replog.filesystem import SECTOR_BYTES, FileSystem
 from replog.replica.sessions.table import Limits
 from replog.storage import applied_mark
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
@@ -91,60 +90,26 @@ def crashes_come_inside_an_installation() -> None:
         enumerate_crashes(script, check, base=MemoryFileSystem(directories=[DIRECTORY]), images_max=600)
 
 
-class _LateFile:
-    """A file that calls `after_sync` after a sync, before its caller knows of it."""
-
-    def __init__(self, file: File, after_sync: Callable[[], None]) -> None:
-        self._file, self._after_sync = file, after_sync
-        self.path = file.path
-        self.pread, self.truncate, self.allocate, self.size, self.close = (
-            file.pread,
-            file.truncate,
-            file.allocate,
-            file.size,
-            file.close,
-        )
-        self.drop_cache = file.drop_cache
-
-    def pwrite(self, data: Bytes, offset: int, /) -> int:
-        return self._file.pwrite(data, offset)
-
-    def sync(self) -> None:
-        self._file.sync()
-        self._after_sync()
-
-
-class _LateDisk(VirtualDisk):
-    """A disk that calls `after_sync` once, after the next sync."""
-
-    after_sync: Callable[[], None] | None = None
-
-    def open(self, path: str, *, writable: bool = False) -> File:
-        return _LateFile(super().open(path, writable=writable), self._synced)
-
-    def _synced(self) -> None:
-        action, self.after_sync = self.after_sync, None
-        if action is not None:
-            action()
-
-
 def entry_is_appended_while_a_sync_ends() -> None:
     """Write an entry when the disk has synced the one before, but the log does not know it yet.
 
     Then cut the power.
     """
-    disk = _LateDisk(Random(1))
-    wal.create(_LOG, _OPTIONS, fs=disk)
+    disk, late = _disk_with_a_log(), list[bytes]()
+    sync = disk._sync
+
+    def sync_and_append(*arguments: Any) -> None:
+        sync(*arguments)
+        if late:
+            log.append(late.pop())
+
+    vars(disk)["_sync"] = sync_and_append
     log = _open(disk)
     log.append(b"first")
-    disk.after_sync = partial(_append, log, b"second")
+    late.append(b"second")
     log.sync()
     disk.power_cut(0.0)
     _check_durable(disk, log.durable_sequence)
-
-
-def _append(log: wal.Log, data: bytes) -> None:
-    log.append(data)
 
 
 def power_fails_after_a_rollover() -> None:

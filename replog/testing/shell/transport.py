@@ -122,9 +122,7 @@ class VirtualTransport(asyncio.Transport):
         self._loop.call_soon(self._start_reading, connected, context=self.context)
 
     def _start_reading(self, connected: asyncio.Future[None] | None) -> None:
-        if not (self._closing or self._reading):
-            self._reading = True
-            self._read_later()
+        self.resume_reading()
         if connected is not None and not connected.done():
             connected.set_result(None)
 
@@ -250,8 +248,7 @@ class VirtualTransport(asyncio.Transport):
             self._sent.end("reset")  # nobody reads here any more
             return
         self._unread += data
-        if self._reading and not self._read_soon:
-            self._as_owner(self._read)
+        self.wake()
 
     def ended(self, end: End) -> None:
         if self.closed:
@@ -259,8 +256,8 @@ class VirtualTransport(asyncio.Transport):
         self._end = end
         if end == "reset" and self._buffer:
             self.broke(_reset())
-        elif self._reading and not self._read_soon:
-            self._as_owner(self._read)
+        else:
+            self.wake()
 
     def has_room(self) -> None:
         self._as_owner(self._flush)

@@ -67,6 +67,10 @@ def _snapshot_index(path: str, data: bytes) -> Index:
     return header.meta.index if (len(body), zlib.crc32(body)) == (header.meta.size_bytes, header.body_checksum) else 0
 
 
+def _newest_snapshot(files: _Files) -> Index:
+    return max((_snapshot_index(path, data) for path, data in files.items() if path.endswith(".snap")), default=0)
+
+
 def _looks_newer(path: str, data: bytes) -> bool:
     """Whether a file's header now passes for that of a newer release, which is refused."""
     if not path.endswith(".snap"):
@@ -76,10 +80,6 @@ def _looks_newer(path: str, data: bytes) -> bool:
     except ReplogError as error:
         return isinstance(error, FormatUnknown)
     return False
-
-
-def _files_of(node: SimulatedNode) -> dict[str, bytes]:
-    return {path: bytes(inode.content) for path, inode in sorted(node.disk.inodes.items())}
 
 
 class Corruption:
@@ -98,7 +98,7 @@ class Corruption:
             self._strike(node)
 
     def _strike(self, node: SimulatedNode) -> None:
-        simulator, random, files = self._simulator, self._random, _files_of(node)
+        simulator, random, files = self._simulator, self._random, node.disk.files()
         try:
             stored = hard_state.load(node.disk, node.config.node.directory)
         except ReplogError:
@@ -159,24 +159,13 @@ class Corruption:
         if is_fatal_allowed:
             return True
 
-        disks = [after if other is node else _files_of(other) for other in simulator.nodes.values()]
+        disks = [after if other is node else other.disk.files() for other in simulator.nodes.values()]
         copies = {entry for files in disks for entry in _entries_in(files)}
-        covered = max(
-            [
-                0,
-                *(
-                    _snapshot_index(name, data)
-                    for each in disks
-                    for name, data in each.items()
-                    if name.endswith(".snap")
-                ),
-            ]
-        )
+        covered = max(map(_newest_snapshot, disks))
         committed = {EntryId(each.term, index) for index, each in enumerate(ledger.commitments)}
         if any(entry.index > covered and entry not in copies for entry in (*committed, *lost)):
             return False
-        own = max([0, *(_snapshot_index(name, data) for name, data in after.items() if name.endswith(".snap"))])
-        top = max([own, *(entry.index for entry in left & committed)])
+        top = max([_newest_snapshot(after), *(entry.index for entry in left & committed)])
         if (
             is_tail
             or "salvage" in path
@@ -230,7 +219,7 @@ def _has_gaps(entries: set[EntryId]) -> bool:
 
 def _is_whole(node: SimulatedNode) -> bool:
     """Whether the node runs, with an intact snapshot and log."""
-    replica, files = node.replica, _files_of(node)
+    replica, files = node.replica, node.disk.files()
     if replica is None or replica.corruption.is_active or replica.core.may_have_lost_entries:
         return False
     snapshots = [_snapshot_index(path, data) for path, data in files.items() if path.endswith(".snap")]

@@ -15,7 +15,7 @@ from random import Random
 from typing import Any, BinaryIO, Protocol
 from zlib import crc32
 
-from replog.statemachine import CommandError, StateMachine
+from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
 from replog.testing.properties.monitor import Monitor
@@ -91,24 +91,6 @@ class KvMachine(StateMachine):
         self.digest = 0
         """The sum of a hash for each key and value. So a command changes only one term of it."""
 
-    def apply(self, entry: Entry) -> bytes:
-        return self._do(entry.time, entry.payload)
-
-    def apply_batch(
-        self,
-        first_index: Index,  # noqa: ARG002 - the state machine's interface
-        term: Term,  # noqa: ARG002 - as above
-        time: Time,
-        payloads: Sequence[bytes],
-    ) -> list[bytes | CommandError]:
-        results: list[bytes | CommandError] = []
-        for payload in payloads:
-            try:
-                results.append(self._do(time, payload))
-            except ValueError as error:
-                results.append(CommandError("ValueError", str(error)))
-        return results
-
     def advance(self, time: Time) -> None:
         for name in [name for name, free_at in self.locks.items() if free_at <= time]:
             self.digest = self.digest - _pair_digest(name, b"%d" % self.locks.pop(name)) & _MASK
@@ -116,8 +98,8 @@ class KvMachine(StateMachine):
     def wakes_at(self) -> Time | None:
         return min(self.locks.values(), default=None)
 
-    def _do(self, time: Time, payload: bytes) -> bytes:
-        _, kind, key, *rest = payload.split(b" ")
+    def apply(self, entry: Entry) -> bytes:
+        _, kind, key, *rest = entry.payload.split(b" ")
         if kind == b"put":
             self._set(key, rest[0])
             return b""
@@ -135,7 +117,7 @@ class KvMachine(StateMachine):
         if kind == b"hold":
             if key in self.locks:
                 return b"0"
-            self.locks[key] = time + int(rest[0])
+            self.locks[key] = entry.time + int(rest[0])
             self.digest = self.digest + _pair_digest(key, b"%d" % self.locks[key]) & _MASK
             return b"1"
         raise ValueError("poison")
@@ -156,7 +138,9 @@ class KvMachine(StateMachine):
         return self.digest.to_bytes(8, "little")
 
     def snapshot(self) -> SnapshotWriter:
-        return _Dump(dict(self.values), dict(self.locks))
+        values = {key.decode(): value.decode() for key, value in sorted(self.values.items())}
+        locks = {name.decode(): free_at for name, free_at in sorted(self.locks.items())}
+        return BytesSnapshot(json.dumps([values, locks]).encode())
 
     def restore(self, source: BinaryIO) -> None:
         pairs: dict[str, str]
@@ -168,16 +152,6 @@ class KvMachine(StateMachine):
             sum(_pair_digest(key, value) for key, value in self.values.items())
             + sum(_pair_digest(name, b"%d" % free_at) for name, free_at in self.locks.items())
         ) & _MASK
-
-
-class _Dump:
-    def __init__(self, values: dict[bytes, bytes], locks: dict[bytes, Time]) -> None:
-        self._values, self._locks = values, locks
-
-    def write(self, sink: BinaryIO) -> None:
-        values = {key.decode(): value.decode() for key, value in sorted(self._values.items())}
-        locks = {name.decode(): free_at for name, free_at in sorted(self._locks.items())}
-        sink.write(json.dumps([values, locks]).encode())
 
 
 def _pair_digest(key: bytes, value: bytes) -> int:

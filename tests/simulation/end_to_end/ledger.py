@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from random import Random
 from typing import Any, Final
 
-from replog.statemachine import CommandError, StateMachine
+from replog.statemachine import CommandError
 from replog.testing.histories import Verdict, check
 from replog.testing.histories.history import NEVER, Operation, Outcome
 from replog.testing.shell import VirtualLoop, run
@@ -185,8 +185,6 @@ class FaultyMachine(KvMachine):
         if number % 4 == 1:
             raise SystemExit(1)
         raise InjectedError("half a character: \ud800" if number % 4 == 2 else "poison")
-
-    apply_batch = StateMachine.apply_batch
 
     def query(self, request: bytes) -> bytes:
         self._ledger.maybe_block(self._random)
