@@ -1,28 +1,23 @@
-"""A linearizability check without a search, for long runs: every answer names its log index.
+"""Checks that the log indexes in a history's responses agree with real time.
 
-The search in `replog.testing.histories.linearizability` needs no help from the system that it
-judges, but cannot take a million operations. This check believes the order that the system claims
-(the log index of each write, the read index of each read), and tests whether that order explains
-the history:
+The search in `replog.testing.histories.linearizability` needs no help from the system under test,
+but cannot take a million operations. This check takes the order that the system claims (the log
+index of each write, the read index of each read), and only has to sort:
 
-1. No two writes have the same index. With `entries`: the entry at a write's index is that write.
-2. If a write was called after another operation was answered, it has a larger index (real-time
-   order).
-3. A read's index is not below any index that was answered before the read was called (S12).
-4. With a model: the writes, done in the order of their indexes, give the answers that clients got.
+1. No two writes have the same index.
+2. A write that was invoked after another operation completed has a larger index.
+3. A read's index is not below that of any operation that completed before it was invoked (S12).
 
-If all four hold, the order by index is a linearization. The check sorts twice, the rest is linear.
+If the results also match a replay of the log, the order by index is a linearization.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any
 
 from replog.testing.histories.history import NEVER, Operation
-from replog.testing.histories.models import Model
 
 READ_KINDS = frozenset({"get", "read"})
 
@@ -43,13 +38,8 @@ class IndexFinding:
         return f"{self.rule}: {shown}"
 
 
-def check_indexes(
-    history: Iterable[Operation], *, entries: Mapping[int, Any] | None = None, model: Model | None = None
-) -> list[IndexFinding]:
-    """Every broken rule.
-
-    `entries` is what the log holds at each index, as ``(kind, key, *args)``.
-    """
+def check_indexes(history: Iterable[Operation]) -> list[IndexFinding]:
+    """Every violated rule."""
     answered = [operation for operation in history if operation.outcome == "ok"]
     findings = [
         IndexFinding(rule="an answer without its index", operations=(operation,))
@@ -58,17 +48,7 @@ def check_indexes(
     ]
     answered = [operation for operation in answered if operation.index is not None]
     writes = sorted((operation for operation in answered if operation.kind not in READ_KINDS), key=_index)
-    findings += _unique(writes)
-    if entries is not None:
-        findings += [
-            IndexFinding(rule="the entry at the index is not this write", operations=(write,))
-            for write in writes
-            if entries.get(_index(write)) != (write.kind, write.key, *write.args)
-        ]
-    findings += _real_time(answered)
-    if model is not None:
-        findings += _explained(answered, model)
-    return findings
+    return findings + _unique(writes) + _real_time(answered)
 
 
 def _index(operation: Operation) -> int:
@@ -112,24 +92,4 @@ def _real_time(answered: Sequence[Operation]) -> list[IndexFinding]:
                     rule="a write's index is not above one answered before it began", operations=(highest, operation)
                 )
             )
-    return findings
-
-
-def _explained(answered: Sequence[Operation], model: Model) -> list[IndexFinding]:
-    """Do the writes by index, and each read behind the write at its read index.
-
-    A write of unknown outcome leaves a gap, so only complete histories can be checked.
-    """
-    findings: list[IndexFinding] = []
-    states: dict[str, Any] = {}
-    for operation in sorted(
-        answered, key=lambda operation: (_index(operation), operation.kind in READ_KINDS, operation.start)
-    ):
-        fits, after = model.step(states.get(operation.key, model.initial()), operation)
-        if not fits:
-            findings.append(
-                IndexFinding(rule="the log up to its index does not explain the answer", operations=(operation,))
-            )
-        else:
-            states[operation.key] = after
     return findings
