@@ -173,42 +173,6 @@ def observe(storage: Storage, before: State, after: State) -> Index:
     return found.first_index
 
 
-def elections_and_appends(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
-    script.elect(1)
-    script.append(3, 1)
-    script.append(20, 1, batches=2)
-    script.elect(2, "n2")
-    script.append(40, 2)
-    script.reopen()
-    script.append(5, 2)
-
-
-def conflicts(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
-    script.elect(1)
-    script.append(60, 1)
-    script.append(60, 1)
-    script.reopen()
-    script.conflict(118, 2, 2)
-    script.conflict(31, 50, 3)
-    script.conflict(1, 4, 4)
-
-
-def snapshots_and_compaction(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
-    script.elect(1)
-    script.append(120, 1)
-    script.snapshot(70, 1)
-    script.compact(60)
-    script.append(80, 1)
-    script.snapshot(150, 1)
-    script.compact(150)
-    script.snapshot(200, 1)
-    script.compact(200)
-    script.append(2, 1)
-
-
 def installation_over_a_log_that_is_behind(files: FileSystem, mark: Mark) -> None:
     script = Script(files, mark)
     script.elect(1)
@@ -229,22 +193,3 @@ def installation_over_a_log_that_conflicts(files: FileSystem, mark: Mark) -> Non
     script.reopen()
     script.install(100, 2, HardState(term=2))
     script.append(5, 2)
-
-
-def installation_into_a_log_that_goes_on(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
-    script.elect(1)
-    script.append(100, 1)
-    script.append(100, 1)
-    script.install(150, 1)
-    script.append(5, 1)
-
-
-SCRIPTS: Final = (
-    elections_and_appends,
-    conflicts,
-    snapshots_and_compaction,
-    installation_over_a_log_that_is_behind,
-    installation_over_a_log_that_conflicts,
-    installation_into_a_log_that_goes_on,
-)

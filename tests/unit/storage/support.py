@@ -5,11 +5,18 @@ from __future__ import annotations
 from replog.errors import (
     ReplogError,
 )
+from replog.filesystem import FileSystem
+from replog.testing.disks.enumerator import Mark
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
     refused,
 )
-from replog.testing.disks.storage_script import Script, open_storage
+from replog.testing.disks.storage_script import (
+    Script,
+    installation_over_a_log_that_conflicts,
+    installation_over_a_log_that_is_behind,
+    open_storage,
+)
 
 
 def nothing(_: object) -> None:
@@ -58,3 +65,61 @@ def refused_unchanged(kind: type[ReplogError], files: MemoryFileSystem) -> str:
     }
     assert not files.locks
     return str(error)
+
+
+# --- Scripts for the crash enumerator
+
+
+def elections_and_appends(files: FileSystem, mark: Mark) -> None:
+    script = Script(files, mark)
+    script.elect(1)
+    script.append(3, 1)
+    script.append(20, 1, batches=2)
+    script.elect(2, "n2")
+    script.append(40, 2)
+    script.reopen()
+    script.append(5, 2)
+
+
+def conflicts(files: FileSystem, mark: Mark) -> None:
+    script = Script(files, mark)
+    script.elect(1)
+    script.append(60, 1)
+    script.append(60, 1)
+    script.reopen()
+    script.conflict(118, 2, 2)
+    script.conflict(31, 50, 3)
+    script.conflict(1, 4, 4)
+
+
+def snapshots_and_compaction(files: FileSystem, mark: Mark) -> None:
+    script = Script(files, mark)
+    script.elect(1)
+    script.append(120, 1)
+    script.snapshot(70, 1)
+    script.compact(60)
+    script.append(80, 1)
+    script.snapshot(150, 1)
+    script.compact(150)
+    script.snapshot(200, 1)
+    script.compact(200)
+    script.append(2, 1)
+
+
+def installation_into_a_log_that_continues(files: FileSystem, mark: Mark) -> None:
+    script = Script(files, mark)
+    script.elect(1)
+    script.append(100, 1)
+    script.append(100, 1)
+    script.install(150, 1)
+    script.append(5, 1)
+
+
+SCRIPTS = (
+    elections_and_appends,
+    conflicts,
+    snapshots_and_compaction,
+    installation_over_a_log_that_is_behind,
+    installation_over_a_log_that_conflicts,
+    installation_into_a_log_that_continues,
+)

@@ -19,7 +19,7 @@ from replog.testing.disks import storage_script
 from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, frames_of
-from replog.testing.disks.storage_script import SCRIPTS, Script, conflicts, observe, open_storage, states
+from replog.testing.disks.storage_script import Script, observe, open_storage, states
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.mutants import Edit, Mutant, planted
 from replog.types import HardState
@@ -27,7 +27,7 @@ from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.segment_set import Frames
 from tests.compat.releases import extract
 from tests.sweeps import sweep
-from tests.unit.storage.support import changed, nothing, refused_unchanged, segments
+from tests.unit.storage.support import SCRIPTS, changed, conflicts, nothing, refused_unchanged, segments
 
 PREALLOCATING = replace(NODE, preallocate=True)
 PATH = "data/extent"

@@ -15,9 +15,10 @@ from replog.storage.interface import Write
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import frames_of, payload_of, read_all
-from replog.testing.disks.storage_script import INCARNATION, SCRIPTS, observe, open_storage, states
+from replog.testing.disks.storage_script import INCARNATION, observe, open_storage, states
 from replog.types import HardState
 from tests.sweeps import sweep
+from tests.unit.storage.support import SCRIPTS
 
 
 def check(image: Image, marks: Sequence[object]) -> bool:

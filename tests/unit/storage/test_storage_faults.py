@@ -29,10 +29,10 @@ from replog.testing.disks.storage_samples import (
     payload_of,
     read_all,
 )
-from replog.testing.disks.storage_script import SCRIPTS, observe, open_storage, states
+from replog.testing.disks.storage_script import observe, open_storage, states
 from replog.types import HardState, SnapshotMeta
 from tests.sweeps import sweep
-from tests.unit.storage.support import nothing
+from tests.unit.storage.support import SCRIPTS, nothing
 
 
 def run_into(
