@@ -38,7 +38,7 @@ from replog.testing.shrink import shrink
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
-from replog.testing.sweep import Outcome, Sweep, Totals, sweep
+from replog.testing.sweep import SeedResult, Sweep, SweepTotals, sweep
 from replog.testing.workers import Stopped, stopped_by_signals
 
 EXIT_UNUSABLE: Final = 2
@@ -424,9 +424,9 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
         mutant=_mutant(chosen.mutant).name if chosen.mutant is not None else None,
     )
 
-    totals, stopped = Totals(), None
+    totals, stopped = SweepTotals(), None
 
-    def report(outcome: Outcome, so_far: Totals) -> None:
+    def report(outcome: SeedResult, so_far: SweepTotals) -> None:
         nonlocal totals
         totals = so_far
         if outcome.broken:
@@ -452,7 +452,7 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
     return stopped.exit_code if stopped is not None else 0
 
 
-def _write_json(path: str | None, totals: Totals) -> None:
+def _write_json(path: str | None, totals: SweepTotals) -> None:
     if path is not None:
         with open(path, "w", encoding="utf-8") as target:
             json.dump(totals.as_json(), target, indent=1)

@@ -57,7 +57,7 @@ class Sweep:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class SeedResult:
     """The result of one run, small enough to be sent between processes."""
 
     profile: str
@@ -74,7 +74,7 @@ class Outcome:
 
 
 @dataclass(slots=True, kw_only=True)
-class Totals:
+class SweepTotals:
     """The sum over many runs."""
 
     runs: int = 0
@@ -82,11 +82,11 @@ class Totals:
     virtual_us: int = 0
     operations: int = 0
     cpu_seconds: float = 0.0
-    failures: list[Outcome] = field(default_factory=list)
+    failures: list[SeedResult] = field(default_factory=list)
     coverage: Coverage = field(default_factory=Coverage)
     runs_by_profile: dict[str, int] = field(default_factory=dict)
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: SeedResult) -> None:
         self.runs += 1
         self.events += outcome.events
         self.virtual_us += outcome.virtual_us
@@ -132,11 +132,11 @@ class Totals:
         }
 
 
-def run_one(plan: Plan) -> Outcome:
+def run_one(plan: Plan) -> SeedResult:
     """Run one seed."""
     began = process_time()
     report = run(plan)
-    return Outcome(
+    return SeedResult(
         profile=plan.profile,
         seed=plan.seed,
         broken=report.broken.name if report.broken is not None else "",
@@ -149,13 +149,13 @@ def run_one(plan: Plan) -> Outcome:
     )
 
 
-def sweep(plan: Sweep, *, on_outcome: Callable[[Outcome, Totals], None] | None = None) -> Totals:
+def sweep(plan: Sweep, *, on_outcome: Callable[[SeedResult, SweepTotals], None] | None = None) -> SweepTotals:
     """Run the sweep to its end.
 
     `on_outcome` is called after each run. Raises KeyError for an unknown mutant, and `CannotPlant`.
     The worker processes end with the sweep, also if it is interrupted or killed.
     """
-    totals = Totals()
+    totals = SweepTotals()
     for outcome in _outcomes(plan):
         totals.add(outcome)
         if on_outcome is not None:
@@ -163,7 +163,7 @@ def sweep(plan: Sweep, *, on_outcome: Callable[[Outcome, Totals], None] | None =
     return totals
 
 
-def _outcomes(plan: Sweep) -> Iterator[Outcome]:
+def _outcomes(plan: Sweep) -> Iterator[SeedResult]:
     """The outcome of every run, in the order of the plans."""
     until = monotonic() + plan.seconds_max if plan.seconds_max is not None else float("inf")
     plans = plan.plans()
@@ -179,7 +179,7 @@ def _outcomes(plan: Sweep) -> Iterator[Outcome]:
     alive, leash = context.Pipe(duplex=False)
     pool = ProcessPoolExecutor(plan.processes, context, initializer=_begin_worker, initargs=(plan.mutant, alive))
     try:
-        ahead: deque[Future[Outcome]] = deque()
+        ahead: deque[Future[SeedResult]] = deque()
         for one in plans:
             if monotonic() >= until:
                 break

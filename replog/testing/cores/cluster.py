@@ -37,7 +37,7 @@ class DiskEntry(NamedTuple):
     membership: Membership | None = None
 
 
-class Frames(NamedTuple):
+class CoreFrames(NamedTuple):
     """The opaque `frames` of this driver: entries by position from `first_index`."""
 
     first_index: Index
@@ -109,7 +109,7 @@ def entries_of(write: EntriesToWrite) -> list[DiskEntry]:
         payload = "no-op" if write.kind is EntryKind.NO_OP else "membership"
         return [DiskEntry(write.terms[0][1], write.kind, payload, write.membership)]
     frames = write.frames
-    assert isinstance(frames, Frames)
+    assert isinstance(frames, CoreFrames)
     return [frames.at(index) for index in range(write.first_index, write.last_index + 1)]
 
 
@@ -165,7 +165,7 @@ class CoreNode:
     def propose(self, payloads: Sequence[str]) -> EntryId:
         core = self.core
         first = core.last_index + 1
-        frames = Frames(first, tuple(DiskEntry(core.term, EntryKind.COMMAND, payload) for payload in payloads))
+        frames = CoreFrames(first, tuple(DiskEntry(core.term, EntryKind.COMMAND, payload) for payload in payloads))
         return core.propose(count=len(payloads), size_bytes=sum(len(payload) for payload in payloads), frames=frames)
 
     def compact(self, snapshot_index: Index, first_index: Index) -> SnapshotMeta:
@@ -251,7 +251,7 @@ class CoreNode:
         assert [entry.term for entry in entries] == [said[index] for index in span], (
             f"S3: {message} is sent with different entries"
         )
-        return replace(message, frames=Frames(message.entries.first_index, entries))
+        return replace(message, frames=CoreFrames(message.entries.first_index, entries))
 
 
 class CoreCluster:

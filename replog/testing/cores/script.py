@@ -58,7 +58,7 @@ from typing import Any
 from replog.errors import ReplogError
 from replog.raft import AddLearner, AddVoter, CoreConfig, MembershipChange, RemoveNode, UpdateMember, messages
 from replog.raft.messages import CoreMessage, EntryRange
-from replog.testing.cores.cluster import CoreCluster, CoreDisk, CoreNode, DiskEntry, Frames, members
+from replog.testing.cores.cluster import CoreCluster, CoreDisk, CoreFrames, CoreNode, DiskEntry, members
 from replog.testing.cores.trace import membership_line, message_line, ready_lines
 from replog.types import EntryKind, Membership, NodeId
 
@@ -419,7 +419,7 @@ def parse_message(words: Sequence[str]) -> CoreMessage:
         values[name] = _parse_entries(text) if name == "entries" else parse_value(text)
     if values.get("entries") is not None:
         entries: EntryRange = values["entries"]
-        values["frames"] = Frames(
+        values["frames"] = CoreFrames(
             entries.first_index, (DiskEntry(entries.terms[0][1], EntryKind.COMMAND, "forged"),) * entries.count
         )
     message: CoreMessage = kind(**values)

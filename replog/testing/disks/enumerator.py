@@ -186,7 +186,7 @@ class CrashFault(AssertionError):
 
 
 @dataclass(slots=True)
-class Coverage:
+class CrashCoverage:
     """What a run has met. A run that met nothing proves nothing."""
 
     operations: int = 0
@@ -198,7 +198,7 @@ class Coverage:
     kinds: Counter[str] = field(default_factory=Counter)
     """How many operations of each kind the record has."""
 
-    def add(self, other: Coverage) -> None:
+    def add(self, other: CrashCoverage) -> None:
         """Add the numbers of `other`."""
         self.operations += other.operations
         self.images += other.images
@@ -249,7 +249,7 @@ def enumerate_crashes(
     images_max: int | None = None,
     random_per_prefix: int = 0,
     seed: int = 0,
-) -> Coverage:
+) -> CrashCoverage:
     """Check every image of every prefix of `run`.
 
     With `images_max`, only so many are checked, drawn by `seed` from the whole record. Raises
@@ -267,13 +267,13 @@ def check_record(
     random_per_prefix: int = 0,
     seed: int = 0,
     first: int = 0,
-) -> Coverage:
+) -> CrashCoverage:
     """Like `enumerate_crashes`, for a run that is recorded already.
 
     Only prefixes with at least `first` operations are checked.
     """
     record = tuple(recording.record)
-    coverage = Coverage(operations=len(record), kinds=Counter(type(operation).__name__ for operation in record))
+    coverage = CrashCoverage(operations=len(record), kinds=Counter(type(operation).__name__ for operation in record))
     chance = Random(seed)
     images: Iterable[Image]
     images = crash_images(recording, random_per_prefix=random_per_prefix, chance=chance, first=first, coverage=coverage)
@@ -291,7 +291,7 @@ def crash_images(
     random_per_prefix: int = 0,
     chance: Random | None = None,
     first: int = 0,
-    coverage: Coverage | None = None,
+    coverage: CrashCoverage | None = None,
 ) -> Iterator[Image]:
     """The distinct images of a record, prefix by prefix."""
     record = tuple(recording.record)
@@ -320,7 +320,7 @@ def crash_images(
                 yield image
 
 
-def _check_image(image: Image, record: Sequence[Recorded], check: Check, coverage: Coverage) -> None:
+def _check_image(image: Image, record: Sequence[Recorded], check: Check, coverage: CrashCoverage) -> None:
     marks = [operation.value for operation in record[: image.at] if isinstance(operation, Marked)]
     coverage.checked += 1
     try:

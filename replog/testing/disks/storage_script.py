@@ -1,6 +1,6 @@
 """Scripts that take a storage through all it does, and the check of what a crash may leave.
 
-A `Script` marks before each step which state the step leads to, and after it that the step is done.
+A `StorageScript` marks before each step which state the step leads to, and after it that the step is done.
 `observe` checks what is found on the disk: the state before the step, the state after it, or
 something in between. Nothing acknowledged may be missing.
 """
@@ -32,7 +32,7 @@ INCARNATION: Final = 77
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class ExpectedState:
     """What a storage holds: hard state, the term of each entry, and the newest snapshot."""
 
     hard_state: HardState = HardState()  # noqa: RUF009 - a frozen value
@@ -43,7 +43,7 @@ class State:
     def last(self) -> Index:
         return max(self.terms, default=self.snapshot[0] if self.snapshot else 0)
 
-    def with_entries(self, first: Index, count: int, term: Term) -> State:
+    def with_entries(self, first: Index, count: int, term: Term) -> ExpectedState:
         kept = {index: old for index, old in self.terms.items() if index < first}
         return replace(self, terms={**kept, **dict.fromkeys(range(first, first + count), term)})
 
@@ -61,24 +61,24 @@ def open_storage(files: FileSystem) -> DiskStorage:
     )
 
 
-class Script:
+class StorageScript:
     """Drives a storage, and marks each step."""
 
-    def __init__(self, files: FileSystem, mark: Mark, state: State | None = None) -> None:
-        self.files, self.mark, self.state = files, mark, state or State()
+    def __init__(self, files: FileSystem, mark: Mark, state: ExpectedState | None = None) -> None:
+        self.files, self.mark, self.state = files, mark, state or ExpectedState()
         self.storage = self.open()
         self.mark(("done", self.state))
 
     def open(self) -> DiskStorage:
         return open_storage(self.files)
 
-    def step(self, state: State, action: Callable[[], object]) -> None:
+    def step(self, state: ExpectedState, action: Callable[[], object]) -> None:
         self.mark(("begin", state))
         action()
         self.state = state
         self.mark(("done", state))
 
-    def write(self, state: State, write: Write) -> None:
+    def write(self, state: ExpectedState, write: Write) -> None:
         self.step(state, lambda: self.storage.persist(write))
 
     def elect(self, term: Term, vote: str | None = "n1") -> None:
@@ -131,12 +131,12 @@ def body_of(index: Index) -> bytes:
     return b"state at %d " % index * 80
 
 
-def states(marks: Sequence[object]) -> tuple[State, State]:
+def states(marks: Sequence[object]) -> tuple[ExpectedState, ExpectedState]:
     """The last acknowledged state, and the one that the program was going to.
 
     Between two steps they are equal.
     """
-    before, after = State(), State()
+    before, after = ExpectedState(), ExpectedState()
     for mark in marks:
         assert isinstance(mark, tuple)
         after = mark[1]
@@ -145,7 +145,7 @@ def states(marks: Sequence[object]) -> tuple[State, State]:
     return before, after
 
 
-def observe(storage: Storage, before: State, after: State) -> Index:
+def observe(storage: Storage, before: ExpectedState, after: ExpectedState) -> Index:
     """Check that the storage holds `before`, `after`, or something in between.
 
     Returns its first index.
@@ -174,7 +174,7 @@ def observe(storage: Storage, before: State, after: State) -> Index:
 
 
 def installation_over_a_log_that_is_behind(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(90, 1)
     script.snapshot(20, 1)
@@ -187,7 +187,7 @@ def installation_over_a_log_that_is_behind(files: FileSystem, mark: Mark) -> Non
 
 
 def installation_over_a_log_that_conflicts(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(150, 1)
     script.reopen()

@@ -54,7 +54,7 @@ class NotAStateMachine(CallerError):
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class ProcessDifference:
     """The first difference between two processes."""
 
     command: int | None
@@ -152,7 +152,7 @@ Shown = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observed:
+class MachineOutputs:
     """What a machine showed: results, digests, some snapshots (see `cuts`), final answers."""
 
     results: list[Shown]
@@ -170,7 +170,7 @@ def cuts(count: int, cuts_max: int) -> list[int]:
     return sorted({number * count // parts for number in range(parts + 1)}) if parts else [0]
 
 
-def observe(machine: StateMachine, commands: Sequence[bytes], queries: Sequence[bytes] = ()) -> Observed:
+def observe(machine: StateMachine, commands: Sequence[bytes], queries: Sequence[bytes] = ()) -> MachineOutputs:
     """Apply `commands` one by one, and note what the machine shows."""
     results, digests, snapshots = [], [], []
     looked_at = set(cuts(len(commands), _SNAPSHOTS_MAX))
@@ -180,7 +180,7 @@ def observe(machine: StateMachine, commands: Sequence[bytes], queries: Sequence[
         if index in looked_at:
             snapshots.append(_shown(_attempt(lambda: snapshot_body(machine))))
     answers = [_shown(_attempt(partial(machine.query, query))) for query in queries]
-    return Observed(results=results, digests=digests, answers=answers, snapshots=snapshots)
+    return MachineOutputs(results=results, digests=digests, answers=answers, snapshots=snapshots)
 
 
 def _apply_one(machine: StateMachine, index: int, command: bytes) -> bytes | CommandError:
@@ -229,7 +229,7 @@ def describe(value: bytes | CommandError | None) -> str:
 
 def compare_processes(
     name: str, commands: Sequence[bytes], queries: Sequence[bytes] = (), *, compare_snapshots: bool = True
-) -> Difference | None:
+) -> ProcessDifference | None:
     """The first difference between the processes, or None.
 
     Raises `NotAStateMachine` if a process cannot import or run the state machine.
@@ -255,34 +255,34 @@ def compare_processes(
 
 
 def _compare(
-    one: Observed,
-    other: Observed,
+    one: MachineOutputs,
+    other: MachineOutputs,
     commands: Sequence[bytes],
     queries: Sequence[bytes],
     who: str,
     compare_snapshots: bool,
-) -> Difference | None:
+) -> ProcessDifference | None:
     for position, command in enumerate(commands):
         for what, left, right in (
             ("result", one.results[position], other.results[position]),
             ("state_digest", one.digests[position], other.digests[position]),
         ):
             if left[0] != right[0]:
-                return Difference(
+                return ProcessDifference(
                     position,
                     f"command {position + 1}, {describe(command)}, has a different {what} in {who}: {left[1]} and"
                     f" {right[1]}",
                 )
     for query, left, right in zip(queries, one.answers, other.answers, strict=True):
         if left[0] != right[0]:
-            return Difference(
+            return ProcessDifference(
                 None, f"query {describe(query)} has a different result in {who}: {left[1]} and {right[1]}"
             )
     for applied, left, right in zip(
         cuts(len(commands), _SNAPSHOTS_MAX)[1:], one.snapshots, other.snapshots, strict=True
     ):
         if compare_snapshots and left[0] != right[0]:
-            return Difference(
+            return ProcessDifference(
                 None,
                 f"all results are equal, but after {applied} commands the snapshots of {who} differ: {left[1]} and"
                 f" {right[1]}",
@@ -310,7 +310,7 @@ def _start(name: str, number: int, alive: int) -> subprocess.Popen[bytes]:
     )
 
 
-def _finish(process: subprocess.Popen[bytes], name: str, given: bytes) -> Observed:
+def _finish(process: subprocess.Popen[bytes], name: str, given: bytes) -> MachineOutputs:
     try:
         out, said = process.communicate(given, timeout=_TIMEOUT_SECONDS)
     except subprocess.TimeoutExpired:
@@ -323,7 +323,7 @@ def _finish(process: subprocess.Popen[bytes], name: str, given: bytes) -> Observ
             f"{name}: the process that applies the commands failed:"
             f" {lines[-1] if lines else f'exit code {process.returncode}'}"
         )
-    return Observed(**json.loads(out))
+    return MachineOutputs(**json.loads(out))
 
 
 # --- In each process

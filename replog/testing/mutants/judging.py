@@ -7,19 +7,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.testing.mutants.kills import Found, Kill
+from replog.testing.mutants.kills import Kill, Violation
 from replog.testing.mutants.planting import Mutant, planted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class MutantResult:
     """What came of a mutant."""
 
     mutant: Mutant
     kill: Kill | None = None
     """The run that found it. None: no run did."""
-    found: Found | None = None
-    clean: Found | None = None
+    found: Violation | None = None
+    clean: Violation | None = None
     """What that run breaks without the mutant. Then it proves nothing."""
     tried: tuple[str, ...] = ()
     """Runs that did not find it, or broke another property than they should."""
@@ -42,7 +42,7 @@ class Verdict:
         return f"{self.mutant.name}: {self.found.name} by {self.kill.describe()}"
 
 
-def judge(mutant: Mutant) -> Verdict:
+def judge(mutant: Mutant) -> MutantResult:
     """Play the mutant's runs until one finds it. Then play that one without it.
 
     Raises `CannotPlant`.
@@ -53,6 +53,8 @@ def judge(mutant: Mutant) -> Verdict:
             with planted(mutant):
                 found = kill.play()
             if found is not None and found.name in kill.breaks:
-                return Verdict(mutant=mutant, kill=kill, found=found, clean=kill.control(found), tried=tuple(tried))
+                return MutantResult(
+                    mutant=mutant, kill=kill, found=found, clean=kill.control(found), tried=tuple(tried)
+                )
             tried.append(f"{kill.describe()} ({'nothing' if found is None else found.name})")
-    return Verdict(mutant=mutant, tried=tuple(tried))
+    return MutantResult(mutant=mutant, tried=tuple(tried))

@@ -26,7 +26,7 @@ _NAMED: Final = re.compile(r"([SL]\d+): (.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class Violation:
     """A broken property: its name, and what was wrong."""
 
     name: str
@@ -47,10 +47,10 @@ class Seed:
     more: int = 40
     """How many further seeds to try if this one no longer detects the mutant."""
 
-    def play(self) -> Found | None:
+    def play(self) -> Violation | None:
         return _outcome(self.plan())
 
-    def control(self, found: Found) -> Found | None:
+    def control(self, found: Violation) -> Violation | None:
         """Run it again, at least up to the time of `found`."""
         seconds = found.seconds + _CONTROL_MARGIN_SECONDS
         if seconds >= self.storm_seconds:
@@ -75,14 +75,14 @@ class Scenario:
     steps: Callable[[], None]
     breaks: tuple[str, ...]
 
-    def play(self) -> Found | None:
+    def play(self) -> Violation | None:
         try:
             self.steps()
         except AssertionError as error:
-            return found_in(error)
+            return _violation_of(error)
         return None
 
-    def control(self, found: Found) -> Found | None:  # noqa: ARG002 - a scenario always runs to its end
+    def control(self, found: Violation) -> Violation | None:  # noqa: ARG002 - a scenario always runs to its end
         return self.play()
 
     def spares(self) -> Iterator[Scenario]:
@@ -96,17 +96,17 @@ Kill = Seed | Scenario
 """A reproducible run. Its `play` returns None if no property is violated."""
 
 
-def _outcome(plan: Plan) -> Found | None:
+def _outcome(plan: Plan) -> Violation | None:
     report = run(plan)
     broken = report.broken
-    return Found(broken.name, broken.text, report.virtual_us / SECOND) if broken is not None else None
+    return Violation(broken.name, broken.text, report.virtual_us / SECOND) if broken is not None else None
 
 
-def found_in(error: AssertionError) -> Found:
+def _violation_of(error: AssertionError) -> Violation:
     """The property that the error names, or "assertion" if it names none."""
     if isinstance(error, PropertyBroken):
-        return Found(error.name, error.text)
+        return Violation(error.name, error.text)
     if isinstance(error, CrashFault):
-        return Found(CRASHES, str(error))
+        return Violation(CRASHES, str(error))
     named = _NAMED.fullmatch(str(error))
-    return Found(named[1], named[2]) if named is not None else Found("assertion", str(error))
+    return Violation(named[1], named[2]) if named is not None else Violation("assertion", str(error))

@@ -12,7 +12,7 @@ from replog.testing.disks.storage_samples import (
     refused,
 )
 from replog.testing.disks.storage_script import (
-    Script,
+    StorageScript,
     installation_over_a_log_that_conflicts,
     installation_over_a_log_that_is_behind,
     open_storage,
@@ -28,7 +28,7 @@ def used(
 ) -> MemoryFileSystem:
     """A directory after a run of the node: entries in several segments, snapshots, compaction."""
     files = MemoryFileSystem(directories=["data"])
-    script = Script(files, nothing)
+    script = StorageScript(files, nothing)
     script.elect(1)
     for _ in range(entries // 10):
         script.append(10, 1)
@@ -71,7 +71,7 @@ def refused_unchanged(kind: type[ReplogError], files: MemoryFileSystem) -> str:
 
 
 def elections_and_appends(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(3, 1)
     script.append(20, 1, batches=2)
@@ -82,7 +82,7 @@ def elections_and_appends(files: FileSystem, mark: Mark) -> None:
 
 
 def conflicts(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(60, 1)
     script.append(60, 1)
@@ -93,7 +93,7 @@ def conflicts(files: FileSystem, mark: Mark) -> None:
 
 
 def snapshots_and_compaction(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(120, 1)
     script.snapshot(70, 1)
@@ -107,7 +107,7 @@ def snapshots_and_compaction(files: FileSystem, mark: Mark) -> None:
 
 
 def installation_into_a_log_that_continues(files: FileSystem, mark: Mark) -> None:
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(100, 1)
     script.append(100, 1)

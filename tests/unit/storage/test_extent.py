@@ -19,7 +19,7 @@ from replog.testing.disks import storage_script
 from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, frames_of
-from replog.testing.disks.storage_script import Script, observe, open_storage, states
+from replog.testing.disks.storage_script import StorageScript, observe, open_storage, states
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.mutants import Edit, Mutant, planted
 from replog.types import HardState
@@ -44,7 +44,7 @@ def crashed(script):
 
 
 def written(*counts):
-    script = Script(MemoryFileSystem(directories=["data"]), nothing)
+    script = StorageScript(MemoryFileSystem(directories=["data"]), nothing)
     script.elect(1)
     for count in counts:
         script.append(count, 1)
@@ -70,12 +70,12 @@ def after_a_rollover():
 
 def after_a_restart():
     script = written(3)
-    return Script(crashed(script), nothing, script.state)
+    return StorageScript(crashed(script), nothing, script.state)
 
 
 def with_a_short_segment(files, mark):
     """A recovery leaves one, as do a full disk and a crash during a rollover."""
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(3, 1)
     script.storage.close()
@@ -189,7 +189,7 @@ def check(image, marks):
 
 def changing_settings(files, mark):
     """Each run ends with a crash, and the next one rolls over with other settings."""
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(20, 1)
     for settings in ({"segment_bytes_max": 6000}, {}, {"preallocate": False}, {}):
@@ -201,7 +201,7 @@ def changing_settings(files, mark):
 
 def changing_the_checksum(files, mark):
     """The first append seals a segment that is not full."""
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(3, 1)
     script.storage.close()
@@ -212,7 +212,7 @@ def changing_the_checksum(files, mark):
 
 
 def recovering_from_a_torn_write(files, mark):
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(3, 1)
     files.open(segments(files)[-1], writable=True).pwrite(frames_of(4, 1).buffer[:30], 16 + frames_of(1, 3).size_bytes)
@@ -234,7 +234,7 @@ def test_no_crash_is_taken_for_a_shrunken_segment(run):
 
 
 def resetting_to_an_earlier_segment(files, mark):
-    script = Script(files, mark)
+    script = StorageScript(files, mark)
     script.elect(1)
     script.append(50, 1)
     script.install(20, 2, HardState(term=2))

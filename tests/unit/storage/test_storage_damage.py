@@ -37,7 +37,7 @@ from replog.testing.disks.storage_samples import (
     frames_of,
     read_all,
 )
-from replog.testing.disks.storage_script import Script, body_of, open_storage
+from replog.testing.disks.storage_script import StorageScript, body_of, open_storage
 from replog.types import EntryKind, HardState, SnapshotMeta
 from tests.unit.storage.support import changed, nothing, refused_unchanged, segments, used
 
@@ -65,7 +65,7 @@ def test_a_missing_hard_state_beside_a_used_log_or_snapshots_is_refused() -> Non
 
 def test_a_hard_state_older_than_the_log_is_refused() -> None:
     files = MemoryFileSystem(directories=["data"])
-    script = Script(files, nothing)
+    script = StorageScript(files, nothing)
     script.elect(1)
     old = files.files()["data/hard_state"]
     script.elect(5)
@@ -188,7 +188,7 @@ def test_a_well_framed_entry_that_does_not_belong_is_damage(entry: object, reaso
 def test_a_snapshot_and_a_log_that_contradict_each_other_are_refused() -> None:
     files = used(snapshots=(100,))
     other = MemoryFileSystem(directories=["data"])
-    script = Script(other, nothing)
+    script = StorageScript(other, nothing)
     script.elect(2)
     script.append(100, 2)
     script.snapshot(100, 2)

@@ -16,7 +16,7 @@ from replog.testing.simulator.coverage import EXPECTED, STRIKES, Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
-from replog.testing.sweep import Outcome, Sweep, Totals, run_one, sweep
+from replog.testing.sweep import SeedResult, Sweep, SweepTotals, run_one, sweep
 from tests.sweeps import exhaustive
 
 pytestmark = pytest.mark.long
@@ -275,8 +275,8 @@ def test_a_sweep_needs_an_end(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_outcomes_add_up() -> None:
-    totals = Totals()
-    fine = Outcome(
+    totals = SweepTotals()
+    fine = SeedResult(
         profile="calm",
         seed=1,
         broken="",
@@ -287,7 +287,7 @@ def test_outcomes_add_up() -> None:
         cpu_seconds=0.5,
         counts={"crashes": 1},
     )
-    bad = Outcome(
+    bad = SeedResult(
         profile="calm",
         seed=2,
         broken="S1",

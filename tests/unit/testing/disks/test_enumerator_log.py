@@ -14,7 +14,15 @@ import pytest
 
 from replog import wal
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import Coverage, Image, Mark, Marked, crash_images, enumerate_crashes, record_run
+from replog.testing.disks.enumerator import (
+    CrashCoverage,
+    Image,
+    Mark,
+    Marked,
+    crash_images,
+    enumerate_crashes,
+    record_run,
+)
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding
 from tests.log_workloads import (
@@ -50,7 +58,7 @@ def workload(
     return LogWorkload(name, WORKS[name], options, sync, reopen)
 
 
-def assert_met(coverage: Coverage, *kinds: str) -> None:
+def assert_met(coverage: CrashCoverage, *kinds: str) -> None:
     assert coverage.opened > 50, coverage
     assert coverage.refused > 0, coverage
     assert all(coverage.kinds.get(kind) for kind in kinds), coverage
@@ -131,11 +139,11 @@ class Reopening:
         return self.case.check(image, [*self.before, *marks])
 
 
-def crash_twice(case: LogWorkload, chance: Random, count: int, images_max: int | None) -> Coverage:
+def crash_twice(case: LogWorkload, chance: Random, count: int, images_max: int | None) -> CrashCoverage:
     """Crash, and crash again while the log recovers. `count` first crashes are drawn from all."""
     recording = record_run(case.run)
     images = [image for image in crash_images(recording, random_per_prefix=2, chance=chance) if image.possible]
-    total = Coverage()
+    total = CrashCoverage()
     for image in chance.sample(images, min(count, len(images))):
         marks = [operation.value for operation in recording.record[: image.at] if isinstance(operation, Marked)]
         again = Reopening(case, image, marks)
@@ -180,7 +188,7 @@ def test_the_oracle_finds_an_acknowledged_entry_that_is_missing() -> None:
 @pytest.mark.timeout(0)
 def test_sweep_for_a_crash_that_breaks_a_promise() -> None:
     deadline = monotonic() + float(os.environ.get("REPLOG_SWEEP_SECONDS", "5"))
-    seed, total = int(os.environ.get("REPLOG_SWEEP_SEED", "1")), Coverage()
+    seed, total = int(os.environ.get("REPLOG_SWEEP_SEED", "1")), CrashCoverage()
     while monotonic() < deadline:
         chance = Random(seed)
         encoding, checksum = chance.choice(SETTINGS)
