@@ -73,6 +73,8 @@ NAMES: Final = {
     "replog.storage.frames.join_ends": "replog.storage.batches.join_ends",
     "replog.storage.memory.PersistFault": "replog.compat.storage.PersistFault",
     "replog.storage.recovery_offline.recovered_membership": "replog.compat.storage.recovered_membership",
+    "replog.testing.simulator.world.faults.Weather": "replog.testing.simulator.profiles.FaultProfile",
+    "replog.testing.simulator.world.faults.draw_weather": "replog.testing.simulator.profiles.generate_faults",
     "replog.transport.Identity": "replog.compat.identity.Identity",
     "replog.transport.handshake.Identity": "replog.compat.identity.Identity",
     "replog.wal.Header": "replog.wal.format.header.Header",

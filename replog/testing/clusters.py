@@ -50,8 +50,8 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 SECONDS_MAX: Final = 3600.0
 """The limit of virtual time for one call or one `async def` test: about ten real seconds."""
-_LOOKS_MAX: Final = 10
-_LOOK_SECONDS: Final = 0.1
+_POLLS_MAX: Final = 10
+_POLL_SECONDS: Final = 0.1
 _NEEDS_TIME: Final = (
     "this cluster is for a plain `def` test, in a `with` block; put @replog.testing.virtual_time above an `async def`"
 )
@@ -138,13 +138,13 @@ class Cluster:
     async def _check_agreement(self) -> None:
         """Raise `StateMachineFault` if nodes that have applied the same have different states."""
         by_index: dict[Index, dict[NodeId, StateMachine]] = {}
-        for _ in range(_LOOKS_MAX):
+        for _ in range(_POLLS_MAX):
             by_index.clear()
             for name, node in self.nodes.items():
                 by_index.setdefault(node.status().applied_index, {})[name] = node.state_machine
             if len(by_index) < 2:
                 break
-            await asyncio.sleep(_LOOK_SECONDS)  # a follower learns a little later what is committed
+            await asyncio.sleep(_POLL_SECONDS)  # a follower learns a little later what is committed
         for machines in by_index.values():
             check_agreement(machines)
 

@@ -32,7 +32,7 @@ from replog.testing.histories.models import MODELS, Model, RegisterModel
 from replog.testing.histories.store_model import StoreModel, complete
 from replog.testing.machines.determinism import ZONES, NotAStateMachine, compare_processes, load
 from replog.testing.machines.hooks import StateMachineFault
-from replog.testing.machines.suite import COMMANDS_DRAWN, Commands, ReplogFault, check_state_machine
+from replog.testing.machines.suite import COMMANDS_GENERATED, Commands, ReplogFault, check_state_machine
 from replog.testing.mutants import ALL, Mutant, judge, planted
 from replog.testing.shrink import shrink
 from replog.testing.simulator.profiles import ALL_PROFILES
@@ -80,7 +80,7 @@ def _parser() -> argparse.ArgumentParser:
         "--seeds", type=whole(0), default=10, help="number of simulated clusters; 0 skips them (default %(default)s)"
     )
     machine.add_argument("--seed", type=int, default=1, help="seed of all random choices (default %(default)s)")
-    machine.add_argument("--no-rubbish", action="store_true", help="do not apply malformed commands")
+    machine.add_argument("--no-malformed", "--no-rubbish", action="store_true", help="do not apply malformed commands")
     machine.add_argument(
         "--any-snapshot-bytes", action="store_true", help="allow equal states to serialize differently"
     )
@@ -113,7 +113,7 @@ def _machine(chosen: argparse.Namespace, out: TextIO) -> int:
             queries=_lines(chosen.queries, as_hex=chosen.hex) if chosen.queries else (),
             seeds=chosen.seeds,
             seed=chosen.seed,
-            rubbish=not chosen.no_rubbish,
+            malformed=not chosen.no_malformed,
             compare_snapshots=not chosen.any_snapshot_bytes,
         )
     except StateMachineFault as fault:
@@ -143,11 +143,11 @@ def _write_verdict(chosen: argparse.Namespace, out: TextIO, code: int, verdict: 
 
 def _determinism(chosen: argparse.Namespace, out: TextIO) -> int:
     commands = _commands(chosen)
-    drawn = [commands(Random(number)) for number in range(COMMANDS_DRAWN)] if callable(commands) else commands
-    if not drawn:
+    generated = [commands(Random(number)) for number in range(COMMANDS_GENERATED)] if callable(commands) else commands
+    if not generated:
         raise NotAStateMachine(f"{chosen.commands} contains no command: there is nothing to compare")
-    difference = compare_processes(chosen.machine, drawn)
-    same = f"equal results, digests and snapshots in {len(ZONES)} processes after {len(drawn)} commands"
+    difference = compare_processes(chosen.machine, generated)
+    same = f"equal results, digests and snapshots in {len(ZONES)} processes after {len(generated)} commands"
     out.write(f"{chosen.machine}: {difference.text if difference is not None else same}\n")
     return 1 if difference is not None else 0
 
@@ -289,7 +289,7 @@ def _reason(key: KeyResult) -> str:
 
 
 def _hints(chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model) -> list[str]:
-    """Notes for a person who reads the verdict."""
+    """Hints that accompany the verdict."""
     if chosen.initial is None and any(key.states == (model.show(model.initial()),) for key in result.failed):
         return ["if keys have a value before the history begins, pass it with --initial"]
     answered = [operation for operation in history if operation.outcome == "ok"]
@@ -393,7 +393,7 @@ def _run(chosen: argparse.Namespace, out: TextIO) -> int:
     with planted(_mutant(chosen.mutant)) if chosen.mutant is not None else nullcontext():
         for seed in range(chosen.seed, chosen.seed + chosen.seeds):
             history: list[Operation] = []
-            plan = Plan(seed=seed, profile=chosen.profile, storm_seconds=chosen.fault_seconds)
+            plan = Plan(seed=seed, profile=chosen.profile, fault_seconds=chosen.fault_seconds)
             report = run(plan, on_trace=(lambda line: print(line, file=out)) if chosen.trace else None, history=history)
             if chosen.shrink and report.broken is not None:
                 shrunk = shrink(report, run)
@@ -417,7 +417,7 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
     plan = Sweep(
         profiles=tuple(chosen.profile or ALL_PROFILES),
         first_seed=chosen.first_seed,
-        storm_seconds=chosen.fault_seconds,
+        fault_seconds=chosen.fault_seconds,
         seeds_max=chosen.seeds,
         seconds_max=chosen.minutes * 60 if chosen.minutes is not None else None,
         processes=chosen.processes,
@@ -461,18 +461,18 @@ def _write_json(path: str | None, totals: SweepTotals) -> None:
 
 def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:
     mutants = [*map(_mutant, chosen.names)] or ALL
-    living = 0
+    survivors = 0
     for mutant in mutants:
         if chosen.judge:
             verdict = judge(mutant)
-            living += not verdict.is_killed
+            survivors += not verdict.is_killed
             out.write(verdict.describe() + "\n")
         else:
             runs = "; ".join(f"{kill.describe()}: {' or '.join(kill.breaks)}" for kill in mutant.kills)
             out.write(f"{mutant.name}: {mutant.breaks} [{runs}]\n")
     if chosen.judge:
-        out.write(f"{len(mutants) - living} of {len(mutants)} mutants detected\n")
-    return 1 if living else 0
+        out.write(f"{len(mutants) - survivors} of {len(mutants)} mutants detected\n")
+    return 1 if survivors else 0
 
 
 # --- Argument types. They reject 0 where it would let a check pass without checking anything.

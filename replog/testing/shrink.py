@@ -35,7 +35,7 @@ def shrink(report: Report, run: Callable[[Plan], Report], *, runs_max: int = RUN
     """
     assert report.broken is not None
     name = report.broken.name
-    best = replace(report, plan=replace(report.plan, weather=report.weather))
+    best = replace(report, plan=replace(report.plan, faults=report.faults))
     runs, steps = 0, list[str]()
     progress = True
     while progress and runs < runs_max:
@@ -54,25 +54,25 @@ def shrink(report: Report, run: Callable[[Plan], Report], *, runs_max: int = RUN
 
 def _size(report: Report) -> tuple[int, int, int, int, int]:
     """The size of a failure, for lexicographic comparison."""
-    weather = report.weather
-    return (len(weather.active()), weather.nodes, report.coverage.strikes, report.operations, report.events)
+    faults = report.faults
+    return (len(faults.active()), faults.nodes, report.coverage.injected, report.operations, report.events)
 
 
 def _smaller(report: Report) -> Iterator[tuple[str, Plan]]:
     """Smaller plans, the largest reductions first."""
-    plan, weather = report.plan, report.weather
-    faults_us = min(report.virtual_us, int(plan.storm_seconds * SECOND))
+    plan, faults = report.plan, report.faults
+    faults_us = min(report.virtual_us, int(plan.fault_seconds * SECOND))
     if plan.faults_until_us is not None:
         faults_us = min(faults_us, plan.faults_until_us)
     if plan.faults_until_us is None or plan.faults_until_us > faults_us:
         yield "no faults after the violation", replace(plan, faults_until_us=faults_us)
-    for fault in weather.active():
-        yield f"without {fault}", replace(plan, weather=weather.without(fault))
+    for fault in faults.active():
+        yield f"without {fault}", replace(plan, faults=faults.without(fault))
     for nodes in (1, 2, 3):
-        if nodes < weather.nodes:
-            yield f"{nodes} nodes", replace(plan, weather=replace(weather, nodes=nodes))
-    if weather.clients > 1:
-        yield "one client", replace(plan, weather=replace(weather, clients=1))
+        if nodes < faults.nodes:
+            yield f"{nodes} nodes", replace(plan, faults=replace(faults, nodes=nodes))
+    if faults.clients > 1:
+        yield "one client", replace(plan, faults=replace(faults, clients=1))
     for quarters in (1, 2, 3):
         if (operations := report.operations * quarters // 4) >= 1:
             yield f"{operations} operations", replace(plan, operations_max=operations)

@@ -36,7 +36,7 @@ class Sweep:
 
     profiles: tuple[str, ...] = ALL_PROFILES
     first_seed: int = 1
-    storm_seconds: float = 6.0
+    fault_seconds: float = 6.0
     seeds_max: int | None = None
     """Seeds of each profile. None: no limit."""
     seconds_max: float | None = None
@@ -53,7 +53,7 @@ class Sweep:
         )
         for seed in seeds:
             for profile in self.profiles:
-                yield Plan(seed=seed, profile=profile, storm_seconds=self.storm_seconds)
+                yield Plan(seed=seed, profile=profile, fault_seconds=self.fault_seconds)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,7 +176,7 @@ def _outcomes(plan: Sweep) -> Iterator[SeedResult]:
                 yield run_one(one)
         return
     context = get_context("spawn")
-    alive, leash = context.Pipe(duplex=False)
+    alive, write_end = context.Pipe(duplex=False)
     pool = ProcessPoolExecutor(plan.processes, context, initializer=_begin_worker, initargs=(plan.mutant, alive))
     try:
         ahead: deque[Future[SeedResult]] = deque()
@@ -190,8 +190,8 @@ def _outcomes(plan: Sweep) -> Iterator[SeedResult]:
         while ahead:
             yield ahead.popleft().result()
     finally:
-        # After a normal end no run is left. Otherwise nobody wants the runs that have begun.
-        leash.close()
+        # After a normal end no run is left. Otherwise abandon those in flight.
+        write_end.close()
         pool.shutdown(cancel_futures=True)
         alive.close()
 

@@ -26,6 +26,9 @@ from replog.storage.interface import Write
 from replog.storage.snapshots.store import verify_file
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
+from replog.testing.simulator.run import Plan
+from replog.testing.simulator.run import run as simulate
+from replog.testing.simulator.workload import KvMachine
 from tests.compat.support import deprecated
 from tests.compat.test_identity import identity
 from tests.unit.raft.support import CONFIG, members
@@ -246,3 +249,21 @@ def test_blocking_changes_take_the_former_name_of_their_argument():
     with deprecated("use inner="):
         changes = replog.blocking.Changes(None, following=inner)
     assert changes.index == 7
+
+
+def test_a_simulator_plan_keeps_its_former_fields():
+    with deprecated("replog.testing.simulator"):
+        from replog.testing.simulator.world.faults import Weather
+    with deprecated("use fault"):
+        plan = dataclasses.replace(Plan(seed=1, weather=Weather(nodes=1)), storm_seconds=0.1, heals=False)
+
+    assert (plan.faults.nodes, plan.fault_seconds) == (1, 0.1)
+    with deprecated("use faults"):
+        assert simulate(plan).weather == plan.weather == plan.faults
+
+
+def test_malformed_commands_can_still_be_disabled_as_rubbish():
+    with deprecated("malformed="):
+        report = replog.testing.check_state_machine(KvMachine, [b"1 put k v"], rubbish=False, seeds=0, processes=False)
+
+    assert report.commands == 1

@@ -15,7 +15,7 @@ from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import Index, NodeId
 from tests.sweeps import sweep
 
-STORM_SECONDS = 4
+FAULT_SECONDS = 4
 
 
 class Started(Simulator):
@@ -67,13 +67,13 @@ def test_no_state_is_older_than_its_node_says(profile: str) -> None:
     for seed in range(1, 3):
         simulator = Started(Plan(seed=seed, profile=profile))
         simulator.properties = ages = Ages(simulator)
-        for number in range(1, simulator.weather.nodes + 1):
+        for number in range(1, simulator.faults.nodes + 1):
             simulator.add_node(f"n{number}")
             simulator.start_node(f"n{number}")
         simulator.clients.begin()
-        SimulatorFaults(simulator, STORM_SECONDS * SECOND).begin()
+        SimulatorFaults(simulator, FAULT_SECONDS * SECOND).begin()
 
-        simulator.seconds(STORM_SECONDS)
+        simulator.seconds(FAULT_SECONDS)
         simulator.heal()
         simulator.seconds(1)
 

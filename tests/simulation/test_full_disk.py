@@ -14,7 +14,7 @@ import pytest
 from replog import wal
 from replog.errors import DiskFull
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 
 
@@ -38,7 +38,7 @@ def test_an_append_that_fits_only_in_part_says_that_the_disk_is_full(room_bytes:
 
 
 def test_a_node_without_room_for_a_snapshot_stays_and_takes_it_when_there_is_room() -> None:
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0))
+    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0))
     for name in ("n1", "n2", "n3"):
         simulator.add_node(name)
         simulator.start_node(name)

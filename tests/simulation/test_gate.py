@@ -22,7 +22,7 @@ from tests.sweeps import fresh_seeds, sweep
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
 SEEDS_MAX = max(SEEDS, 30)
 """So many at most, until they have met what the profile is for."""
-STORM_SECONDS = float(os.environ.get("REPLOG_SIM_STORM_SECONDS", "4"))
+FAULT_SECONDS = float(os.environ.get("REPLOG_SIM_STORM_SECONDS", "4"))
 FIRST_SEED = int(os.environ.get("REPLOG_SIM_FIRST_SEED", "2268"))
 LATER = {"calm": 14, "crash": 16, "membership": 2, "snapshots": 4, "lost-tails": 9, "changing-members": 4}
 """So many seeds later, the first ones draw all that a profile is for. Without this it is the same
@@ -79,7 +79,7 @@ MET: dict[str, tuple[str, ...]] = {
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 20 * SEEDS_MAX)
 @pytest.mark.parametrize("profile", sweep(ALL_PROFILES, always=["everything"]))
-def test_all_properties_hold_under_the_weather_of(profile: str) -> None:
+def test_all_properties_hold_under_the_faults_of(profile: str) -> None:
     seeds = events = operations = 0
     first_seed = FIRST_SEED + LATER.get(profile, 0)
     coverage = Coverage()
@@ -97,7 +97,7 @@ def test_all_properties_hold_under_the_weather_of(profile: str) -> None:
 
 def hold(profile: str, seed: int) -> Report:
     """Run a seed; one in four with the core's own invariants, which take longer."""
-    report = run(Plan(seed=seed, profile=profile, storm_seconds=STORM_SECONDS, check_core=seed % 4 == 0))
+    report = run(Plan(seed=seed, profile=profile, fault_seconds=FAULT_SECONDS, check_core=seed % 4 == 0))
     assert report.broken is None, report.describe()
     return report
 

@@ -21,7 +21,7 @@ HARMLESS = Mutant(
     name="canary",
     breaks="nothing: the changed function does what the shipped one does",
     edits=(Edit("replog.raft.quorum", "majority_result", "if yes >= needed:", "if needed <= yes:"),),
-    kills=(Seed(profile="crash-loop", seed=1, breaks=("S1",), storm_seconds=0.5, more=2),),
+    kills=(Seed(profile="crash-loop", seed=1, breaks=("S1",), fault_seconds=0.5, more=2),),
 )
 
 

@@ -22,7 +22,7 @@ from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.mutants import Edit, Mutant, planted
 from replog.testing.mutants import log as log_scenarios
 from replog.testing.simulator import liveness
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import HardState
@@ -68,7 +68,7 @@ def session_dated_ahead_expires() -> None:
 
 
 def snapshot_in_the_turn_that_commits_a_membership() -> None:
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=1)))
+    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=1)))
     node = simulator.add_node("n1")
     node.config = replace(node.config, node=replace(node.config.node, snapshot_entries=1))
     simulator.add_node("n2", joins=True)
@@ -81,7 +81,7 @@ def snapshot_in_the_turn_that_commits_a_membership() -> None:
 
 
 def one_node_is_lost_and_another_has_a_torn_write() -> None:
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3), without=("S14",)))
+    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3), without=("S14",)))
     simulator.session_limits = Limits()
     for name in ("n1", "n2", "n3"):
         simulator.add_node(name)
@@ -101,7 +101,7 @@ def one_node_is_lost_and_another_has_a_torn_write() -> None:
 
 def single_voter_loses_its_first_write() -> None:
     """It restarts with another release, and so writes other entries in the same term."""
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=1)))
+    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=1)))
     node = simulator.add_node("n1")
 
     def lose_the_write() -> None:
@@ -176,6 +176,6 @@ def test_the_directed_test_passes_and_fails_with_the_bug_put_back(bug: str) -> N
 
 def test_an_announcement_after_a_slow_sync_does_not_look_like_a_fast_clock() -> None:
     """A new leader appends it in the turn that has synced its first entry."""
-    weather = Weather(nodes=3, clients=1, operations_per_second=20, sync_us_max=20_000)
+    faults = FaultProfile(nodes=3, clients=1, operations_per_second=20, sync_us_max=20_000)
 
-    assert run(Plan(seed=2, storm_seconds=0.7, heals=False, weather=weather)).broken is None
+    assert run(Plan(seed=2, fault_seconds=0.7, heals=False, faults=faults)).broken is None

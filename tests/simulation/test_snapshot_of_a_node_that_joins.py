@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from replog.raft.rules.membership import AddLearner
 from replog.testing.simulator.node import SimulatedNode
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import SnapshotMeta
 
@@ -19,7 +19,7 @@ def joined_before_its_first_membership(seed: int) -> Simulator | None:
 
     None: the limits of this seed bring it all at once.
     """
-    simulator = Simulator(Plan(seed=seed, weather=Weather(nodes=1, clients=1), wire_share=0.0))
+    simulator = Simulator(Plan(seed=seed, faults=FaultProfile(nodes=1, clients=1), wire_share=0.0))
     first = simulator.add_node("n1")
     simulator.start_node("n1")
     simulator.seconds(1)

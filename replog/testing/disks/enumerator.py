@@ -18,7 +18,7 @@ checked:
   did.
 - Each pending operation is missing alone, and each one is there alone.
 - Each pending write is split into sectors (512 bytes), blocks (4,096) and thirds. Each piece is
-  missing, zeros or garbage. The write also ends before, or begins behind, each sector.
+  missing, zeros or garbage. The write also ends before, or begins after, each sector.
 - On request: random subsets of the pending operations, and of the sectors of pending writes.
 
 Equal directories with equal marks are checked once. A disk that does what `replog.filesystem`
@@ -150,7 +150,7 @@ class Image:
     """A directory as a crash may leave it."""
 
     at: int
-    """The crash came after so many operations of the record."""
+    """The crash came after this many operations of the record."""
     label: str
     """A human-readable description."""
     files: dict[str, bytes]
@@ -187,7 +187,7 @@ class CrashFault(AssertionError):
 
 @dataclass(slots=True)
 class CrashCoverage:
-    """What a run has met. A run that met nothing proves nothing."""
+    """What an enumeration has covered."""
 
     operations: int = 0
     images: int = 0
@@ -252,7 +252,7 @@ def enumerate_crashes(
 ) -> CrashCoverage:
     """Check every image of every prefix of `run`.
 
-    With `images_max`, only so many are checked, drawn by `seed` from the whole record. Raises
+    With `images_max`, only that many are checked, sampled by `seed` from the whole record. Raises
     `CrashFault` for the first that breaks a promise.
     """
     recording = record_run(run, base)

@@ -82,7 +82,7 @@ def expected(first: Index, last: Index, term: Term = 1) -> list[tuple[Index, Ter
 def send(
     storage: Storage, meta: SnapshotMeta, body: bytes, *, chunk_bytes: int = 64, start: int = 0, stop: int | None = None
 ) -> tuple[int, bool]:
-    """Send the chunks of a snapshot from `start` up to `stop`. Returns the last answer."""
+    """Send the chunks of a snapshot from `start` up to `stop`. Returns the last response."""
     answer = (start, False)
     offset = start
     while True:

@@ -1,8 +1,8 @@
 """Scripts that take a storage through all it does, and the check of what a crash may leave.
 
-A `StorageScript` marks before each step which state the step leads to, and after it that the step is done.
-`observe` checks what is found on the disk: the state before the step, the state after it, or
-something in between. Nothing acknowledged may be missing.
+A `StorageScript` marks before each step which state the step leads to, and after it that the step
+is done. `observe` checks what is found on the disk: the state before the step, the state after it,
+or something in between. Nothing acknowledged may be missing.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ def body_of(index: Index) -> bytes:
 
 
 def states(marks: Sequence[object]) -> tuple[ExpectedState, ExpectedState]:
-    """The last acknowledged state, and the one that the program was going to.
+    """The last acknowledged state, and the one that the current step leads to.
 
     Between two steps they are equal.
     """

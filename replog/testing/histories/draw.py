@@ -252,7 +252,7 @@ class _Drawing:
     def _operation(self, position: int) -> str:
         operation = self._key.operations[position]
         rank = self._rank_in_order.get(position)
-        look = (
+        style = (
             "blocked"
             if position == self._key.blocked
             else "unknown"
@@ -261,7 +261,7 @@ class _Drawing:
             if rank
             else "open"
         )
-        fill, stroke = _COLOURS[look]
+        fill, stroke = _COLOURS[style]
         begin, end = self._begin(operation), self._x.get(operation.end, self.width)
         y = _TOP + self._rows[id(operation)] * _ROW
         dash = ' stroke-dasharray="4 3"' if operation.end == NEVER else ""
@@ -302,18 +302,18 @@ def _label(operation: Operation) -> str:
     if operation.kind == "delete" and operation.result is None:
         values = []
     words = [operation.kind, *values]
-    room = _LABEL_MAX
-    while len(" ".join(words)) > _LABEL_MAX and room > _WORD_MIN:
-        room -= 1
-        words = [_cut(word, room) for word in words]
+    length = _LABEL_MAX
+    while len(" ".join(words)) > _LABEL_MAX and length > _WORD_MIN:
+        length -= 1
+        words = [_cut(word, length) for word in words]
     return " ".join(words)
 
 
-def _cut(text: str, room: int) -> str:
-    """At most `room` characters. The end is kept, because values of tests differ mostly there."""
-    if len(text) <= room:
+def _cut(text: str, length: int) -> str:
+    """At most `length` characters. The end is kept, because values of tests differ mostly there."""
+    if len(text) <= length:
         return text
-    return text[: room // 3] + "…" + text[len(text) - (room - room // 3 - 1) :]
+    return text[: length // 3] + "…" + text[len(text) - (length - length // 3 - 1) :]
 
 
 def _rows(operations: Sequence[Operation], blocked: Operation | None) -> dict[int, int]:

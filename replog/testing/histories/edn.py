@@ -2,7 +2,7 @@
 
 It knows maps, vectors, lists, sets, text, keywords and numbers. Keywords become text without their
 colon. Tags are dropped: ``#jepsen.history.Op{...}`` is the map. ``nil`` becomes None, and ``#_``
-hides the value behind it.
+hides the value after it.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def parse_edn_forms(text: str) -> list[tuple[int, Any]]:
 
 
 def _skip(text: str, offset: int) -> int:
-    """The offset of the next value: behind blanks, comments and what ``#_`` hides."""
+    """The offset of the next value: after blanks, comments and what ``#_`` hides."""
     while True:
         match = _BLANK.match(text, offset)
         offset = match.end() if match is not None else offset

@@ -5,19 +5,19 @@ Three forms are known:
 - **Operations**: one JSON object for each operation, with a ``start`` (see
   `replog.testing.histories.history`). Names of other tools are understood: ``process`` or
   ``ClientId``, ``f`` or ``op``, ``Call`` and ``Return``, ``Input`` and ``Output``.
-- **Events**: one object for each call and each answer, in JSON or EDN, as Jepsen writes them. Its
+- **Events**: one object for each call and each response, in JSON or EDN, as Jepsen writes them. Its
   fields are ``process``, ``type`` (invoke, ok, fail, info), ``f``, ``value``, and ``key`` (or every
   value is ``[key value]``). If all events have a ``time``, it orders them, else their order in the
   file.
 - **Lines of jepsen.util** in a log: ``INFO  jepsen.util - 4  :invoke  :cas  [2 4]``. Here a cas
   that fails with its own arguments has compared, and found another value.
 
-Objects stand one on a line, or all in one array, vector or list. That list may be in an object
-under ``history`` or ``operations``. The answer ``fail`` means: certainly not done. ``info``, or no
-answer before the end of the file, means: unknown.
+Objects come one per line, or all in one array, vector or list. That list may be in an object
+under ``history`` or ``operations``. The response ``fail`` means: certainly not done. ``info``, or
+no answer before the end of the file, means: unknown.
 
-A file without an operation is refused, because there is nothing to judge. So is a file that was cut
-off in the middle of a line: the missing answer could be the one that refutes the history.
+A file without an operation is refused, because there is nothing to check. So is a file that was cut
+off in the middle of a line: the missing response could be the one that refutes the history.
 """
 
 from __future__ import annotations
@@ -227,10 +227,10 @@ def _from_events(records: Sequence[Record]) -> list[Operation]:
 
 
 def _times(records: Sequence[Record]) -> Sequence[float]:
-    """The times of the records, or their places in the file if not all have a time.
+    """The times of the records, or their positions in the file if not all have a time.
 
-    Times may be so coarse that several are equal. If the records stand in the order of their times,
-    the places in the file are used then, too: only they tell the equal ones apart.
+    Times may be so coarse that several are equal. If the records are in the order of their times,
+    the positions in the file are used then, too: only they tell the equal ones apart.
     """
     given = [record.get("time") for _, record in records]
     times = [time for time in given if isinstance(time, (int, float)) and not isinstance(time, bool)]

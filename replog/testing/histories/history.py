@@ -1,4 +1,4 @@
-"""A history: what concurrent clients asked, when, and which answers they got. And its file format.
+"""A history: the timed requests and responses of concurrent clients, and its file format.
 
 A history file is JSON lines, one operation on each line, in any order::
 
@@ -10,8 +10,8 @@ A history file is JSON lines, one operation on each line, in any order::
 - ``key``: text. Operations on different keys are independent.
 - ``kind``: get, put (args: value), delete, cas (args: expected, new; result: true or false) or
   append (args: text).
-- ``result``: the answer that the client got. null for a get of a key that is not there.
-- ``start``, ``end``: time of the call and of the answer, in any unit. null: no answer came.
+- ``result``: the response that the client got. null for a get of a key that is not there.
+- ``start``, ``end``: time of the call and of the response, in any unit. null: no response came.
 - ``outcome``: ``ok`` is done, with this result. ``refused`` is certainly not done. ``unknown`` may
   have been done at any time after `start`. Without the field it is ``ok`` if there is an end, else
   ``unknown``.

@@ -1,17 +1,18 @@
 """The search on one key: Wing and Gong's, with remembered configurations.
 
 The search (Wing and Gong 1993) does one operation after another on the model. The next one may be
-any operation that was called before every other open one was answered. Where no answer fits, the
+any operation that was called before every other open one was answered. Where no response fits, the
 search goes back and tries another order. Four things keep it short:
 
 1. **A configuration is tried once** (Lowe 2017). A configuration is what was done, and the state.
-2. **What changed nothing is done at once.** The answer of a read, or of a cas that failed, says so.
-   Such an operation is done as soon as it fits, and stays done: every order that works later also
-   works with it here. (This is not so for a write of the value that is there already.)
+2. **Operations without effect are applied eagerly.** The response of a read, or of a cas that
+   failed, says so. Such an operation is done as soon as it fits, and stays done: every order that
+   works later also works with it here. (This is not so for a write of the value that is there
+   already.)
 3. **Fewer unknown operations are better.** An operation of unknown outcome *may* be done, at any
    time after its call. A configuration that used fewer of them can do all that one with more can,
-   so it stands for both.
-4. **No unknown operation is done for nothing.** Those that no answer can show are left out. Of
+   so it subsumes the other.
+4. **No unknown operation is done for nothing.** Those that no response can show are left out. Of
    equal ones the earliest comes first. None is done right before a write, which would hide it.
 
 The budget counts configurations. It bounds the memory as well: a configuration that is larger than
@@ -27,7 +28,7 @@ from replog.testing.histories.history import KeyResult, Operation, Verdict, free
 from replog.testing.histories.models import Model
 
 _UNIT_BITS: Final = 2_048
-"""For each so many bits, a remembered configuration costs one more of the budget."""
+"""A cached configuration costs one more unit of the budget per this many bits."""
 _STEPS_MAX: Final = 1_000_000
 """Steps of the model that are remembered: about 100 MB."""
 _NOT_TRIED: Final = -2
@@ -59,7 +60,7 @@ class _Frame:
 
 
 class KeySearch:
-    """A search for an order that explains all answers of one key.
+    """A search for an order that explains all responses of one key.
 
     States are numbered as they are met. Sets of operations are bits of an integer.
 
@@ -128,7 +129,7 @@ class KeySearch:
         return number
 
     def _step(self, state: int, position: int) -> int:
-        """The number of the state after the operation, or -1 if its answer does not fit."""
+        """The number of the state after the operation, or -1 if its response does not fit."""
         slot = state * len(self._operations) + position
         after = self._steps.get(slot, _NOT_TRIED)
         if after == _NOT_TRIED:
@@ -142,7 +143,7 @@ class KeySearch:
     def _enter(self, frame: _Frame, path: list[int]) -> int:
         """Do what fits and changes nothing, then list what else may come next.
 
-        Returns the event that the search cannot pass without doing something: an answer, or the
+        Returns the event that the search cannot pass without doing something: a response, or the
         end.
         """
         following, must, pure, operation_of, is_call = (
@@ -218,7 +219,7 @@ class KeySearch:
             ):
                 frame.candidates = []
             elif frame.hidden:
-                # A hidden configuration can do less than others, so it does not stand for them. But
+                # A hidden configuration can do less than others, so it does not subsume them. But
                 # it need not be tried twice itself.
                 frame.candidates = [] if (configuration, unknown) in hidden_before else frame.candidates
                 hidden_before.add((configuration, unknown))
@@ -280,7 +281,7 @@ class KeySearch:
 def _add(tried: int | list[int], unknown: int) -> int | list[int]:
     """`tried` with the set `unknown`, and without the sets that contain it.
 
-    One set stands for itself.
+    A single set is stored without a list.
     """
     kept = [more for more in ([tried] if isinstance(tried, int) else tried) if unknown & ~more]
     return [*kept, unknown] if kept else unknown
@@ -297,6 +298,6 @@ def _numbers_by_outcome(must: Sequence[bool]) -> list[int]:
 
 
 def _classes(operations: Sequence[Operation]) -> list[int]:
-    """A number for each operation. Two that ask the same have the same number."""
+    """A number for each operation. Equal requests have the same number."""
     numbers: dict[Any, int] = {}
     return [numbers.setdefault((operation.kind, freeze(operation.args)), len(numbers)) for operation in operations]

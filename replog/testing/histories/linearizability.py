@@ -49,7 +49,7 @@ def check(
     """
     chosen: Model = model if model is not None else RegisterModel()
     operations = list(history)
-    _require_something_to_judge(operations, chosen)
+    _require_checkable(operations, chosen)
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         if operation.outcome != "refused":
@@ -79,7 +79,7 @@ def _by_name(results: Iterable[KeyResult]) -> list[KeyResult]:
     return sorted(results, key=lambda result: result.key)
 
 
-def _require_something_to_judge(operations: Sequence[Operation], model: Model) -> None:
+def _require_checkable(operations: Sequence[Operation], model: Model) -> None:
     """Raise `HistoryMalformed` for a history that cannot be checked.
 
     Without any response, "linearizable" would be vacuously true.

@@ -50,7 +50,7 @@ class Model(Protocol):
         ...
 
     def without_influence(self, operations: Sequence[Operation]) -> frozenset[int]:
-        """Positions of operations of unknown outcome that cannot explain any answer.
+        """Positions of operations of unknown outcome that cannot explain any response.
 
         The search leaves them out. An empty set is always safe, but slower.
         """

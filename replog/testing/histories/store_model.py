@@ -1,7 +1,7 @@
 """A multi-version store, as replog's and etcd's are: transactions, old revisions, leases, watches.
 
-`check_store` judges a history of it. The keys that a transaction may touch together are a *group*.
-It stands where other histories have their key, so transactions of different groups are independent.
+`check_store` checks a history of it. The keys that a transaction may touch together are a *group*.
+The group takes the place of the key, so transactions of different groups are independent.
 
 ================================  ==================================  ==============================
 kind                              args                                result
@@ -25,7 +25,7 @@ What a transaction does is a list of these:
 ==================================================  ================================================
 
 An item is ``[key, value, revision, created, version, lease]``, and ``[key, null, revision]`` in a
-watch if the key was deleted. The revision of an answer is that of the whole store, and null if it
+watch if the key was deleted. The revision of a response is that of the whole store, and null if it
 is not known. The result may also be ``"LeaseUnknown"``.
 
 **Watches show what happened.** Each ``watch`` says that these items, and no others, were written
@@ -33,8 +33,9 @@ from one revision to another. Together they have to cover the group from its beg
 at each revision is known, and the search only has to find out who wrote what. A watch that loses an
 event, gets it twice or out of order contradicts the writers, or another watch.
 
-**Leases** end when nobody renews them. Nobody records that, so `check_store` adds it: each lease
-may end at any time after its last renewal and its seconds, and never earlier. Times are in seconds.
+**Leases** expire unless they are renewed. No client records that, so `check_store` adds it: each
+lease may end at any time after its last renewal and its seconds, and never earlier. Times are in
+seconds.
 """
 
 from __future__ import annotations
@@ -147,7 +148,7 @@ class _Group:
 
 
 class StoreModel:
-    """Says what one copy of the store would answer. Made for one history; it knows its watches."""
+    """The sequential model of the store, for one history and its watches."""
 
     name = "store"
 
@@ -157,7 +158,7 @@ class StoreModel:
         self._lost: set[int] = set()
         """Leases that were observed to have expired."""
         self._used: set[int] = set()
-        """Leases that an answer speaks of."""
+        """Leases that a response mentions."""
         for operation in history:
             if operation.kind not in KINDS:
                 raise HistoryMalformed(f"{_location(operation)}: kind {operation.kind!r} is not in the store model")
@@ -223,7 +224,7 @@ class StoreModel:
         after = operation.key, position, leases - {lease}
         keys = [key for key, item in group.items[position].items() if item[5] == lease]
         if not keys:
-            # Whether a lease without keys has ended matters only if somebody has noticed.
+            # Whether a lease without keys has ended matters only if a client has observed it.
             return known or lease in self._lost, after
         return self._happens(group, after, dict.fromkeys(keys), operation.result)
 
@@ -301,7 +302,7 @@ class _Refused(Exception):
 
 
 class _Transaction:
-    """What is done at once on the state of a group."""
+    """An atomic change to the state of a group."""
 
     def __init__(self, group: _Group, position: int, leases: frozenset[int]) -> None:
         self.changed: dict[str, _Item | None] = {}
@@ -394,12 +395,12 @@ def _leases_in(operations: Iterable[Sequence[Any]]) -> set[int]:
 
 
 def _error_of(operation: Operation) -> str:
-    """The name of the error that was the answer."""
+    """The name of the error that was the response."""
     return operation.result if isinstance(operation.result, str) else ""
 
 
 def _revision_of(operation: Operation) -> int:
-    """The one that the answer names, or 0."""
+    """The one that the response names, or 0."""
     result = operation.result
     if isinstance(result, tuple) and result:
         result = result[0]

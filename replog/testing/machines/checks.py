@@ -22,26 +22,26 @@ __tracebackhide__ = True  # as in `suite`
 
 CUTS_MAX: Final = 200
 """Snapshots that are taken and restored. With more commands they are spread over them."""
-_BEHIND_CUT_MAX: Final = 300
+_AFTER_CUT_MAX: Final = 300
 """Commands that a machine applies after it was restored."""
 _PARTITIONS: Final = 4
 _BATCH_MAX: Final = 40
-RUBBISH: Final = (b"", b"\x00", b"\xff\xfe\xfd", b"no such command " * 8)
+MALFORMED: Final = (b"", b"\x00", b"\xff\xfe\xfd", b"no such command " * 8)
 """Malformed commands. Any client may send them, so the state machine must tolerate them."""
 
 
 @dataclass(slots=True)
-class Yardstick:
+class ReferenceRun:
     """What one machine showed. The position in a list is the number of commands applied before."""
 
     results: list[Result]
     """The result of each command."""
     digests: list[bytes]
-    """The digest after so many commands, so there is one more than there are commands."""
+    """The digest after each number of commands, so there is one more than there are commands."""
     cuts: dict[int, bytes]
     """The snapshot's bytes at each cut."""
     answers: dict[int, list[Result]]
-    """The answers to the queries at each cut."""
+    """The responses to the queries at each cut."""
 
     @property
     def raising(self) -> list[int]:
@@ -63,24 +63,24 @@ class Checks:
         self._queries = queries
         self._compare_snapshots = compare_snapshots
         self.cuts = cuts(len(commands), CUTS_MAX)
-        self.yardstick = self._measure()
+        self.reference = self._measure()
 
-    # --- The yardstick
+    # --- The reference
 
-    def _measure(self) -> Yardstick:
+    def _measure(self) -> ReferenceRun:
         """Apply the commands one by one, and note what the machine shows.
 
-        The snapshot of each cut is written at once and again at the end. Both must be equal,
+        The snapshot of each cut is written immediately and again at the end. Both must be equal,
         because a snapshot may not change with the state machine.
         """
         machine = new(self._make)
-        seen = Yardstick([], [hooks.state_digest(machine)], {}, {})
+        seen = ReferenceRun([], [hooks.state_digest(machine)], {}, {})
         frozen: dict[int, SnapshotWriter] = {}
         for applied in range(len(self._commands) + 1):
             if applied in self.cuts:
                 seen.cuts[applied] = hooks.snapshot_bytes(machine, f"after {applied} commands")
                 frozen[applied] = hooks.snapshot(machine, f"after {applied} commands")
-                seen.answers[applied] = self._ask(machine)
+                seen.answers[applied] = self._query(machine)
                 if (
                     self._compare_snapshots
                     and hooks.snapshot_bytes(machine, f"after {applied} commands") != seen.cuts[applied]
@@ -118,13 +118,13 @@ class Checks:
             "query", f"a query after {applied} commands changed the state: {describe(self._queries[0])} or another"
         )
 
-    def _ask(self, machine: StateMachine) -> list[Result]:
+    def _query(self, machine: StateMachine) -> list[Result]:
         answers = [hooks.query(machine, query) for query in self._queries]
         if type(machine).query_batch is not StateMachine.query_batch:
-            self._ask_together(machine, answers)
+            self._query_batch(machine, answers)
         return answers
 
-    def _ask_together(self, machine: StateMachine, answers: Sequence[Result]) -> None:
+    def _query_batch(self, machine: StateMachine, answers: Sequence[Result]) -> None:
         """Check that `query_batch` answers as `query` does."""
         for query, alone, found in zip(self._queries, answers, hooks.query_batch(machine, self._queries), strict=True):
             if not same(found, alone):
@@ -136,7 +136,7 @@ class Checks:
 
     def check_errors(self) -> None:
         """A command that raises must leave the state as it was."""
-        seen = self.yardstick
+        seen = self.reference
         machine = new(self._make)
         for position, command in enumerate(self._commands):
             raises = isinstance(seen.results[position], CommandError)
@@ -162,24 +162,24 @@ class Checks:
                     " before anything is changed",
                 )
 
-    def check_batches(self, chance: Random) -> None:
+    def check_batches(self, random: Random) -> None:
         """`apply_batch` must do what `apply` does, however the commands are cut into batches."""
         for _ in range(_PARTITIONS):
             machine, position = new(self._make), 0
             while position < len(self._commands):
-                size = min(chance.randint(1, _BATCH_MAX), len(self._commands) - position)
+                size = min(random.randint(1, _BATCH_MAX), len(self._commands) - position)
                 batch = self._commands[position : position + size]
                 where = f"the batch of commands {position + 1} to {position + size}"
                 results = hooks.apply_batch(machine, position + 1, 1, 0, batch, where)
                 for number, (one, result) in enumerate(zip(batch, results, strict=True), position):
-                    if not same(result, self.yardstick.results[number]):
+                    if not same(result, self.reference.results[number]):
                         raise StateMachineFault(
                             "batch",
                             f"command {number + 1}, {describe(one)}, has the result {_any(result)} in {where},"
-                            f" and {describe(self.yardstick.results[number])} alone",
+                            f" and {describe(self.reference.results[number])} alone",
                         )
                 position += size
-                self._hold(machine, position, "batch", f"applied in batches up to command {position}")
+                self._check_state(machine, position, "batch", f"applied in batches up to command {position}")
 
     # --- Snapshots
 
@@ -189,34 +189,34 @@ class Checks:
         Nothing of its previous state may remain.
         """
         used = new(self._make)
-        for position, command in enumerate(self._commands[: _BEHIND_CUT_MAX // 2]):
+        for position, command in enumerate(self._commands[: _AFTER_CUT_MAX // 2]):
             hooks.apply(used, position + 1, command)
         for applied in self.cuts:
             with scratch.scope():
                 for machine, what in ((new(self._make), "a new machine"), (used, "a machine that held another state")):
-                    source = io.BytesIO(self.yardstick.cuts[applied])
+                    source = io.BytesIO(self.reference.cuts[applied])
                     snapshot = f"the snapshot after {applied} commands"
                     hooks.restore(machine, source, f"{snapshot} cannot be restored in {what}")
                     self.check_continues(machine, applied, "snapshot", f"{snapshot}, restored in {what}")
 
     def check_continues(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
         """`machine` must be in the state after `applied` commands, and continue from there."""
-        self._hold(machine, applied, rule, where)
-        behind = min(applied + _BEHIND_CUT_MAX, len(self._commands))
-        for position in range(applied, behind):
+        self._check_state(machine, applied, rule, where)
+        end = min(applied + _AFTER_CUT_MAX, len(self._commands))
+        for position in range(applied, end):
             result = hooks.apply(machine, position + 1, self._commands[position])
-            if not same(result, self.yardstick.results[position]):
+            if not same(result, self.reference.results[position]):
                 raise StateMachineFault(
                     rule,
                     f"{where}: command {position + 1}, {describe(self._commands[position])}, then has the"
-                    f" result {describe(result)}, and {describe(self.yardstick.results[position])} without the"
+                    f" result {describe(result)}, and {describe(self.reference.results[position])} without the"
                     f" {'snapshot' if rule == 'snapshot' else 'crash'}",
                 )
-        self._hold(machine, behind, rule, f"{where}, then commands {applied + 1} to {behind}")
+        self._check_state(machine, end, rule, f"{where}, then commands {applied + 1} to {end}")
 
-    def _hold(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
-        """Check that the machine is in the state of the yardstick after `applied` commands."""
-        seen = self.yardstick
+    def _check_state(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
+        """Check that the machine is in the state of the reference after `applied` commands."""
+        seen = self.reference
         digest = hooks.state_digest(machine)
         if digest != seen.digests[applied]:
             raise StateMachineFault(
@@ -226,7 +226,7 @@ class Checks:
             )
         if applied not in seen.cuts:
             return
-        for query, answer, expected in zip(self._queries, self._ask(machine), seen.answers[applied], strict=True):
+        for query, answer, expected in zip(self._queries, self._query(machine), seen.answers[applied], strict=True):
             if not same(answer, expected):
                 raise StateMachineFault(
                     rule,

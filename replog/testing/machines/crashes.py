@@ -27,7 +27,7 @@ __tracebackhide__ = True  # as in `suite`
 
 Reopen = Callable[[Any], StateMachine]
 _RULE: Final = "durability"
-_PLACES: Final = 5
+_CRASH_POINTS: Final = 5
 """How many commands or checkpoints are interrupted."""
 _LINES_MAX: Final = 60
 _UNTRACED: Final = sys.stdlib_module_names | {"replog"}
@@ -84,8 +84,8 @@ class CrashChecks:
 
     def check_durable_index(self, reopen: Reopen) -> int:
         """Crash inside `apply`. `reopen` returns a new machine on the storage of the given one."""
-        crashes, raising = 0, set(self._checks.yardstick.raising)
-        for position in [each for each in range(len(self._commands)) if each not in raising][:_PLACES]:
+        crashes, raising = 0, set(self._checks.reference.raising)
+        for position in [each for each in range(len(self._commands)) if each not in raising][:_CRASH_POINTS]:
             for lines in range(_LINES_MAX):
                 machine = new(self._make)
                 self._apply(machine, 0, position)
@@ -106,7 +106,7 @@ class CrashChecks:
     def check_checkpoints(self) -> int:
         """Crash around and inside a flush that overlaps later commands, and after a restore."""
         cuts, crashes = self._checks.cuts, 0
-        places = sorted({cuts[1 + number * (len(cuts) - 2) // _PLACES] for number in range(_PLACES + 1)})
+        places = sorted({cuts[1 + number * (len(cuts) - 2) // _CRASH_POINTS] for number in range(_CRASH_POINTS + 1)})
         for before, index in zip([0, *places], places, strict=False):
             for lines in range(_LINES_MAX):
                 with scratch.scope():
@@ -124,7 +124,7 @@ class CrashChecks:
                     break
         with scratch.scope():
             machine = self._checkpointed(places[0])
-            hooks.restore(machine, io.BytesIO(self._checks.yardstick.cuts[cuts[-1]]), "a snapshot cannot be restored")
+            hooks.restore(machine, io.BytesIO(self._checks.reference.cuts[cuts[-1]]), "a snapshot cannot be restored")
             self._check_restart(machine, (0, places[0]), "after a crash between restore and the next checkpoint")
         return crashes + 1
 
@@ -145,7 +145,7 @@ class CrashChecks:
         except StateCorrupt as error:
             if 0 in allowed:
                 return  # it had promised nothing, so a node would discard the files
-            raise StateMachineFault(_RULE, f"{where}, open raised {hooks.worded(error)}") from error
+            raise StateMachineFault(_RULE, f"{where}, open raised {hooks.describe_error(error)}") from error
         held = next((each for each in allowed if record == (_Checkpoint(each).encode() if each else None)), None)
         if held is None:
             expected = " or ".join(f"the record of checkpoint {each}" if each else "None" for each in allowed)

@@ -153,7 +153,7 @@ Shown = tuple[str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineOutputs:
-    """What a machine showed: results, digests, some snapshots (see `cuts`), final answers."""
+    """What a machine showed: results, digests, some snapshots (see `cuts`), final responses."""
 
     results: list[Shown]
     digests: list[Shown]
@@ -173,11 +173,11 @@ def cuts(count: int, cuts_max: int) -> list[int]:
 def observe(machine: StateMachine, commands: Sequence[bytes], queries: Sequence[bytes] = ()) -> MachineOutputs:
     """Apply `commands` one by one, and note what the machine shows."""
     results, digests, snapshots = [], [], []
-    looked_at = set(cuts(len(commands), _SNAPSHOTS_MAX))
+    snapshot_indexes = set(cuts(len(commands), _SNAPSHOTS_MAX))
     for index, command in enumerate(commands, 1):
         results.append(_shown(_attempt(partial(_apply_one, machine, index, command))))
         digests.append(_shown(_attempt(machine.state_digest)))
-        if index in looked_at:
+        if index in snapshot_indexes:
             snapshots.append(_shown(_attempt(lambda: snapshot_body(machine))))
     answers = [_shown(_attempt(partial(machine.query, query))) for query in queries]
     return MachineOutputs(results=results, digests=digests, answers=answers, snapshots=snapshots)
@@ -190,7 +190,7 @@ def _apply_one(machine: StateMachine, index: int, command: bytes) -> bytes | Com
 def _attempt(call: Callable[[], bytes | CommandError]) -> bytes | CommandError:
     try:
         return call()
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - what raises here and not there is what is looked for
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - exceptions are compared too
         return refusal(error)
 
 
@@ -234,7 +234,7 @@ def compare_processes(
 
     Raises `NotAStateMachine` if a process cannot import or run the state machine.
     """
-    alive, leash = os.pipe()
+    alive, write_end = os.pipe()
     started = [_start(name, number, alive) for number in range(len(ZONES))]
     given = json.dumps(
         {"commands": [one.hex() for one in commands], "queries": [one.hex() for one in queries]}
@@ -245,7 +245,7 @@ def compare_processes(
         for process in started:
             process.kill()
             process.communicate()
-        os.close(leash)
+        os.close(write_end)
         os.close(alive)
     for number, other in enumerate(others, 2):
         difference = _compare(first, other, commands, queries, f"process 1 and process {number}", compare_snapshots)
@@ -259,7 +259,7 @@ def _compare(
     other: MachineOutputs,
     commands: Sequence[bytes],
     queries: Sequence[bytes],
-    who: str,
+    pair: str,
     compare_snapshots: bool,
 ) -> ProcessDifference | None:
     for position, command in enumerate(commands):
@@ -270,13 +270,13 @@ def _compare(
             if left[0] != right[0]:
                 return ProcessDifference(
                     position,
-                    f"command {position + 1}, {describe(command)}, has a different {what} in {who}: {left[1]} and"
+                    f"command {position + 1}, {describe(command)}, has a different {what} in {pair}: {left[1]} and"
                     f" {right[1]}",
                 )
     for query, left, right in zip(queries, one.answers, other.answers, strict=True):
         if left[0] != right[0]:
             return ProcessDifference(
-                None, f"query {describe(query)} has a different result in {who}: {left[1]} and {right[1]}"
+                None, f"query {describe(query)} has a different result in {pair}: {left[1]} and {right[1]}"
             )
     for applied, left, right in zip(
         cuts(len(commands), _SNAPSHOTS_MAX)[1:], one.snapshots, other.snapshots, strict=True
@@ -284,7 +284,7 @@ def _compare(
         if compare_snapshots and left[0] != right[0]:
             return ProcessDifference(
                 None,
-                f"all results are equal, but after {applied} commands the snapshots of {who} differ: {left[1]} and"
+                f"all results are equal, but after {applied} commands the snapshots of {pair} differ: {left[1]} and"
                 f" {right[1]}",
             )
     return None
@@ -312,13 +312,13 @@ def _start(name: str, number: int, alive: int) -> subprocess.Popen[bytes]:
 
 def _finish(process: subprocess.Popen[bytes], name: str, given: bytes) -> MachineOutputs:
     try:
-        out, said = process.communicate(given, timeout=_TIMEOUT_SECONDS)
+        out, stderr = process.communicate(given, timeout=_TIMEOUT_SECONDS)
     except subprocess.TimeoutExpired:
         raise NotAStateMachine(
             f"{name}: the process that applies the commands did not end within {_TIMEOUT_SECONDS} s"
         ) from None
     if process.returncode:
-        lines = said.decode(errors="replace").strip().splitlines()
+        lines = stderr.decode(errors="replace").strip().splitlines()
         raise NotAStateMachine(
             f"{name}: the process that applies the commands failed:"
             f" {lines[-1] if lines else f'exit code {process.returncode}'}"
@@ -333,7 +333,7 @@ def _shift_clocks(seconds: int) -> None:
     """Move this process's clocks.
 
     Processes that start together read nearly the same time. A result in whole seconds or days would
-    then be equal by chance.
+    then be equal by random.
     """
     for clock in _CLOCKS:
         read: Callable[[], float] = getattr(time, clock)

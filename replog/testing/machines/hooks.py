@@ -62,7 +62,8 @@ def apply_batch(
     except (Exception, SystemExit) as error:
         raise StateMachineFault(
             "batch",
-            f"apply_batch raised on {where}: {worded(error)}. An exception must become the result of its command",
+            f"apply_batch raised on {where}: {describe_error(error)}."
+            " An exception must become the result of its command",
         ) from error
     if not isinstance(results, (list, tuple)):
         raise StateMachineFault(
@@ -82,7 +83,7 @@ def apply_batch(
 
 
 def query(machine: StateMachine, request: bytes) -> Result:
-    """Call `query`. An exception is a valid answer."""
+    """Call `query`. An exception is a valid response."""
     try:
         answer = machine.query(request)
     except SystemExit as error:
@@ -102,12 +103,12 @@ def query(machine: StateMachine, request: bytes) -> Result:
 
 
 def query_batch(machine: StateMachine, requests: Sequence[bytes]) -> list[object]:
-    """The answers of `query_batch`. An exception becomes a `CommandError`."""
+    """The responses of `query_batch`. An exception becomes a `CommandError`."""
     try:
         together = machine.query_batch(requests)
     except (Exception, SystemExit) as error:
         raise StateMachineFault(
-            "query", f"query_batch raised: {worded(error)}. An exception must become the answer to its query"
+            "query", f"query_batch raised: {describe_error(error)}. An exception must become the answer to its query"
         ) from error
     if not isinstance(together, (list, tuple)):
         raise StateMachineFault(
@@ -122,7 +123,7 @@ def state_digest(machine: StateMachine) -> bytes:
     try:
         digest = machine.state_digest()
     except (Exception, SystemExit) as error:
-        raise StateMachineFault("results", f"state_digest raised {worded(error)}; it returns bytes") from error
+        raise StateMachineFault("results", f"state_digest raised {describe_error(error)}; it returns bytes") from error
     if not isinstance(digest, bytes):
         raise StateMachineFault(
             "results", f"state_digest returned a {type(digest).__name__}, {_shown(digest)}; it returns bytes"
@@ -135,7 +136,7 @@ def snapshot(machine: StateMachine, where: str) -> SnapshotWriter:
     try:
         writer = machine.snapshot()
     except (Exception, SystemExit) as error:
-        raise StateMachineFault("snapshot", f"{where} no snapshot can be written: {worded(error)}") from error
+        raise StateMachineFault("snapshot", f"{where} no snapshot can be written: {describe_error(error)}") from error
     if not callable(getattr(writer, "write", None)):
         wrap = ": wrap them in a replog.BytesSnapshot" if isinstance(writer, bytes) else ""
         raise StateMachineFault(
@@ -150,7 +151,7 @@ def write(writer: SnapshotWriter, sink: BinaryIO, where: str) -> None:
     except StorageError:
         raise  # the simulated disk's, which a state machine does not know
     except (Exception, SystemExit) as error:
-        raise StateMachineFault("snapshot", f"{where} no snapshot can be written: {worded(error)}") from error
+        raise StateMachineFault("snapshot", f"{where} no snapshot can be written: {describe_error(error)}") from error
 
 
 def snapshot_bytes(machine: StateMachine, where: str) -> bytes:
@@ -165,7 +166,7 @@ def restore(machine: StateMachine, source: BinaryIO, what: str) -> None:
     try:
         _in_another_thread(lambda: machine.restore(source))
     except (Exception, SystemExit) as error:
-        raise StateMachineFault("snapshot", f"{what}: {worded(error)}") from error
+        raise StateMachineFault("snapshot", f"{what}: {describe_error(error)}") from error
 
 
 def _in_another_thread(call: Callable[[], None]) -> None:
@@ -179,7 +180,7 @@ def _other_thread(process: int) -> ThreadPoolExecutor:  # noqa: ARG001 - a fork 
     return ThreadPoolExecutor(1, "replog-check")
 
 
-def worded(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Describe an exception, even if its `__str__` fails."""
     found = refusal(error)
     return f"{found.kind}: {found.message}" if found.message else found.kind

@@ -34,7 +34,7 @@ class CheckedObjects(ObjectMachine):
         return blake2b(comparable(state), digest_size=16).digest()
 
     def query(self, request: bytes) -> bytes:
-        """Equal states give equal answers here, also where these have sets in them."""
+        """Equal states give equal responses here, also where these have sets in them."""
         hosted, method, arguments = self.read_query(request)
         return comparable(hosted.query(method, arguments))
 

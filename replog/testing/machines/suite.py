@@ -17,11 +17,12 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, NoReturn
 
+from replog.deprecated import testing as old_names
 from replog.sqlite import SQLiteStateMachine
 from replog.statemachine import DiskStateMachine, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.machines import scratch
-from replog.testing.machines.checks import RUBBISH, Checks
+from replog.testing.machines.checks import MALFORMED, Checks
 from replog.testing.machines.crashes import CrashChecks, Reopen
 from replog.testing.machines.determinism import ZONES, Made, NotAStateMachine, compare_processes, name_of, named, new
 from replog.testing.machines.hooks import StateMachineFault
@@ -29,18 +30,18 @@ from replog.testing.machines.objects import CheckedObjects
 from replog.testing.machines.workload import CommandsWorkload
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.coverage import Coverage
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
 
 __tracebackhide__ = True
 """Hides this module's frames in pytest's tracebacks."""
 
-COMMANDS_DRAWN: Final = 200
+COMMANDS_GENERATED: Final = 200
 """How many commands to take from a generator function."""
-STORM_SECONDS: Final = 4.0
+FAULT_SECONDS: Final = 4.0
 """Virtual seconds of faults in each simulated cluster."""
-_WEATHER: Final = Weather(
+_FAULTS: Final = FaultProfile(
     operations_per_second=300.0,
     crashes=2.0,
     blackouts=0.3,
@@ -108,6 +109,7 @@ class MachineReport:
         return "\n".join(lines + [f"  note: {note}" for note in self.notes])
 
 
+@old_names.of_check_state_machine
 @scratch.scope()
 def check_state_machine(
     machine: Made | str,
@@ -116,7 +118,7 @@ def check_state_machine(
     queries: Sequence[bytes] = (),
     seeds: int = 10,
     seed: int = 1,
-    rubbish: bool = True,
+    malformed: bool = True,
     compare_snapshots: bool = True,
     processes: bool = True,
     reopen: Reopen | None = None,
@@ -147,7 +149,7 @@ def check_state_machine(
     - `queries`: requests for `StateMachine.query`, or encoded calls of queries.
     - `seeds`: the number of simulated clusters, about a second each. 0 skips them.
     - `seed`: the seed of all random choices.
-    - `rubbish`: also apply malformed commands.
+    - `malformed`: also apply malformed commands.
     - `compare_snapshots`: pass False if equal states may serialize differently, as sets do. The
       state machine then needs a `state_digest`.
     - `processes`: pass False if other processes cannot import the state machine.
@@ -168,12 +170,12 @@ def check_state_machine(
         raise NotAStateMachine(
             f"{name} already has state (durable_index is {first.durable_index()}): each new instance must be empty"
         )
-    chance = Random(f"{seed} commands")
-    tried = _commands(commands, chance, rubbish=rubbish)
+    random = Random(f"{seed} commands")
+    tried = _commands(commands, random, malformed=malformed)
     report = MachineReport(machine=name, commands=len(tried))
 
     checks = Checks(make, tried, queries, compare_snapshots=compare_snapshots)
-    report.raising, report.cuts = len(checks.yardstick.raising), len(checks.cuts)
+    report.raising, report.cuts = len(checks.reference.raising), len(checks.cuts)
     _note_what_was_not_tried(report, first, checks, queries, compare_snapshots=compare_snapshots)
     if processes:
         _compare_in_processes(
@@ -186,7 +188,7 @@ def check_state_machine(
     else:
         report.notes.append("determinism was not checked across processes")
     checks.check_errors()
-    checks.check_batches(chance)
+    checks.check_batches(random)
     checks.check_snapshots()
     if isinstance(first, DiskStateMachine):
         report.crashes = CrashChecks(make, tried, checks).check_checkpoints()
@@ -199,15 +201,15 @@ def check_state_machine(
     return report
 
 
-def _commands(commands: Commands, chance: Random, *, rubbish: bool) -> list[bytes]:
+def _commands(commands: Commands, random: Random, *, malformed: bool) -> list[bytes]:
     """The commands to apply, with malformed ones mixed in."""
-    tried = [commands(chance) for _ in range(COMMANDS_DRAWN)] if callable(commands) else list(commands)
+    tried = [commands(random) for _ in range(COMMANDS_GENERATED)] if callable(commands) else list(commands)
     for one in tried:
         _require_bytes(one)
     if not tried:
         raise NotAStateMachine("there are no commands: pass some that are typical of the state machine")
-    for one in RUBBISH if rubbish else ():
-        tried.insert(chance.randint(0, len(tried)), one)
+    for one in MALFORMED if malformed else ():
+        tried.insert(random.randint(0, len(tried)), one)
     return tried
 
 
@@ -223,7 +225,7 @@ def _note_what_was_not_tried(
         report.notes.append("no command raised, so it was not checked that a failing command changes nothing")
     if not queries and type(machine).query is not StateMachine.query:
         report.notes.append("it implements query, but no queries were given")
-    if not any(checks.yardstick.digests):
+    if not any(checks.reference.digests):
         if compare_snapshots:
             report.notes.append("it has no state_digest: in production, nodes compare only the results of commands")
         else:
@@ -261,7 +263,7 @@ def _simulate(
     workload = CommandsWorkload(make, draw, queries, compare_snapshots=compare_snapshots)
     history: list[Operation] = []
     again = f"(simulated cluster, seed {seed}: check_state_machine(..., seeds=1, seed={seed}) reproduces it)"
-    plan = Plan(seed=seed, storm_seconds=STORM_SECONDS, weather=None if seed % 3 == 0 else _WEATHER)
+    plan = Plan(seed=seed, fault_seconds=FAULT_SECONDS, faults=None if seed % 3 == 0 else _FAULTS)
     try:
         result = run(plan, workload=workload, history=history)
     except (
@@ -274,7 +276,7 @@ def _simulate(
     wrong = ""
     try:
         if workload.fault is None and broken is None:
-            wrong = workload.judge(history)
+            wrong = workload.validate(history)
     except PropertyBroken as error:
         broken = error
     except StateMachineFault as error:
@@ -293,12 +295,12 @@ def _blame(broken: PropertyBroken | None, wrong: str, workload: CommandsWorkload
 
     `wrong` describes a wrong result that a client got.
     """
-    wronged = workload.fault_of_replog()
+    replog_violation = workload.fault_of_replog()
     differ = bool(wrong) or ((broken is None or broken.name == _MACHINE_RULE) and workload.machines_differ())
     what = wrong or str(broken or "the same commands led two state machines to different states or results" * differ)
-    if differ and not wronged:
+    if differ and not replog_violation:
         raise StateMachineFault("cluster", f"{what} {again}") from broken
-    raise ReplogFault(f"{_REPORT}: {'; '.join(filter(None, (what, wronged)))} {again}") from broken
+    raise ReplogFault(f"{_REPORT}: {'; '.join(filter(None, (what, replog_violation)))} {again}") from broken
 
 
 __all__ = ["MachineReport", "NotAStateMachine", "ReplogFault", "StateMachineFault", "check_state_machine"]

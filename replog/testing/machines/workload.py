@@ -37,8 +37,8 @@ _NUMBER = struct.Struct("<Q")
 _REACHED = struct.Struct("<QQQ")
 """In front of a snapshot: its index, and the cluster's time."""
 _READ_SHARE = 0.25
-_ASKED = b"?"
-"""Stands before every query, so that an empty query differs from none."""
+_QUERY_PREFIX = b"?"
+"""Prefixes every query, so that an empty query differs from none."""
 
 Draw = Callable[[Random], bytes]
 
@@ -51,7 +51,7 @@ class FaultOfReplog(PropertyBroken):
 
 
 class NumberedMachine(StateMachine):
-    """Takes the numbers off the commands of `inner`, and puts the index on its answers.
+    """Takes the numbers off the commands of `inner`, and puts the index on its responses.
 
     The workload notes whether `inner` or replog broke the contract.
     """
@@ -81,12 +81,14 @@ class NumberedMachine(StateMachine):
     ) -> list[bytes | CommandError]:
         commands = [payload[_NUMBER.size :] for payload in payloads]
         if first_index <= self.applied_index:
-            raise self._workload.wronged(
+            raise self._workload.replog_violation(
                 f"a state machine that has applied {self.applied_index} has to apply {first_index}"
             )
         for index, command in enumerate(commands, first_index):
             if self._workload.log.setdefault(index, (term, time, command)) != (term, time, command):
-                raise self._workload.wronged(f"two state machines have to apply different commands at index {index}")
+                raise self._workload.replog_violation(
+                    f"two state machines have to apply different commands at index {index}"
+                )
             self._workload.cluster_versions[index] = self.cluster_version
             self.applied.append(index)
         self.applied_index = first_index + len(payloads) - 1
@@ -118,12 +120,12 @@ class NumberedMachine(StateMachine):
         return self.inner.wakes_at()
 
     def query(self, request: bytes) -> bytes:
-        """The index of the state, and the answer of `inner`. Without a request the index alone."""
+        """The state's index and the response of `inner`. Without a request, only the index."""
         stamp = _NUMBER.pack(self.applied_index)
         if not request:
             return stamp
         with self._workload.noting_faults():
-            answer = hooks.query(self.inner, request[len(_ASKED) :])
+            answer = hooks.query(self.inner, request[len(_QUERY_PREFIX) :])
         return stamp + (answer if isinstance(answer, bytes) else b"refused: " + answer.kind.encode())
 
     def snapshot(self) -> SnapshotWriter:
@@ -134,7 +136,7 @@ class NumberedMachine(StateMachine):
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
         if crc32(body) not in self._workload.snapshots:
-            raise self._workload.wronged(
+            raise self._workload.replog_violation(
                 f"a state machine has to restore {len(body)} bytes that were never written as a snapshot"
             )
         index, self.time, self.term = _REACHED.unpack_from(body)
@@ -165,7 +167,7 @@ class _NumberedSnapshot:
 
 
 class CommandsWorkload:
-    """A `replog.testing.simulator.workload.Workload`. Call `judge` after the run."""
+    """A `replog.testing.simulator.workload.Workload`. Call `validate` after the run."""
 
     model: Model | None = None
 
@@ -209,7 +211,7 @@ class CommandsWorkload:
             self.fault = self.fault or fault
             raise
 
-    def wronged(self, text: str) -> FaultOfReplog:
+    def replog_violation(self, text: str) -> FaultOfReplog:
         """Note what replog did wrong. The caller raises the exception that this returns."""
         self._wrong = self._wrong or text
         return FaultOfReplog(text)
@@ -240,8 +242,8 @@ class CommandsWorkload:
     def draw(self, random: Random, number: int) -> Step:
         if random.random() < _READ_SHARE:
             if not self._queries:
-                return Step(key="", kind="get", args=(b"",))  # a bare read: which index it sees is judged all the same
-            query = _ASKED + self._queries[int(random.random() * len(self._queries))]
+                return Step(key="", kind="get", args=(b"",))  # a bare read: its index is still checked
+            query = _QUERY_PREFIX + self._queries[int(random.random() * len(self._queries))]
             return Step(key="", kind="get", args=(query,), query=query)
         command = self._draw(random)
         return Step(key="", kind="command", args=(command,), payload=_NUMBER.pack(number) + command)
@@ -275,8 +277,8 @@ class CommandsWorkload:
         with self.noting_faults():
             return hooks.snapshot_bytes(machine.inner, f"at index {machine.applied_index}")
 
-    def judge(self, history: Sequence[Operation]) -> str:
-        """An answer that a client got and a single machine would not give. Empty: there is none.
+    def validate(self, history: Sequence[Operation]) -> str:
+        """A response that a client got and a single machine would not give. Empty: there is none.
 
         Raises `FaultOfReplog` and `StateMachineFault`.
         """
@@ -320,14 +322,14 @@ class CommandsWorkload:
                 operation, answer = wrong[0], _answer(machine, wrong[0])
                 return (
                     f"client {operation.client} got {describe(operation.result[1])} for query"
-                    f" {describe(operation.args[0][len(_ASKED) :])} at index {index}; a sequential replay of the log"
-                    f" returns {describe(answer)}"
+                    f" {describe(operation.args[0][len(_QUERY_PREFIX) :])} at index {index}; a sequential replay of"
+                    f" the log returns {describe(answer)}"
                 )
         return ""
 
 
 def _unlike(machine: NumberedMachine, reads: Sequence[Operation]) -> list[Operation]:
-    """Those of `reads` that got another answer than `machine` gives now."""
+    """Those of `reads` that got another response than `machine` gives now."""
     return [operation for operation in reads if operation.result[1] != _answer(machine, operation)]
 
 

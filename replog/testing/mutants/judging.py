@@ -13,7 +13,7 @@ from replog.testing.mutants.planting import Mutant, planted
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MutantResult:
-    """What came of a mutant."""
+    """Whether a mutant was detected, and by which run."""
 
     mutant: Mutant
     kill: Kill | None = None

@@ -18,7 +18,7 @@ from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
 
-STORM_SECONDS: Final = 3.0
+FAULT_SECONDS: Final = 3.0
 _CONTROL_MARGIN_SECONDS: Final = 0.25
 CRASHES: Final = "crashes"
 """The name for what the crash enumerator finds."""
@@ -43,7 +43,7 @@ class Seed:
     seed: int
     breaks: tuple[str, ...]
     """The mutant must violate one of these properties first. Others do not count."""
-    storm_seconds: float = STORM_SECONDS
+    fault_seconds: float = FAULT_SECONDS
     more: int = 40
     """How many further seeds to try if this one no longer detects the mutant."""
 
@@ -53,19 +53,19 @@ class Seed:
     def control(self, found: Violation) -> Violation | None:
         """Run it again, at least up to the time of `found`."""
         seconds = found.seconds + _CONTROL_MARGIN_SECONDS
-        if seconds >= self.storm_seconds:
+        if seconds >= self.fault_seconds:
             return self.play()
-        return _outcome(replace(self.plan(), storm_seconds=seconds, heals=False))
+        return _outcome(replace(self.plan(), fault_seconds=seconds, heals=False))
 
     def plan(self) -> Plan:
-        return Plan(seed=self.seed, profile=self.profile, storm_seconds=self.storm_seconds)
+        return Plan(seed=self.seed, profile=self.profile, fault_seconds=self.fault_seconds)
 
     def spares(self) -> Iterator[Seed]:
         for step in range(1, self.more + 1):
             yield replace(self, seed=self.seed + step, more=0)
 
     def describe(self) -> str:
-        return f"--profile {self.profile} --seed {self.seed} --fault-seconds {self.storm_seconds:g}"
+        return f"--profile {self.profile} --seed {self.seed} --fault-seconds {self.fault_seconds:g}"
 
 
 @dataclass(frozen=True, slots=True)

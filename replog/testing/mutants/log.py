@@ -27,7 +27,7 @@ from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.testing.simulator.node import SimulatedNode
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import NodeId
 from replog.wal.format.header import HEADER_BYTES
@@ -51,7 +51,7 @@ def crashes_leave_whole_entries_behind_a_torn_one() -> None:
         wal.create(_LOG, options, fs=files)
         mark("made")
         with wal.open(_LOG, options, sync=wal.ImmediateSync(), fs=files) as log:
-            first = b"a" * (_ENTRY_BYTES - HEADER_BYTES)  # so that each entry behind it is a sector of its own
+            first = b"a" * (_ENTRY_BYTES - HEADER_BYTES)  # so that each later entry is a sector of its own
             log.append_many([first, *(bytes((98 + number,)) * _ENTRY_BYTES for number in range(5))])
 
     def check(image: Image, marks: Sequence[object]) -> bool:
@@ -192,7 +192,7 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
 
     S14 is disabled, because this disk has lost synced data.
     """
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0, without=("S14",)))
+    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0, without=("S14",)))
     simulator.session_limits = Limits()  # so that no entry about sessions follows the batch
     for name in ("n1", "n2", "n3"):
         simulator.add_node(name).install(VERSION_3)  # from version 4 on, the peers would repair it
@@ -233,7 +233,7 @@ def _lose_sector(node: SimulatedNode) -> None:
     for offset in range(start, start + SECTOR_BYTES):
         if content[offset]:
             disk.rot(path, offset, content[offset])
-    node.damaged = node.record.rotten = True
+    node.may_refuse_start = node.record.corrupted = True
 
 
 def _settle(simulator: Simulator, wanted: NodeId) -> None:

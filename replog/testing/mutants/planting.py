@@ -1,7 +1,7 @@
-"""Planting a bug: a shipped function runs with one piece of its source replaced.
+"""Planting a bug: a production function runs with one piece of its source replaced.
 
 Production code has no hooks for this. A mutant names a function, a text that occurs exactly once in
-its source, and another text. While it is planted, the changed function replaces the shipped one in
+its source, and another text. While it is planted, the changed function replaces the original one in
 every module that imported it.
 
 If the source has changed so that the text is not there, planting fails with the mutant's name. A
@@ -49,7 +49,7 @@ class Mutant:
     kills: tuple[Kill, ...]
     """Runs that find it. One of them is enough."""
     caches: tuple[tuple[str, str], ...] = ()
-    """(module, function) of each `lru_cache` that may hold results of the shipped function."""
+    """(module, function) of each `lru_cache` that may hold results of the original function."""
 
 
 @contextmanager
@@ -81,26 +81,26 @@ def _edited(name: str, edits: Sequence[Edit]) -> Iterator[None]:
         owner = getattr(owner, part, None)
     if owner is None or last not in vars(owner):
         raise CannotPlant(f"mutant {name}: {edit.module} has no {edit.function} any more")
-    shipped = inspect.unwrap(vars(owner)[last])
-    if isinstance(shipped, (staticmethod, classmethod)):
-        shipped = shipped.__func__
-    changed = _changed(name, edits, module, shipped)
-    places = [(owner, last)] if path else _places_of(shipped)
+    original = inspect.unwrap(vars(owner)[last])
+    if isinstance(original, (staticmethod, classmethod)):
+        original = original.__func__
+    changed = _changed(name, edits, module, original)
+    places = [(owner, last)] if path else _places_of(original)
     originals = [(place, attribute, vars(place)[attribute]) for place, attribute in places]
     for place, attribute in places:
         setattr(place, attribute, changed)
     try:
         yield
     finally:
-        for place, attribute, original in originals:
-            setattr(place, attribute, original)
+        for place, attribute, previous in originals:
+            setattr(place, attribute, previous)
 
 
-def _changed(name: str, edits: Sequence[Edit], module: ModuleType, shipped: FunctionType) -> FunctionType:
+def _changed(name: str, edits: Sequence[Edit], module: ModuleType, original: FunctionType) -> FunctionType:
     try:
-        source = textwrap.dedent(inspect.getsource(shipped))
+        source = textwrap.dedent(inspect.getsource(original))
     except OSError as error:
-        raise CannotPlant(f"mutant {name}: the source of {shipped.__qualname__} cannot be read: {error}") from error
+        raise CannotPlant(f"mutant {name}: the source of {original.__qualname__} cannot be read: {error}") from error
     for edit in edits:
         if source.count(edit.old) != 1:
             raise CannotPlant(
@@ -111,12 +111,12 @@ def _changed(name: str, edits: Sequence[Edit], module: ModuleType, shipped: Func
     space: dict[str, Any] = {}
     code = compile(source, f"<mutant {name}>", "exec", flags=__import__("__future__").annotations.compiler_flag)
     exec(code, module.__dict__, space)  # noqa: S102 - our own source, one piece replaced: what a mutant is
-    changed = space[shipped.__name__]
+    changed = space[original.__name__]
     assert isinstance(changed, FunctionType)
     return changed
 
 
-def _places_of(shipped: object) -> list[tuple[Any, str]]:
+def _places_of(original: object) -> list[tuple[Any, str]]:
     """Every module attribute that is this function."""
     places: list[tuple[Any, str]] = []
     for module_name in sorted(sys.modules):
@@ -125,6 +125,6 @@ def _places_of(shipped: object) -> list[tuple[Any, str]]:
             places += [
                 (module, attribute)
                 for attribute, value in sorted(vars(module).items(), key=lambda pair: pair[0])
-                if value is shipped
+                if value is original
             ]
     return places

@@ -120,7 +120,7 @@ def _cut(node: SimulatedNode, number: int) -> None:
             with closing(node.disk.open(path, writable=True)) as file:
                 file.truncate(at)
                 file.sync()
-            node.record.rotten = True
+            node.record.corrupted = True
 
 
 def last_leader_has_lost_its_end_too() -> None:

@@ -12,16 +12,16 @@ from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
 from replog.testing.simulator.clock import SECOND
-from replog.testing.simulator.liveness import hold_quiet
+from replog.testing.simulator.liveness import require_stable_leader
 from replog.testing.simulator.node import SimulatedNode
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import Origin
 
 
 def idle_cluster(*, without: tuple[str, ...] = ()) -> tuple[Simulator, SimulatedNode]:
     """Three nodes that sync in a thread and have no clients, and their leader."""
-    simulator = Simulator(Plan(seed=1, weather=Weather(nodes=3, clients=1), wire_share=0.0, without=without))
+    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0, without=without))
     for name in ("n1", "n2", "n3"):
         node = simulator.add_node(name)
         node.config = replace(node.config, node=replace(node.config.node, sync_mode="thread"))
@@ -44,7 +44,7 @@ def _replaced_leader() -> tuple[Simulator, SimulatedNode, SimulatedNode]:
 
 
 def all_crash_before_the_next_mark() -> None:
-    """A node applies a command behind its mark, crashes, and comes back without a quorum."""
+    """A node applies a command after its mark, crashes, and comes back without a quorum."""
     simulator, leader = idle_cluster()
     leader.propose_group([b"1 put k v"])
     simulator.seconds(0.02)
@@ -94,7 +94,7 @@ def lock_expires_in_an_idle_cluster() -> None:
     """No command follows the one that takes a lock for 100 ms."""
     simulator, leader = idle_cluster()
     leader.propose_group([b"1 hold k 100"])
-    hold_quiet(simulator)
+    require_stable_leader(simulator)
 
 
 def leaders_change_while_a_lock_is_held() -> None:

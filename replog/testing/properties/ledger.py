@@ -1,4 +1,4 @@
-"""What really happened: who led when, what was committed, and what is durable on each disk.
+"""The ground truth: the leader of each term, what was committed, and what is durable on each disk.
 
 The simulator writes it, and properties compare the nodes with it. It is updated with every step, so
 that a check costs what changed and not what there is.
@@ -113,7 +113,7 @@ class NodeRecord:
     """The hard state of the write in flight. A crash may leave it or the previous one."""
     snapshot_index: Index = 0
     """The newest snapshot that this node's disk must have."""
-    rotten: bool = False
+    corrupted: bool = False
     """Whether bits of its disk were flipped.
 
     It may then come back with an older snapshot, if the log covers the rest.
@@ -194,7 +194,7 @@ class Ledger:
             log.truncate(write.discard_from)
         for frames in write.frames:
             assert frames.first_index == log.last_index + 1, (
-                f"{record.node} writes {frames.first_index} behind {log.last_index}"
+                f"{record.node} writes {frames.first_index} after {log.last_index}"
             )
             log.append(frames)
 

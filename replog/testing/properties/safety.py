@@ -33,7 +33,7 @@ class Property:
     name: ClassVar[str]
     title: ClassVar[str]
     source: ClassVar[str]
-    """Where the rule stands: a section of the Raft paper or thesis, or the argument for it."""
+    """Where the rule is stated: a section of the Raft paper or thesis, or the argument for it."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -84,7 +84,7 @@ class Property:
         """A client gets the result of the operation `number`, perhaps not for the first time."""
 
     def on_acknowledged(self, record: NodeRecord, replica: Replica, reply: AppendEntriesReply) -> None:
-        """The leader has taken the answer to an append."""
+        """The leader has processed the reply to an append."""
 
     def on_restart(self, record: NodeRecord, found: Recovered, mirror: LogMirror) -> None:
         """The node's disk was opened. The record is still as at the end of the last process run."""
@@ -312,8 +312,8 @@ _WITHOUT_PROMISE = (PreVoteRequest, PreVoteReply, SnapshotChunk, SnapshotChunkRe
 class PromiseIsSynced(Property):
     """When a message leaves, the sender's disk already has what the message promises.
 
-    This finds a wrong order of syncing and sending at once, and not only when a write is lost by
-    it.
+    This finds a wrong order of syncing and sending immediately, and not only when a write is lost
+    by it.
 
     A disk that knows a later term covers every vote of an earlier one: the node cannot vote there
     any more.
@@ -524,7 +524,7 @@ def _comparable(result: Result) -> bytes | tuple[str, str]:
 
 
 class AcknowledgedSurvives(Property):
-    """What a node has synced is there after every restart, even if all nodes restart at once.
+    """What a node has synced is there after every restart, even if all nodes restart together.
 
     With S7 (what is committed is durable on a quorum) and S4 this means: no acknowledged write is
     lost.
@@ -537,7 +537,7 @@ class AcknowledgedSurvives(Property):
     def on_restart(self, record: NodeRecord, found: Recovered, mirror: LogMirror) -> None:
         before = record.log
         snapshot = found.snapshot.index if found.snapshot is not None else 0
-        if snapshot < record.snapshot_index and not record.rotten:
+        if snapshot < record.snapshot_index and not record.corrupted:
             self.broken(
                 f"{record.node} restarts with a snapshot at {snapshot}, but had synced one at {record.snapshot_index}"
             )
@@ -546,7 +546,7 @@ class AcknowledgedSurvives(Property):
                 f"{record.node} restarts with a log from {mirror.base + 1}, but a snapshot only up to {snapshot}"
             )
         # Only corruption excuses a repair from peers. Otherwise repair would mask a missing sync.
-        under_repair = found.salvaged_upto if record.rotten else 0
+        under_repair = found.salvaged_upto if record.corrupted else 0
         if max(mirror.last_index, snapshot, under_repair) < before.durable_last:
             self.broken(
                 f"{record.node} restarts with a log up to {mirror.last_index}, but had synced up to"

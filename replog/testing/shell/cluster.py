@@ -1,4 +1,4 @@
-"""A cluster in virtual time: shipped nodes on virtual machines, with virtual disks between them.
+"""A cluster in virtual time: production nodes on virtual hosts, with virtual disks.
 
 ::
 
@@ -11,8 +11,8 @@
 
     run(main(), seed=7)
 
-Storage, replica, node, listener, peers and clients run as they ship. Only the clock, the disks, the
-network and the threads are virtual.
+Storage, replica, node, listener, peers and clients are the production code. Only the clock, the
+disks, the network and the threads are virtual.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from replog.types import NodeId
 
 PORT: Final = 7000
 LEADER_SECONDS_MAX: Final = 30.0
-_LOOK_SECONDS: Final = 0.02
+_POLL_SECONDS: Final = 0.02
 _NODE_OPTIONS: Final[Mapping[str, Any]] = {"segment_bytes_max": 256 * KIB, "preallocate": False}
 """Small segments, as all disks are in memory."""
 
@@ -295,8 +295,8 @@ class VirtualCluster:
     async def leader(self) -> NodeId:
         """Wait until there is exactly one leader. Raises `TimeoutError`."""
         async with asyncio.timeout(LEADER_SECONDS_MAX):
-            while len(leaders := self.leaders()) != 1:  # noqa: ASYNC110 - a process that was killed tells nobody
-                await asyncio.sleep(_LOOK_SECONDS)
+            while len(leaders := self.leaders()) != 1:  # noqa: ASYNC110 - a killed process sends no event
+                await asyncio.sleep(_POLL_SECONDS)
         return leaders[0]
 
     async def advance(self, seconds: float) -> None:
@@ -318,7 +318,7 @@ class VirtualCluster:
         node.killed()
         if isinstance(node.state_machine, DiskStateMachine):
             node.state_machine.close()  # releases its files, and must not flush
-        on_sigterm.forget(node.stop)  # this process goes on, and keeps a table of its nodes
+        on_sigterm.forget(node.stop)  # the real process continues, and keeps a table of its nodes
         if power:
             self.disks[name].power_cut()
         else:

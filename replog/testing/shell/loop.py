@@ -23,7 +23,7 @@ from replog.testing.shell.transport import Factory, VirtualServer, VirtualTransp
 
 _T = TypeVar("_T")
 DELAY_SECONDS_MAX: Final = 0.0005
-"""Until a function starts, and until the loop hears that it has ended: up to so much each."""
+"""The longest delay before a job starts, and again before its result is delivered."""
 
 
 class VirtualExecutors:
@@ -69,7 +69,7 @@ class VirtualExecutors:
             result = self._as_thread(HOST.get(), function, arguments)
         except KeyboardInterrupt:
             raise
-        except BaseException as raised:  # noqa: BLE001 - it belongs to whoever waits for the result
+        except BaseException as raised:  # noqa: BLE001 - the future passes it to the caller
             error = raised
         self._loop.call_later(self._delay(), _settle, future, result, error)
 
@@ -123,7 +123,7 @@ class VirtualLoop(Scheduler):
         self._debug = False
         self._numbers = 0
         """Tasks and futures made so far."""
-        self._ghosts: list[asyncio.Task[Any]] = []
+        self._crashed_tasks: list[asyncio.Task[Any]] = []
         """Tasks of hosts that crashed. Kept, because a task that is forgotten cleans up."""
 
     def run_until_complete(self, future: _Work[_T] | Awaitable[_T]) -> _T:
@@ -248,27 +248,27 @@ class VirtualLoop(Scheduler):
         returns the next process on that host.
         """
         host = self.network.host(name)
-        self._ghosts += [task for task in asyncio.all_tasks(self) if getattr(task, "host", None) is host]
-        self._hosts_out.setdefault(host, [])
+        self._crashed_tasks += [task for task in asyncio.all_tasks(self) if getattr(task, "host", None) is host]
+        self._suspended.setdefault(host, [])
         self.network.crash(host, power=power)
 
     def pause(self, name: str) -> None:
         """Freeze the process on host `name` until `resume`. The host still receives data."""
         host = self.network.host(name)
         host.paused = True
-        self._hosts_out.setdefault(host, [])
+        self._suspended.setdefault(host, [])
 
     def resume(self, name: str) -> None:
         """Resume a paused process. Callbacks that became due meanwhile run now."""
         host = self.network.host(name)
         host.paused = False
-        self._let_in(host)
+        self._release(host)
 
     # -- the end of a run -------------------------------------------------------------------------
 
     def tasks_left(self) -> list[asyncio.Task[Any]]:
         """Tasks that have not ended, oldest first, without those of hosts that crashed."""
-        left = asyncio.all_tasks(self) - set(self._ghosts)
+        left = asyncio.all_tasks(self) - set(self._crashed_tasks)
         return sorted(left, key=hash)
 
     def cancel_all(self) -> list[asyncio.Task[Any]]:
@@ -276,11 +276,11 @@ class VirtualLoop(Scheduler):
 
         Tasks of crashed hosts clean up only now, when that has no visible effect.
         """
-        for host, waiting in self._hosts_out.items():
+        for host, waiting in self._suspended.items():
             # Of a crashed host only the steps of tasks: without them these could not be cancelled.
             self._ready.extend(handle for handle in waiting if not host.crashed or is_step(handle))
-        self._hosts_out.clear()
-        self._ghosts.clear()
+        self._suspended.clear()
+        self._crashed_tasks.clear()
         tasks = self.tasks_left()
         for task in tasks:
             task.cancel()

@@ -260,15 +260,15 @@ class VirtualNetwork:
         sent.sender = answered.receiver = client
         sent.receiver = answered.sender = accepted
         self._connections[client] = self._connections[accepted] = Connection(client, accepted, sent, answered)
-        self._tell("open", client)
+        self._notify("open", client)
         self._loop.call_soon(server.take, accepted, context=self._kernel)
         return client
 
     def _closed(self, transport: VirtualTransport) -> None:
         del self._connections[transport]
-        self._tell("close", transport)
+        self._notify("close", transport)
 
-    def _tell(self, event: str, transport: VirtualTransport) -> None:
+    def _notify(self, event: str, transport: VirtualTransport) -> None:
         if self.on_event is not None:
             self.on_event(f"{self._loop.time():.6f} {event} {self._name_of(transport)} {transport!r}")
 

@@ -83,7 +83,7 @@ class Link:
         return when + self._free_at - now
 
     def piece(self, available: int) -> int:
-        """How many of the `available` bytes the receiver gets at once."""
+        """How many of the `available` bytes the receiver gets in one read."""
         if self.piece_bytes_max is None:
             return available
         return min(available, self._random.randint(1, self.piece_bytes_max))
@@ -91,9 +91,9 @@ class Link:
 
 RETRANSMIT_SECONDS_MIN: Final = 0.2
 RETRANSMIT_SECONDS_MAX: Final = 120.0
-"""The pause before a repetition doubles from the one to the other."""
+"""The bounds of the exponential backoff between retransmissions."""
 UNACKNOWLEDGED_SECONDS_MAX: Final = 924.0
-"""Linux gives up after 15 repetitions, unless TCP_USER_TIMEOUT says something else."""
+"""Linux gives up after 15 retransmissions, unless TCP_USER_TIMEOUT says something else."""
 
 End = Literal["eof", "reset"]
 
@@ -109,7 +109,7 @@ class Endpoint(Protocol):
     def unacknowledged_seconds_max(self) -> float: ...
     def arrived(self, data: bytes) -> None: ...
     def ended(self, end: End) -> None: ...
-    def has_room(self) -> None: ...
+    def window_opened(self) -> None: ...
     def wake(self) -> None: ...
     def broke(self, error: OSError) -> None: ...
 
@@ -122,13 +122,13 @@ class Pipe:
 
     __slots__ = (
         "_flight",
-        "_giving_up",
         "_kernel",
         "_loop",
         "_lost_since",
         "_open_ends",
+        "_read_bytes",
         "_sent_at",
-        "_unsaid_bytes",
+        "_timeout",
         "back",
         "link",
         "receiver",
@@ -151,9 +151,9 @@ class Pipe:
         """When it arrives, data, and how the direction ends after it. Times never go back."""
         self._sent_at = -1.0
         self._lost_since: float | None = None
-        """Something was lost then, and what comes behind it cannot be read."""
-        self._giving_up: asyncio.TimerHandle | None = None
-        self._unsaid_bytes = 0
+        """When data was lost. Later data cannot be read until it is retransmitted."""
+        self._timeout: asyncio.TimerHandle | None = None
+        self._read_bytes = 0
         """Read, but not acknowledged yet."""
         self._open_ends = 2
         link.on_it[self] = None
@@ -161,12 +161,12 @@ class Pipe:
     # -- sending ----------------------------------------------------------------------------------
 
     @property
-    def room_bytes(self) -> int:
-        """So much can be sent now."""
+    def free_bytes(self) -> int:
+        """The free space in the send window."""
         return self.window_bytes - self.unacknowledged_bytes
 
     def send(self, data: bytes) -> None:
-        """Send `data`, for which there is room."""
+        """Send `data`, which must fit the window."""
         self.unacknowledged_bytes += len(data)
         now = self._loop.time()
         if self._sent_at == now and self._flight and self.link.bytes_per_second is None:
@@ -206,20 +206,20 @@ class Pipe:
             self._expect_acknowledgement()
 
     def read(self, count: int) -> None:
-        """The receiver has read `count` bytes; the sender hears of it over the other direction."""
-        self._unsaid_bytes += count
-        # As TCP does: room is not announced by the byte, or the sender would send by the byte.
-        if self._unsaid_bytes >= min(self.unacknowledged_bytes, self.window_bytes // 4):
+        """The receiver has read `count` bytes; the other direction acknowledges them."""
+        self._read_bytes += count
+        # As in TCP, batch window updates to avoid the silly window syndrome.
+        if self._read_bytes >= min(self.unacknowledged_bytes, self.window_bytes // 4):
             self._acknowledge()
 
     def _acknowledge(self) -> None:
-        if self.back.link.cut or not self._unsaid_bytes:
+        if self.back.link.cut or not self._read_bytes:
             return
         was_full = self.unacknowledged_bytes >= self.window_bytes
-        self.unacknowledged_bytes -= self._unsaid_bytes
-        self._unsaid_bytes = 0
+        self.unacknowledged_bytes -= self._read_bytes
+        self._read_bytes = 0
         if was_full:
-            self._loop.call_later(self.back.link.latency_seconds, self.sender.has_room, context=self._kernel)
+            self._loop.call_later(self.back.link.latency_seconds, self.sender.window_opened, context=self._kernel)
 
     def use(self, link: Link) -> None:
         """Go over `link` from now on."""
@@ -234,14 +234,14 @@ class Pipe:
         """A fault of the link began or ended."""
         if not self.link.cut:
             if self._lost_since is not None:
-                self._loop.call_at(self._repetition(), self._repeat, context=self._kernel)
+                self._loop.call_at(self._next_retransmission(), self._retransmit, context=self._kernel)
             self.back._acknowledge()
-            self._calm_down()
-            self.back._calm_down()
+            self._cancel_timeout()
+            self.back._cancel_timeout()
         self._loop.call_soon(self.receiver.wake, context=self._kernel)
 
-    def _repetition(self) -> float:
-        """When the sender next repeats what was lost."""
+    def _next_retransmission(self) -> float:
+        """When the sender next retransmits what was lost."""
         assert self._lost_since is not None
         when, pause, now = self._lost_since, RETRANSMIT_SECONDS_MIN, self._loop.time()
         while when <= now:
@@ -249,22 +249,22 @@ class Pipe:
             pause = min(2 * pause, RETRANSMIT_SECONDS_MAX)
         return when
 
-    def _repeat(self) -> None:
+    def _retransmit(self) -> None:
         if not self.link.cut:
             self._lost_since = None
-            self._calm_down()
+            self._cancel_timeout()
             self._arrive()
 
     def _expect_acknowledgement(self) -> None:
         """The sender gives up after a while, unless the links work again before."""
-        if self._giving_up is None and self._open_ends:
-            patience = self.sender.unacknowledged_seconds_max
-            self._giving_up = self._loop.call_later(patience, self._give_up, context=self._kernel)
+        if self._timeout is None and self._open_ends:
+            seconds = self.sender.unacknowledged_seconds_max
+            self._timeout = self._loop.call_later(seconds, self._give_up, context=self._kernel)
 
-    def _calm_down(self) -> None:
-        if self._giving_up is not None and self._lost_since is None and not (self.link.cut or self.back.link.cut):
-            self._giving_up.cancel()
-            self._giving_up = None
+    def _cancel_timeout(self) -> None:
+        if self._timeout is not None and self._lost_since is None and not (self.link.cut or self.back.link.cut):
+            self._timeout.cancel()
+            self._timeout = None
 
     def _give_up(self) -> None:
         self._flight.clear()  # it is not repeated any more, and the receiver is not told
@@ -275,6 +275,6 @@ class Pipe:
         self._open_ends -= 1
         if not self._open_ends:
             self.link.on_it.pop(self, None)
-            if self._giving_up is not None:
-                self._giving_up.cancel()
-                self._giving_up = None
+            if self._timeout is not None:
+                self._timeout.cancel()
+                self._timeout = None

@@ -21,7 +21,7 @@ SETTLE_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 60.0
 """For leftover tasks to end when they are cancelled."""
 _CLOSE_SECONDS: Final = 0.001
-"""For protocols to hear that their connections are lost."""
+"""Time for the calls of `connection_lost`."""
 
 
 class LeftBehind(AssertionError):
@@ -45,7 +45,7 @@ def virtual_loop() -> VirtualLoop:
     """The loop that runs. Raises `RuntimeError` if it is not a virtual one."""
     loop = asyncio.get_running_loop()
     if not isinstance(loop, VirtualLoop):
-        raise RuntimeError(  # noqa: TRY004 - the place is wrong, and no argument
+        raise RuntimeError(  # noqa: TRY004 - the context is wrong, not an argument
             "this needs virtual time: put @replog.testing.virtual_time above the `async def`"
         )
     return loop

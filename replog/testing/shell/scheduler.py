@@ -69,7 +69,7 @@ class Scheduler(_Loop):
 
     def __init__(self) -> None:
         self.callbacks_max = CALLBACKS_MAX
-        """So many callbacks may run before the loop is idle; more are a `Livelock`."""
+        """More callbacks than this without an idle moment raise `Livelock`."""
         self.time_max = float("inf")
         """A run that gets there fails with `TimeOver`."""
         self.callbacks = 0
@@ -83,13 +83,13 @@ class Scheduler(_Loop):
         self._thread = 0
         self._next_collection = _CALLBACKS_BETWEEN_COLLECTIONS
         """Garbage is collected at fixed points of a run: the objects in it may run code."""
-        self._stranger: str | None = None
+        self._foreign_thread: str | None = None
         """A thread that called the loop from outside."""
         self._generators: weakref.WeakSet[AsyncGenerator[Any, Any]] = weakref.WeakSet()
-        self._hosts_out: dict[Host, list[asyncio.Handle]] = {}
-        """Hosts that do nothing, for whatever reason, and what they would do now."""
+        self._suspended: dict[Host, list[asyncio.Handle]] = {}
+        """Crashed, paused and blocked hosts, with their deferred callbacks."""
         self._blocking: Host | None = None
-        """The one whose callback takes long."""
+        """The host whose current callback has called `block`."""
 
     # -- running ----------------------------------------------------------------------------------
 
@@ -122,18 +122,18 @@ class Scheduler(_Loop):
                 while timers and timers[0][0] <= self._now:
                     ready.append(heappop(timers)[2])
             if not ready and not self._stopping:
-                raise Deadlock(f"deadlock: {self._who_waits()}{_other_threads()}")
+                raise Deadlock(f"deadlock: {self._describe_waiting()}{_other_threads()}")
             for _ in range(len(ready)):
                 handle = ready.popleft()
-                if handle._cancelled or (self._hosts_out and self._is_out(handle)):
+                if handle._cancelled or (self._suspended and self._defer_if_suspended(handle)):
                     continue
                 self.callbacks += 1
                 handle._run()
                 if self._blocking is not None:
-                    self._turn_back()
-            if self._stranger is not None:
-                stranger, self._stranger = self._stranger, None
-                raise RuntimeError(f"the thread {stranger} called the virtual loop, so the run is not reproducible")
+                    self._rewind()
+            if self._foreign_thread is not None:
+                thread, self._foreign_thread = self._foreign_thread, None
+                raise RuntimeError(f"the thread {thread} called the virtual loop, so the run is not reproducible")
             if self._stopping:
                 return
             if self.callbacks >= self._next_collection:
@@ -151,7 +151,7 @@ class Scheduler(_Loop):
         if not timers or timers[0][0] <= self._now:
             return False
         if timers[0][0] > self.time_max:
-            raise TimeOver(f"not done after {self.time_max - START_SECONDS:g} s: {self._who_waits()}")
+            raise TimeOver(f"not done after {self.time_max - START_SECONDS:g} s: {self._describe_waiting()}")
         self._step = int(timers[0][0] * _STEPS_A_SECOND) + 1
         self._now = self._step / _STEPS_A_SECOND
         return True
@@ -171,7 +171,7 @@ class Scheduler(_Loop):
         self._closed = True
         self._ready.clear()
         self._timers.clear()
-        self._hosts_out.clear()
+        self._suspended.clear()
 
     def _check_closed(self) -> None:
         if self._closed:
@@ -200,7 +200,7 @@ class Scheduler(_Loop):
     ) -> asyncio.Handle:
         """For the loop's thread and what its executors run; any other thread ends the run."""
         if self._running and threading.get_ident() != self._thread:
-            self._stranger = threading.current_thread().name
+            self._foreign_thread = threading.current_thread().name
         return Scheduler.call_soon(self, callback, *args, context=context)
 
     def call_later(
@@ -218,7 +218,7 @@ class Scheduler(_Loop):
         return handle
 
     def _timer_handle_cancelled(self, _: asyncio.TimerHandle) -> None:
-        """Called by a timer; forget the cancelled ones when they are the most."""
+        """Drop cancelled timers once they are the majority."""
         self._cancelled_timers += 1
         timers = self._timers
         if self._cancelled_timers > max(_CANCELLED_TIMERS_MIN, len(timers) // 2):
@@ -239,26 +239,26 @@ class Scheduler(_Loop):
         self._now += seconds  # so the rest of this callback sees the time that has gone by
         self._blocking = host
 
-    def _turn_back(self) -> None:
+    def _rewind(self) -> None:
         """The callback is over. For all other hosts it is still the time at which it began."""
         host, until = self._blocking, self._now
         assert host is not None
         self._blocking, self._now = None, self._step / _STEPS_A_SECOND
         host.blocked = True
-        self._hosts_out.setdefault(host, [])
-        self.call_at(until, self._go_on_with, host, context=Context())
+        self._suspended.setdefault(host, [])
+        self.call_at(until, self._unblock, host, context=Context())
 
-    def _go_on_with(self, host: Host) -> None:
+    def _unblock(self, host: Host) -> None:
         host.blocked = False
-        self._let_in(host)
+        self._release(host)
 
-    def _let_in(self, host: Host) -> None:
+    def _release(self, host: Host) -> None:
         """Everything that became due meanwhile happens now, unless there is another reason."""
         if not (host.crashed or host.paused or host.blocked):
-            self._ready.extend(self._hosts_out.pop(host, ()))
+            self._ready.extend(self._suspended.pop(host, ()))
 
-    def _is_out(self, handle: asyncio.Handle) -> bool:
-        """The host that scheduled this does nothing now: then it is kept for later.
+    def _defer_if_suspended(self, handle: asyncio.Handle) -> bool:
+        """Defer `handle` if its host is suspended, and return whether it was.
 
         For a crashed one that is the end of the run. A task that was about to take a step could not
         even be cancelled without it.
@@ -266,12 +266,12 @@ class Scheduler(_Loop):
         host = handle._context.get(HOST)  # type: ignore[attr-defined]
         if host is None or not (host.crashed or host.paused or host.blocked):
             return False
-        self._hosts_out[host].append(handle)
+        self._suspended[host].append(handle)
         return True
 
     # -- naming what went wrong -------------------------------------------------------------------
 
-    def _who_waits(self) -> str:
+    def _describe_waiting(self) -> str:
         """The tasks of the test; those of the nodes are only counted, as they always wait."""
         tasks = asyncio.all_tasks(self)
         own = [task for task in tasks if getattr(task, "host", None) is None and "replog-" not in task.get_name()]

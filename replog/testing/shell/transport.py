@@ -60,7 +60,7 @@ class VirtualSocket:
 logger = named_logger("replog.testing")
 
 READ_BYTES_MAX: Final = 256 * 1024
-"""A protocol gets no more at once; as in asyncio."""
+"""The limit of one read, as in asyncio."""
 HIGH_WATER_BYTES: Final = 64 * 1024
 _WRITES_AFTER_LOSS: Final = 5
 """As in asyncio, the log names a writer that does not notice that the connection is gone."""
@@ -90,7 +90,7 @@ class VirtualTransport(asyncio.Transport):
         self._sent, self._received = sent, received
         self._on_closed = on_closed
         self._buffer = bytearray()
-        """Written, and the connection has no room for it yet."""
+        """Data that does not fit the send window yet."""
         self._high, self._low = HIGH_WATER_BYTES, HIGH_WATER_BYTES // 4
         self._writing_paused = False
         self._eof_written = False
@@ -174,13 +174,13 @@ class VirtualTransport(asyncio.Transport):
         if self._end == "reset":
             self.broke(_reset())
             return
-        room = self._sent.room_bytes if not self._buffer else 0
-        if len(data) <= room:
+        space = self._sent.free_bytes if not self._buffer else 0
+        if len(data) <= space:
             self._sent.send(bytes(data))
             return
-        if room > 0:
-            self._sent.send(bytes(data[:room]))
-        self._buffer += data[room:]
+        if space > 0:
+            self._sent.send(bytes(data[:space]))
+        self._buffer += data[space:]
         self._maybe_pause_writing()
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
@@ -218,18 +218,18 @@ class VirtualTransport(asyncio.Transport):
     def _maybe_pause_writing(self) -> None:
         if len(self._buffer) > self._high and not self._writing_paused:
             self._writing_paused = True
-            self._tell(self._protocol.pause_writing)
+            self._notify(self._protocol.pause_writing)
 
     def _flush(self) -> None:
-        """Send what the connection has room for."""
-        count = min(self._sent.room_bytes, len(self._buffer))
+        """Send as much as the window allows."""
+        count = min(self._sent.free_bytes, len(self._buffer))
         if self._lost or not count:
             return
         self._sent.send(bytes(self._buffer[:count]))
         del self._buffer[:count]
         if self._writing_paused and len(self._buffer) <= self._low:
             self._writing_paused = False
-            self._tell(self._protocol.resume_writing)
+            self._notify(self._protocol.resume_writing)
         if not self._buffer:
             if self._closing:
                 self._lose(None)
@@ -245,7 +245,7 @@ class VirtualTransport(asyncio.Transport):
 
     def arrived(self, data: bytes) -> None:
         if self.closed:
-            self._sent.end("reset")  # nobody reads here any more
+            self._sent.end("reset")  # data for a closed socket
             return
         self._unread += data
         self.wake()
@@ -259,7 +259,7 @@ class VirtualTransport(asyncio.Transport):
         else:
             self.wake()
 
-    def has_room(self) -> None:
+    def window_opened(self) -> None:
         self._as_owner(self._flush)
 
     def wake(self) -> None:
@@ -272,7 +272,7 @@ class VirtualTransport(asyncio.Transport):
         self._fail(error)
 
     def vanish(self, *, told: bool) -> None:
-        """The process is gone: its protocol hears nothing more. `told`: the other side hears it."""
+        """The process is gone: its protocol is not called again. `told`: the peer is notified."""
         self._lost = self._closing = True
         self._reading = False
         self._close_socket(told=told)
@@ -320,14 +320,14 @@ class VirtualTransport(asyncio.Transport):
         buffer = self._call(protocol.get_buffer, count)
         if buffer is None:
             return
-        room = memoryview(buffer).cast("B")
-        if not room:
+        space = memoryview(buffer).cast("B")
+        if not space:
             error = RuntimeError("get_buffer() returned an empty buffer")
             self._report(error)
             self._fail(error)
             return
-        count = min(count, len(room))
-        room[:count] = self._take(count)
+        count = min(count, len(space))
+        space[:count] = self._take(count)
         self._call(protocol.buffer_updated, count)
 
     def _take(self, count: int) -> bytes:
@@ -337,7 +337,7 @@ class VirtualTransport(asyncio.Transport):
         return data
 
     def _call(self, callback: Callable[..., Any], *arguments: Any) -> Any:
-        """A protocol that raises loses its connection, and the loop hears of it."""
+        """A protocol that raises loses its connection, and the error is reported to the loop."""
         try:
             return callback(*arguments)
         except Exception as error:  # noqa: BLE001 - whatever a protocol raises
@@ -345,7 +345,7 @@ class VirtualTransport(asyncio.Transport):
             self._fail(error)
             return None
 
-    def _tell(self, callback: Callable[[], None]) -> None:
+    def _notify(self, callback: Callable[[], None]) -> None:
         """As `_call`, but the connection stays."""
         try:
             callback()
@@ -370,9 +370,9 @@ class VirtualTransport(asyncio.Transport):
     def _lose(self, error: Exception | None) -> None:
         if not self._lost:
             self._lost = True
-            self._loop.call_soon(self._tell_lost, error, context=self.context)
+            self._loop.call_soon(self._notify_lost, error, context=self.context)
 
-    def _tell_lost(self, error: Exception | None) -> None:
+    def _notify_lost(self, error: Exception | None) -> None:
         try:
             self._protocol.connection_lost(error)
         finally:
@@ -406,14 +406,15 @@ def _nothing() -> None:
 
 
 RETRY_SECONDS: Final = 1.0
-"""As asyncio: after a failed accept it looks again a second later."""
+"""The delay after a failed accept, as in asyncio."""
 Factory = Callable[[], asyncio.BaseProtocol]
 
 
 class VirtualServer(asyncio.AbstractServer):
     """A listener, as `asyncio.Server` of Python 3.12 and later.
 
-    There, `wait_closed` waits until the last connection is closed. Python 3.11 returned at once.
+    There, `wait_closed` waits until the last connection is closed. Python 3.11 returned
+    immediately.
     """
 
     def __init__(
@@ -480,7 +481,7 @@ class VirtualServer(asyncio.AbstractServer):
     ) -> VirtualTransport:
         """The server's end of a new connection.
 
-        The other end is connected at once, also if the process cannot accept it yet.
+        The other end is connected immediately, even if the process cannot accept it yet.
         """
 
         def closed(transport: VirtualTransport) -> None:
@@ -489,7 +490,7 @@ class VirtualServer(asyncio.AbstractServer):
             self._maybe_wake()
 
         context = self._context.copy()
-        protocol = asyncio.Protocol()  # nobody's, until it is accepted
+        protocol = asyncio.Protocol()  # a placeholder until it is accepted
         transport = VirtualTransport(self._loop, protocol, sent, received, context=context, sock=sock, on_closed=closed)
         self._clients[transport] = None
         return transport

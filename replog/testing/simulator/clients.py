@@ -46,7 +46,7 @@ _ATTEMPT_US_MAX: Final = 900 * MILLISECOND
 """How long it waits before it tries another node."""
 
 
-def draw_limits(random: Random) -> Limits:
+def generate_limits(random: Random) -> Limits:
     """Session limits that a run of a few seconds usually reaches."""
     return Limits(
         idle_ms=random.choice((300, 1_500, SESSION_MS_MAX)),
@@ -108,7 +108,7 @@ class SimulatedClients:
 
     def __init__(self, world: World, random: Random, retry_random: Random, limits: Limits) -> None:
         self._world, self._random, self._retry_random, self._limits = world, random, retry_random, limits
-        self._count = world.weather.clients
+        self._count = world.faults.clients
         self._number = 0
         self._target: dict[int, NodeId] = {}
         self._open: dict[int, ClientRequest] = {}
@@ -304,13 +304,13 @@ class SimulatedClients:
         if request.numbered is not None:
             request.numbered.batch.settle()
         self._open.pop(request.number, None)
-        clock, weather = self._world.clock, self._world.weather
+        clock, faults = self._world.clock, self._world.faults
         if outcome != "refused":
             self.history.append(self._operation(request, outcome, result))
         if elsewhere:
             self._target.pop(request.client, None)
         if request.client < self._count and self.running:
-            mean_us = self._count * SECOND / weather.operations_per_second
+            mean_us = self._count * SECOND / faults.operations_per_second
             wait_us = (
                 int(self._random.random() * 2 * mean_us)
                 if outcome != "refused"

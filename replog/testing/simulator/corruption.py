@@ -1,14 +1,14 @@
 """Corrupts files of every type, on any number of nodes, running or not, and also during a repair.
 
-Unless the weather allows fatal corruption, a strike is made only if the cluster must survive it.
-That is judged from the bytes on all disks, by a parser that shares no code with the repair:
+Unless the profile allows fatal corruption, a fault is injected only if the cluster must survive it.
+That is decided from the bytes on all disks, by a parser that shares no code with the repair:
 
 - Every entry that it destroys keeps a good copy in some log or snapshot, as does the committed
   state. A salvage is not counted, since it is temporary.
 - At most a minority of the nodes cannot tell which entries they have lost: those whose destroyed
   entries are not followed by an intact, committed one.
 
-No strike passes for a torn write, because no recovery could detect that: one that may wipe out the
+No fault passes for a torn write, because no recovery could detect that: one that may wipe out the
 end of a log also destroys an entry that the hard state records as durable.
 """
 
@@ -83,7 +83,7 @@ def _looks_newer(path: str, data: bytes) -> bool:
 
 
 class Corruption:
-    """The strikes of one run."""
+    """The corruption faults of one run."""
 
     def __init__(self, simulator: Simulator) -> None:
         self._simulator = simulator
@@ -91,13 +91,13 @@ class Corruption:
         self._unsure: set[NodeId] = set()
         """Nodes that may be unable to tell which entries they have lost."""
 
-    def strike(self) -> None:
+    def inject(self) -> None:
         """Corrupt a file on one node, or on each."""
         nodes = list(self._simulator.nodes.values())
         for node in nodes if self._random.random() < 0.5 else [self._random.choice(nodes)]:
-            self._strike(node)
+            self._inject(node)
 
-    def _strike(self, node: SimulatedNode) -> None:
+    def _inject(self, node: SimulatedNode) -> None:
         simulator, random, files = self._simulator, self._random, node.disk.files()
         try:
             stored = hard_state.load(node.disk, node.config.node.directory)
@@ -120,7 +120,7 @@ class Corruption:
         if not self._is_fair(node, files, after, path, kind, stored.durable_index):
             return
         _write(node, path, changed)
-        node.record.rotten = True
+        node.record.corrupted = True
         simulator.coverage.add("files corrupted")
         if any("salvage" in name for name in files):
             simulator.coverage.add("files corrupted during a repair")
@@ -148,7 +148,7 @@ class Corruption:
         self, node: SimulatedNode, before: _Files, after: _Files, path: str, kind: str, durable: Index
     ) -> bool:
         simulator, ledger = self._simulator, self._simulator.ledger
-        is_fatal_allowed = simulator.weather.fatal_corruption
+        is_fatal_allowed = simulator.faults.fatal_corruption
         had, left = _entries_in(before), _entries_in(after)
         lost, last_segment = had - left, max([name for name in before if name.endswith(".wal")], default="")
         is_tail = path == last_segment and (not lost or max(lost) == max(had) or kind in ("truncate", "remove"))
@@ -172,7 +172,7 @@ class Corruption:
             or any(entry.index > top for entry in lost)
             or top < min(node.record.log.durable_last, ledger.committed_index)
         ):
-            self._unsure = {name for name in self._unsure if not _is_whole(simulator.nodes[name])}
+            self._unsure = {name for name in self._unsure if not _is_intact(simulator.nodes[name])}
             if 2 * len(self._unsure | {node.node}) >= len(simulator.nodes):
                 return False
             self._unsure.add(node.node)
@@ -184,7 +184,7 @@ class Corruption:
         If one node cannot tell which entries it has lost, and a power cut has torn another's log,
         the two may have been the only ones with a committed entry.
         """
-        if self._simulator.weather.fatal_corruption:
+        if self._simulator.faults.fatal_corruption:
             return True
         replicas = {name: node.replica for name, node in self._simulator.nodes.items() if node.replica is not None}
         lacking = {name for name, replica in replicas.items() if replica.core.may_have_lost_entries}
@@ -199,11 +199,11 @@ class Corruption:
         }
         return bool(lacking & self._unsure) and 2 * len(lacking & self._unsure | torn) >= len(replicas)
 
-    def demand_repair(self) -> None:
+    def require_repair(self) -> None:
         """L1: after a scrub, no node has any corruption left. Raises `PropertyBroken`."""
         simulator = self._simulator
         for _ in range(2 * _REPAIR_SECONDS_MAX):
-            corrupt = [node for node in simulator.nodes.values() if not _is_whole(node)]
+            corrupt = [node for node in simulator.nodes.values() if not _is_intact(node)]
             if not corrupt:
                 return
             for node in corrupt:
@@ -217,7 +217,7 @@ def _has_gaps(entries: set[EntryId]) -> bool:
     return bool(indexes) and max(indexes) - min(indexes) + 1 != len(indexes)
 
 
-def _is_whole(node: SimulatedNode) -> bool:
+def _is_intact(node: SimulatedNode) -> bool:
     """Whether the node runs, with an intact snapshot and log."""
     replica, files = node.replica, node.disk.files()
     if replica is None or replica.corruption.is_active or replica.core.may_have_lost_entries:

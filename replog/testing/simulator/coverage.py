@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
+from replog.deprecated import testing as old_names
+
 EXPECTED: Final = (
     "elections",
     "leaders lost",
@@ -31,9 +33,9 @@ EXPECTED: Final = (
     "syncs failed",
     "rot",
 )
-"""A sweep over many seeds should meet each of these at least once."""
+"""A sweep over many seeds should reach each of these at least once."""
 
-STRIKES: Final = (
+INJECTED: Final = (
     "crashes",
     "blackouts",
     "pauses",
@@ -48,9 +50,10 @@ STRIKES: Final = (
     "nodes wiped and replaced",
     "slow applies",
 )
-"""What was done to the cluster. Faults of messages come in crowds, and do not count here."""
+"""The injected faults, without those of single messages, which would outnumber them."""
 
 
+@old_names.renamed_fields(strikes="injected")
 class Coverage:
     """Counters by name."""
 
@@ -64,12 +67,12 @@ class Coverage:
         self.counts.update(other.counts)
 
     @property
-    def strikes(self) -> int:
-        """How many of `STRIKES` there were."""
-        return sum(self.counts[name] for name in STRIKES)
+    def injected(self) -> int:
+        """How many of `INJECTED` there were."""
+        return sum(self.counts[name] for name in INJECTED)
 
     def missing(self) -> list[str]:
-        """Names of `EXPECTED` that were never met."""
+        """Names of `EXPECTED` that never occurred."""
         return [name for name in EXPECTED if not self.counts[name]]
 
     def lines(self) -> list[str]:

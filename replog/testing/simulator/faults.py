@@ -131,7 +131,7 @@ class SimulatorFaults(FaultInjector):
 
     def __init__(self, simulator: Simulator, end_us: int) -> None:
         super().__init__(simulator.clock, simulator.stream("faults"), simulator.coverage, simulator.trace)
-        self._simulator, self._nodes, self._rates = simulator, simulator.nodes, simulator.weather
+        self._simulator, self._nodes, self._rates = simulator, simulator.nodes, simulator.faults
         limit = simulator.plan.faults_until_us
         self.end_us = min(end_us, limit) if limit is not None else end_us
         self.corruption = Corruption(simulator)
@@ -152,7 +152,7 @@ class SimulatorFaults(FaultInjector):
         self.repeat(rates.snapshots, self.on_a_node(lambda name: self._nodes[name].take_snapshot()))
         self.repeat(rates.slow_applies, self.on_a_node(self._slow_apply))
         for rate, fault in (
-            (rates.corruption, self.corruption.strike),
+            (rates.corruption, self.corruption.inject),
             (rates.upgrades, self.on_a_node(self._upgrade)),
             (rates.resets, self._reset),
             (rates.retimings, self.on_a_node(self._retime)),
@@ -239,7 +239,7 @@ class SimulatorFaults(FaultInjector):
         node = self._nodes[name]
         if node.up or node.retired:
             return
-        if self._simulator.stormy and self.random.random() < 0.1:
+        if self._simulator.faults_active and self.random.random() < 0.1:
             node.disk.fuse = self.random.randint(0, 20)
         if not self._simulator.start_node(name) and not node.retired:
             self.clock.after(self.duration_us(1, 50), self._restart, name)
@@ -260,7 +260,7 @@ class SimulatorFaults(FaultInjector):
 
     def _flip_bits(self) -> None:
         """Kill a node and flip bits on its disk."""
-        intact = [name for name in self.targets() if not self._nodes[name].damaged]
+        intact = [name for name in self.targets() if not self._nodes[name].may_refuse_start]
         if not self._can_lose_a_disk() or (name := self.pick(intact)) is None:
             return
         self._kill(name, power=False)
@@ -271,13 +271,15 @@ class SimulatorFaults(FaultInjector):
                 path = self.random.choice(paths)
                 node.disk.rot(path, self.random.randrange(node.disk.size(path)), 1 << self.random.randrange(8))
                 self.trace(f"a bit flips in {path}")
-        node.damaged = node.record.rotten = True
+        node.may_refuse_start = node.record.corrupted = True
         self.coverage.add("rot")
         self._restart_later(name)
 
     def _can_lose_a_disk(self) -> bool:
         """Whether a majority of the disks would still hold what they promised."""
-        return sum(node.damaged or node.retired for node in self._nodes.values()) < (self._rates.nodes - 1) // 2
+        return (
+            sum(node.may_refuse_start or node.retired for node in self._nodes.values()) < (self._rates.nodes - 1) // 2
+        )
 
     # --- Administration
 

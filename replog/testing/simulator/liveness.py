@@ -18,10 +18,10 @@ SETTLE_SECONDS = 60.0
 QUIET_SECONDS = 3.0
 _OPERATIONS = 10
 _LATE_MS_MAX = 500
-"""Of what expires: a tick, a commit, and the heartbeat that tells the followers."""
+"""How late an expiry may be: a tick, a commit, and the heartbeat that tells the followers."""
 
 
-def demand_progress(simulator: Simulator) -> None:
+def require_progress(simulator: Simulator) -> None:
     """Wait for L1, then check L2 and L3. Call it after `Simulator.heal`.
 
     Raises `PropertyBroken`.
@@ -30,9 +30,9 @@ def demand_progress(simulator: Simulator) -> None:
         simulator.coverage.add("ended without a quorum of sound disks")
         return
     settle(simulator)
-    demand_operations(simulator)
+    require_operations(simulator)
     settle(simulator)
-    hold_quiet(simulator)
+    require_stable_leader(simulator)
 
 
 def has_quorum(simulator: Simulator) -> bool:
@@ -130,7 +130,7 @@ def _roles(simulator: Simulator) -> str:
     return "; ".join(parts)
 
 
-def demand_operations(simulator: Simulator) -> None:
+def require_operations(simulator: Simulator) -> None:
     """Ten writes and ten reads at the leader must succeed."""
     done = {"read": 0, "write": 0}
     attempts = 0
@@ -158,7 +158,7 @@ def _wait(simulator: Simulator, request: ClientRequest) -> None:
         simulator.seconds(0.01)
 
 
-def hold_quiet(simulator: Simulator) -> None:
+def require_stable_leader(simulator: Simulator) -> None:
     """No term may rise and no leader may change while all is quiet."""
     leader = simulator.leader
     before = _terms(simulator)

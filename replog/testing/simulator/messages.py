@@ -20,7 +20,7 @@ from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import MILLISECOND, VirtualClock
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_one
 from replog.types import EntryKind, NodeId
@@ -28,7 +28,7 @@ from replog.types import EntryKind, NodeId
 _DELAY_US_MIN: Final = 100
 _REORDER_US_MAX: Final = 30 * MILLISECOND
 _REMEMBERED_MAX: Final = 16
-"""So many old messages of each direction are kept for a replay."""
+"""How many old messages of each link are kept for replay."""
 
 
 class MessageLayer:
@@ -43,7 +43,7 @@ class MessageLayer:
     ) -> None:
         self._clock, self._random, self._deliver, self._lost = clock, random, deliver, lost
         self._link = clock.loop.network.link
-        self.rates = Weather()
+        self.rates = FaultProfile()
         self.counts = dict.fromkeys(("sent", "dropped", "duplicated", "reordered", "replayed"), 0)
         self._arrival_us: dict[tuple[NodeId, NodeId], int] = {}
         self._remembered: dict[tuple[NodeId, NodeId], list[Message]] = {}
@@ -101,7 +101,7 @@ _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
 
 
 def received_by_value(message: Message) -> Message:
-    """The message as the transport would pass it on, without the way through bytes."""
+    """The message as the transport would pass it on, without encoding it."""
     if type(message) is not AppendEntries or message.entries is None or _MEMBERSHIP not in message.frames.kinds:
         return message
     frames = message.frames

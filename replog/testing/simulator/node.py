@@ -44,7 +44,7 @@ from replog.testing.properties.monitor import Monitor
 from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.workload import WatchedMachine, Workload
 from replog.types import Index, NodeId, Numbers, SnapshotMeta, SnapshotWriter, Term, Time
 
@@ -65,7 +65,7 @@ class World(Protocol):
     coverage: Coverage
     ledger: Ledger
     properties: Monitor
-    weather: Weather
+    faults: FaultProfile
     workload: Workload
     open_storage: OpenStorage
     check_core: bool
@@ -173,12 +173,12 @@ class SimulatedNode:
         self.replica: Replica | None = None
         self.machine: WatchedMachine | None = None
         self.clock_rate = 1.0
-        self.sync_us_max = world.weather.sync_us_max
+        self.sync_us_max = world.faults.sync_us_max
         self.apply_us = 0
         """For how long a turn that applies entries blocks the event loop."""
         self.doomed: Callable[[], None] | None = None
         """Crashes this node in the middle of its next write."""
-        self.damaged = False
+        self.may_refuse_start = False
         """The disk was corrupted on purpose, so the node may refuse to start."""
         self.retired = False
         """The node never starts again: it was replaced, or it refused to start."""
@@ -225,7 +225,7 @@ class SimulatedNode:
         while index <= found.last_index:
             frames.append(storage.read_frames(index, found.last_index, 1 << 20))
             index = frames[-1].last_index + 1
-        record.rotten |= self.disk.bytes_rotted > 0
+        record.corrupted |= self.disk.bytes_rotted > 0
         mirror = world.ledger.recovered(record, found, frames)
         world.properties.all.on_restart(record, found, mirror)
         if found.salvaged_upto:
@@ -267,7 +267,7 @@ class SimulatedNode:
         return self._loop.time() * self.clock_rate
 
     def sync_seconds(self) -> float:
-        """Draw the latency of one sync."""
+        """A random latency for one sync."""
         return self._random.uniform(_SYNC_US_MIN, self.sync_us_max) / SECOND
 
     def _job_seconds(self, executor: Executor | None) -> float:
@@ -350,10 +350,8 @@ class SimulatedNode:
     @property
     def _uses_leases(self) -> bool:
         """Under resets and retimings, unless the clocks drift more than a lease allows."""
-        weather = self.world.weather
-        return (
-            bool(weather.resets or weather.retimings) and weather.drift * 200 <= self.config.cluster.lease_drift_percent
-        )
+        faults = self.world.faults
+        return bool(faults.resets or faults.retimings) and faults.drift * 200 <= self.config.cluster.lease_drift_percent
 
     def _check_lease(self, term: Term) -> None:
         """Clients rarely read from a deposed leader in time, so check the lease itself."""
@@ -461,11 +459,11 @@ class SimulatedNode:
     def read(self, done: Done) -> None:
         """Begin a linearizable read.
 
-        Under `Weather.resets` it uses the lease for a third of the time, so that leases are taken
-        and waived, unless the clocks drift more than a lease allows.
+        Under `FaultProfile.resets` it uses the lease for a third of the time, so that leases are
+        taken and waived, unless the clocks drift more than a lease allows.
         """
-        weather, phase = self.world.weather, self.world.clock.now_us // _LEASE_PHASE_US
-        if self._uses_leases and (weather.retimings or phase % 3 == 2):
+        faults, phase = self.world.faults, self.world.clock.now_us // _LEASE_PHASE_US
+        if self._uses_leases and (faults.retimings or phase % 3 == 2):
             self._enqueue(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), done)
         else:
             self._enqueue(Owner.read, done)

@@ -1,7 +1,7 @@
-"""Fault profiles, and the fault rates (`Weather`) that a seed generates from them.
+"""Fault profiles, and the fault rates (`FaultProfile`) that a seed generates from them.
 
 A seed first chooses which kinds of fault are enabled, then their rates (swarm testing, Groce et al.
-2012). With all enabled at once, faults mask each other: a cluster that never settles takes no
+2012). With all enabled together, faults mask each other: a cluster that never settles takes no
 snapshot.
 
 A profile limits that choice; `swarm` allows everything. A directed profile has fixed rates that
@@ -16,7 +16,7 @@ from typing import Final
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Weather:
+class FaultProfile:
     """How strong each kind of fault is. 0: off.
 
     Rates are events in a virtual second of the whole cluster. Shares are probabilities.
@@ -48,7 +48,7 @@ class Weather:
     crashes: float = 0.0
     """One node loses power or is killed."""
     blackouts: float = 0.0
-    """All nodes lose power at once."""
+    """All nodes lose power together."""
     restart_us_min: int = 1_000
     restart_us_max: int = 2_000_000
     pauses: float = 0.0
@@ -65,21 +65,21 @@ class Weather:
     """Files are corrupted on any number of nodes, as long as a good copy of everything is left."""
     fatal_corruption: bool = False
     """Corruption may also destroy the last copy. Only safety is checked then."""
-    # the cluster's own work
+    # administration
     transfers: float = 0.0
     changes: float = 0.0
     """Learners are added, promoted, demoted and removed."""
     replacements: float = 0.0
     """A node is wiped, and another one with an empty disk joins in its place."""
     snapshots: float = 0.0
-    """Snapshots that are asked for, beside those that nodes take by themselves."""
+    """Snapshots on request, besides those that nodes take by themselves."""
     slow_applies: float = 0.0
     upgrades: float = 0.0
-    """Nodes begin at cluster version 2, and are upgraded or rolled back. No profile draws it."""
+    """Nodes begin at cluster version 2, and are upgraded or rolled back. Never chosen by seed."""
     retimings: float = 0.0
-    """A node is restarted with other timers, and clients read by lease. No profile draws it."""
+    """A node is restarted with other timers, and clients read by lease. Never chosen by seed."""
 
-    def without(self, name: str) -> Weather:
+    def without(self, name: str) -> FaultProfile:
         """The same fault rates, with the fault `name` disabled."""
         return replace(self, **{name: _CALM[name]})
 
@@ -104,7 +104,7 @@ _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
 _OWN: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_OWN)
 _SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings")
-_CALM: Final = asdict(Weather())
+_CALM: Final = asdict(FaultProfile())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
     "calm": (),
@@ -116,9 +116,9 @@ PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "membership": (*_NETWORK, "crashes", "changes", "replacements", "transfers", "snapshots"),
     "snapshots": ("snapshots", "partitions", "crashes", "drop", "slow_applies", "transfers"),
 }
-"""What each profile may draw."""
-DIRECTED: Final[dict[str, Weather]] = {
-    "stale-messages": Weather(
+"""The faults that each profile may enable."""
+DIRECTED: Final[dict[str, FaultProfile]] = {
+    "stale-messages": FaultProfile(
         operations_per_second=50.0,
         replay=0.9,
         reorder=0.2,
@@ -127,7 +127,7 @@ DIRECTED: Final[dict[str, Weather]] = {
         crashes=1.0,
         restart_us_max=100_000,
     ),
-    "lost-tails": Weather(
+    "lost-tails": FaultProfile(
         clients=8,
         operations_per_second=500.0,
         drop=0.2,
@@ -137,12 +137,12 @@ DIRECTED: Final[dict[str, Weather]] = {
         blackouts=3.0,
         restart_us_max=100_000,
     ),
-    "failing-disks": Weather(operations_per_second=500.0, sync_failures=2.0, crashes=2.0, restart_us_max=100_000),
-    "full-disks": Weather(
+    "failing-disks": FaultProfile(operations_per_second=500.0, sync_failures=2.0, crashes=2.0, restart_us_max=100_000),
+    "full-disks": FaultProfile(
         operations_per_second=500.0, full_disks=3.0, crashes=0.5, partitions=0.7, snapshots=1.0, restart_us_max=100_000
     ),
-    "rotting-disks": Weather(operations_per_second=500.0, rot=2.0, crashes=0.5, restart_us_max=100_000),
-    "corruption": Weather(
+    "rotting-disks": FaultProfile(operations_per_second=500.0, rot=2.0, crashes=0.5, restart_us_max=100_000),
+    "corruption": FaultProfile(
         operations_per_second=150.0,
         corruption=6.0,
         crashes=2.0,
@@ -154,7 +154,7 @@ DIRECTED: Final[dict[str, Weather]] = {
         replay=0.05,
         restart_us_max=200_000,
     ),
-    "fatal-corruption": Weather(
+    "fatal-corruption": FaultProfile(
         operations_per_second=150.0,
         corruption=10.0,
         fatal_corruption=True,
@@ -163,7 +163,7 @@ DIRECTED: Final[dict[str, Weather]] = {
         partitions=0.7,
         restart_us_max=200_000,
     ),
-    "changing-members": Weather(
+    "changing-members": FaultProfile(
         operations_per_second=300.0,
         changes=4.0,
         replacements=0.7,
@@ -175,7 +175,7 @@ DIRECTED: Final[dict[str, Weather]] = {
         delay_us_max=20_000,
         restart_us_max=300_000,
     ),
-    "everything": Weather(
+    "everything": FaultProfile(
         clients=6,
         operations_per_second=500.0,
         drop=0.05,
@@ -199,18 +199,20 @@ DIRECTED: Final[dict[str, Weather]] = {
         snapshots=2.0,
         slow_applies=1.0,
     ),
-    "upgrades": Weather(
+    "upgrades": FaultProfile(
         operations_per_second=200.0, upgrades=5.0, changes=0.7, snapshots=2.0, partitions=0.7, restart_us_max=200_000
     ),
-    "resets": Weather(
+    "resets": FaultProfile(
         clients=6, resets=3.0, crashes=1.5, reorder=0.05, replay=0.1, drop=0.02, drift=0.04, restart_us_max=300_000
     ),
-    "retimings": Weather(clients=6, operations_per_second=200.0, retimings=3.0, partitions=2.0, restart_us_max=50_000),
-    "interrupted-installs": Weather(
+    "retimings": FaultProfile(
+        clients=6, operations_per_second=200.0, retimings=3.0, partitions=2.0, restart_us_max=50_000
+    ),
+    "interrupted-installs": FaultProfile(
         operations_per_second=3000.0, snapshots=2.0, crashes=3.0, partitions=1.0, restart_us_max=1_000_000
     ),
 }
-"""The fixed weathers. ``docs/testing.md`` says what each one is for."""
+"""The profiles with fixed rates. ``docs/testing.md`` says what each one is for."""
 ALL_PROFILES: Final = (*PROFILES, *DIRECTED)
 _ALWAYS: Final = {
     "calm": (),
@@ -221,12 +223,12 @@ _ALWAYS: Final = {
 }
 
 
-def draw_weather(random: Random, profile: str = "swarm") -> Weather:
+def generate_faults(random: Random, profile: str = "swarm") -> FaultProfile:
     """Generate fault rates for `profile`. Raises KeyError for an unknown one."""
     if profile in DIRECTED:
         return replace(DIRECTED[profile], nodes=random.choice((3, 3, 5)))
     allowed, always = PROFILES[profile], _ALWAYS.get(profile, ())
-    drawn: dict[str, object] = {
+    rates: dict[str, object] = {
         "nodes": random.choice((3, 3, 3, 5, 5, 4, 1, 2) if profile == "swarm" else (3, 3, 5)),
         "clients": random.randint(2, 8),
     }
@@ -235,17 +237,17 @@ def draw_weather(random: Random, profile: str = "swarm") -> Weather:
         on = random.random() < share
         value = _strength(random, name)
         if name in allowed and (on or name in always):
-            drawn[name] = value
-    drawn["operations_per_second"] = random.choice((50.0, 200.0, 500.0))
+            rates[name] = value
+    rates["operations_per_second"] = random.choice((50.0, 200.0, 500.0))
     if profile == "quick-restarts":
-        drawn["restart_us_min"], drawn["restart_us_max"], drawn["crashes"] = 1_000, 30_000, random.uniform(4, 15)
+        rates["restart_us_min"], rates["restart_us_max"], rates["crashes"] = 1_000, 30_000, random.uniform(4, 15)
     elif profile == "crash-loop":
-        drawn["restart_us_min"], drawn["restart_us_max"], drawn["crashes"] = 1_000, 400_000, random.uniform(3, 10)
+        rates["restart_us_min"], rates["restart_us_max"], rates["crashes"] = 1_000, 400_000, random.uniform(3, 10)
     elif random.random() < 0.3:
-        drawn["restart_us_min"], drawn["restart_us_max"] = 1_000, 30_000
+        rates["restart_us_min"], rates["restart_us_max"] = 1_000, 30_000
     if profile == "swarm" and random.random() < share:
-        drawn["resets"] = _strength(random, "resets")
-    return Weather(**drawn)  # type: ignore[arg-type]  # names and types are those of the fields
+        rates["resets"] = _strength(random, "resets")
+    return FaultProfile(**rates)  # type: ignore[arg-type]  # names and types are those of the fields
 
 
 def _strength(random: Random, name: str) -> object:

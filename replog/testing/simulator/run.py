@@ -10,7 +10,7 @@ from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.faults import SimulatorFaults
-from replog.testing.simulator.liveness import demand_operations, demand_progress, settle
+from replog.testing.simulator.liveness import require_operations, require_progress, settle
 from replog.testing.simulator.node import OpenStorage
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.workload import Workload
@@ -35,7 +35,7 @@ def run(
     """
     simulator = Simulator(plan, workload=workload, open_storage=open_storage)
     simulator.on_trace = on_trace
-    report = Report(plan=plan, weather=simulator.weather, coverage=simulator.coverage)
+    report = Report(plan=plan, faults=simulator.faults, coverage=simulator.coverage)
     try:
         _play(simulator)
     except PropertyBroken as broken:
@@ -56,36 +56,36 @@ def run(
 
 def _play(simulator: Simulator) -> None:
     plan = simulator.plan
-    for number in range(1, simulator.weather.nodes + 1):
+    for number in range(1, simulator.faults.nodes + 1):
         simulator.add_node(f"n{number}")
         simulator.start_node(f"n{number}")
     simulator.clients.operations_max = plan.operations_max
     simulator.clients.begin()
-    faults = SimulatorFaults(simulator, int(plan.storm_seconds * SECOND))
+    faults = SimulatorFaults(simulator, int(plan.fault_seconds * SECOND))
     faults.begin()
-    simulator.seconds(plan.storm_seconds)
+    simulator.seconds(plan.fault_seconds)
     if not plan.heals:
         return
     simulator.clients.running = False
     simulator.heal()
     simulator.clients.operations_max = None
-    if simulator.weather.corruption:
-        _demand_recovery(simulator, faults.corruption)
+    if simulator.faults.corruption:
+        _require_recovery(simulator, faults.corruption)
     else:
-        demand_progress(simulator)
+        require_progress(simulator)
     simulator.properties.all.on_end(simulator.clients.close())
 
 
-def _demand_recovery(simulator: Simulator, corruption: Corruption) -> None:
-    """Corruption does not excuse a missing quorum, as it does in `demand_progress`."""
+def _require_recovery(simulator: Simulator, corruption: Corruption) -> None:
+    """Corruption does not excuse a missing quorum, as it does in `require_progress`."""
     simulator.seconds(0.2)
     if corruption.excuses_an_outage():
         simulator.coverage.add("ended without a quorum of sound disks")
         simulator.seconds(_LAST_RESORT_SECONDS if simulator.leader is None else 0)
         return
     settle(simulator)
-    corruption.demand_repair()
-    demand_operations(simulator)
+    corruption.require_repair()
+    require_operations(simulator)
 
 
 def _where(error: AssertionError) -> str:

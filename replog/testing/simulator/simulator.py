@@ -22,6 +22,7 @@ from zlib import crc32
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.config import TEST_MIN, ClusterConfig, NodeConfig
+from replog.deprecated import testing as old_names
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
 from replog.replica.application import Application, Failures
@@ -33,12 +34,12 @@ from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.monitor import Monitor
 from replog.testing.shell.loop import VirtualLoop
-from replog.testing.simulator.clients import SimulatedClients, draw_limits
+from replog.testing.simulator.clients import SimulatedClients, generate_limits
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.messages import MessageLayer, Wire, received_by_value
 from replog.testing.simulator.node import OpenStorage, SimulatedNode
-from replog.testing.simulator.profiles import Weather, draw_weather
+from replog.testing.simulator.profiles import FaultProfile, generate_faults
 from replog.testing.simulator.workload import KvWorkload, WatchedMachine, Workload
 from replog.types import Index, Member, Membership, NodeId, Role
 
@@ -46,14 +47,15 @@ TRACE_LINES_MAX = 60
 _RECONNECT_US = 50 * MILLISECOND
 
 
+@old_names.renamed_fields(weather="faults", storm_seconds="fault_seconds")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """The inputs of a run. Equal plans give equal runs."""
 
     seed: int
     profile: str = "swarm"
-    storm_seconds: float = 8.0
-    weather: Weather | None = None
+    fault_seconds: float = 8.0
+    faults: FaultProfile | None = None
     """The fault rates. None: generated from the seed and the profile."""
     operations_max: int | None = None
     faults_until_us: int | None = None
@@ -68,12 +70,13 @@ class Plan:
     """False ends the run with the faults, without checking liveness and the history."""
 
 
+@old_names.renamed_fields(weather="faults")
 @dataclass(slots=True, kw_only=True)
 class Report:
     """The outcome of a run. `broken` is None if all properties held."""
 
     plan: Plan
-    weather: Weather
+    faults: FaultProfile
     broken: PropertyBroken | None = None
     events: int = 0
     virtual_us: int = 0
@@ -89,32 +92,32 @@ class Report:
         lines = [
             f"seed {self.plan.seed}, profile {self.plan.profile}: "
             + ("all properties hold" if self.broken is None else f"BROKEN {self.broken}"),
-            f"  weather: {self.weather.describe()}",
+            f"  faults: {self.faults.describe()}",
             (
                 f"  {self.events} events, {self.virtual_us / SECOND:.3f} virtual seconds, {self.operations} operations,"
                 f" digest {self.digest:08x}"
             ),
         ]
         if self.broken is not None:
-            if self.plan.weather is None or options:
+            if self.plan.faults is None or options:
                 lines.append(
                     f"  reproduce: python -m replog.testing run --profile {self.plan.profile} --seed {self.plan.seed}"
-                    f" --fault-seconds {self.plan.storm_seconds:g}{options}"
+                    f" --fault-seconds {self.plan.fault_seconds:g}{options}"
                 )
             lines += ["  last events:", *("    " + line for line in self.trace)]
         return "\n".join(lines)
 
 
-def _passes(random: Random, seconds_max: float) -> Callable[[], float]:
+def _advancing_clock(random: Random, seconds_max: float) -> Callable[[], float]:
     """A clock that advances on each reading, so that turns end early and batches split anywhere."""
     now = 0.0
 
-    def look() -> float:
+    def read() -> float:
         nonlocal now
         now += random.random() * seconds_max
         return now
 
-    return look
+    return read
 
 
 class Simulator:
@@ -125,27 +128,27 @@ class Simulator:
     ) -> None:
         self.plan = plan
         self.check_core = plan.check_core
-        self.weather = plan.weather if plan.weather is not None else draw_weather(self.stream("weather"), plan.profile)
+        self.faults = plan.faults if plan.faults is not None else generate_faults(self.stream("weather"), plan.profile)
         self.clock = VirtualClock(VirtualLoop(plan.seed))
         self.coverage = Coverage()
         self.ledger = Ledger()
-        self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.weather.drift)
+        self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.faults.drift)
         self.workload: Workload = workload if workload is not None else self._draw_workload()
         self.properties = Monitor(self.ledger, model=self.workload.model, without=plan.without)
         self.open_storage = open_storage
         self.network = self.clock.loop.network
         self.messages = MessageLayer(self.clock, self.stream("network"), self._deliver, self._lost)
         self.nodes: dict[NodeId, SimulatedNode] = {}
-        self.session_limits = draw_limits(self.stream("session limits"))
+        self.session_limits = generate_limits(self.stream("session limits"))
         self.clients = SimulatedClients(self, self.stream("workload"), self.stream("sessions"), self.session_limits)
         self.digest = 0
         self.traced: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.on_trace: Callable[[str], None] | None = None
-        self.stormy = True
+        self.faults_active = True
         self.last_failure: dict[NodeId, Exception] = {}
         self._cluster = ClusterConfig(
             cluster_id="simulated",
-            initial_members={f"n{number}": f"n{number}:1" for number in range(1, self.weather.nodes + 1)},
+            initial_members={f"n{number}": f"n{number}:1" for number in range(1, self.faults.nodes + 1)},
             tick_ms=10,
             heartbeat_ticks=3,
             election_timeout_ticks_min=15,
@@ -163,7 +166,7 @@ class Simulator:
         )
 
     def stream(self, name: str) -> Random:
-        """The random numbers of one concern. No other concern draws from them."""
+        """The random stream of one concern. Changing its `name` changes the run of every seed."""
         return Random(f"{self.plan.seed}/{self.plan.profile}/{name}")
 
     def _draw_workload(self) -> KvWorkload:
@@ -180,19 +183,19 @@ class Simulator:
         """Add a machine with an empty disk. With `joins`, it waits until the cluster adds it."""
         cluster = self._cluster if not joins else replace(self._cluster, initial_members={})
         settings: dict[str, Any] = dict(TEST_MIN)
-        settings |= self._drawn_limits()
+        settings |= self._generate_limits()
         settings["auto_readmit"] = False  # it needs the real handshake, as in `VirtualCluster`
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
         node = SimulatedNode(self, name, config, self.stream(f"node {name}"), self.stream(f"disk {name}"))
-        if self.weather.upgrades and self.stormy:
+        if self.faults.upgrades and self.faults_active:
             node.install(VERSION_2)
-        if self.weather.drift:
-            node.clock_rate = 1 + (self._drift.random() * 2 - 1) * self.weather.drift
+        if self.faults.drift:
+            node.clock_rate = 1 + (self._drift.random() * 2 - 1) * self.faults.drift
         self.nodes[name] = node
         self.ledger.records[name] = node.record
         return node
 
-    def _drawn_limits(self) -> dict[str, Any]:
+    def _generate_limits(self) -> dict[str, Any]:
         """The limits of this run.
 
         Most are small, so that rollover, compaction and full send windows are common.
@@ -207,13 +210,13 @@ class Simulator:
             "segment_bytes_max": random.choice((4096, 16384)),
             "thrifty_after_requests": random.choice((0, 1, 2, 6)),
             "sync_mode": random.choice(("adaptive", "thread")),
-            "scrub_interval_seconds": random.choice((0, 1)) if self.weather.corruption else 0,
+            "scrub_interval_seconds": random.choice((0, 1)) if self.faults.corruption else 0,
         }
 
     def start_node(self, name: NodeId) -> bool:
         """Start a node.
 
-        False if its storage refuses, which is right only after damage on purpose.
+        False if its storage refuses, which is right only after injected corruption.
         """
         node = self.nodes[name]
         if node.up or node.retired:
@@ -231,7 +234,7 @@ class Simulator:
                 self.coverage.add("disk errors during recovery")
                 self.on_node_failed(node, error)
                 return False
-            if not node.damaged:
+            if not node.may_refuse_start:
                 raise PropertyBroken(
                     "S14", f"{name} refuses to start from a disk that only lost what was not synced: {error!r}"
                 ) from error
@@ -299,7 +302,7 @@ class Simulator:
         It reports that once, and not again before it had time to connect anew.
         """
         link = (source, target)
-        if (self.weather.losses_noticed or not self.stormy) and self.clock.now_us >= self._reported_lost_us.get(
+        if (self.faults.losses_noticed or not self.faults_active) and self.clock.now_us >= self._reported_lost_us.get(
             link, 0
         ):
             self._reported_lost_us[link] = self.clock.now_us + _RECONNECT_US
@@ -326,7 +329,7 @@ class Simulator:
 
     def application(self, machine: WatchedMachine) -> Application:
         """The state machine of a node, with the sessions that all nodes have."""
-        seconds = _passes(self._applying, self._apply_seconds)
+        seconds = _advancing_clock(self._applying, self._apply_seconds)
         application = Application(machine, Failures("", seconds, logs=False), seconds)
         application.sessions = Sessions(self.session_limits)
         return application
@@ -343,7 +346,7 @@ class Simulator:
         while at > 0 and at not in ledger.digests:
             at -= 1
         time, expected = ledger.digests.get(at, (0, self.workload.digest(self.workload.machine())))
-        if time < now:  # the clock has moved on behind the last command
+        if time < now:  # the clock has advanced since the last command
             expected = ledger.digests_by_time.get(now, expected)
         if digest != expected:
             raise PropertyBroken("S15", f"{node} restores a snapshot at {index} whose state is not the replayed one")
@@ -359,9 +362,9 @@ class Simulator:
 
     def heal(self) -> None:
         """End all faults, and start every node that can start."""
-        self.stormy = False
+        self.faults_active = False
         self.network.heal()
-        self.messages.rates = Weather()
+        self.messages.rates = FaultProfile()
         for name, node in list(self.nodes.items()):
             node.sync_us_max, node.apply_us, node.doomed = 400, 0, None
             node.disk.heal()

@@ -59,7 +59,7 @@ class Workload(Protocol):
         ...
 
     def result(self, step: Step, answer: bytes | CommandError) -> Any:
-        """The answer as the history shows it."""
+        """The response as the history shows it."""
         ...
 
     def digest(self, machine: StateMachine) -> int | None:
@@ -78,8 +78,8 @@ class KvMachine(StateMachine):
     """A key-value store that keeps a digest of its state up to date.
 
     A command is ``number kind key [value [expected]]`` with spaces in between. The kinds are put,
-    cas, delete, hold, and poison, which raises. Hold takes a lock for so many milliseconds, unless
-    it is taken.
+    cas, delete, hold, and poison, which raises. Hold takes a lock for the given milliseconds,
+    unless it is taken.
     """
 
     __slots__ = ("digest", "locks", "values")
@@ -161,7 +161,7 @@ def _pair_digest(key: bytes, value: bytes) -> int:
 class KvModel(RegisterModel):
     """The register, and a command that fails: its result is the exception, and nothing changes.
 
-    Whether a lock was free depends on the time: S17 and the digests judge that.
+    Whether a lock was free depends on the time: S17 and the digests check that.
     """
 
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
@@ -243,7 +243,7 @@ class WatchedMachine(StateMachine):
     none, it reports that of the command's result.
 
     A replica takes whatever a state machine raises for a result. So an exception of a property, or
-    one that the state machine should not raise, is kept in `broken`. The simulator looks there.
+    one that the state machine should not raise, is kept in `broken` for the simulator.
     """
 
     def __init__(self, workload: Workload, node: NodeId, properties: Monitor) -> None:

@@ -1,4 +1,4 @@
-"""What users ask of a store, in the words of `replog.testing.histories.store_model`."""
+"""The interface to a store, with the operations of `replog.testing.histories.store_model`."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Any, Final, Protocol
 from replog.kv.commands import Item
 
 STATE_ERRORS: Final = ("LeaseUnknown",)
-"""What the store answers because of its state. These are results."""
+"""Errors that depend on the store's state, and so count as results."""
 
 
 class Unclear(Exception):
-    """No answer: it may have been done, or may still be done."""
+    """No response: the operation may have taken effect, or may still do so."""
 
 
 class Refused(Exception):
-    """It was certainly not done."""
+    """The operation certainly had no effect."""
 
 
 class Gone(Exception):
-    """What a watch has to see next is forgotten."""
+    """The next revision of a watch has been compacted."""
 
 
 class Store(Protocol):

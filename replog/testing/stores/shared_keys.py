@@ -6,7 +6,7 @@
     await keys.begin(store)
     # any number of tasks, each with a store of its own:
     #     await keys.use(store, "u1", seconds)      one operation after another
-    #     await keys.follow(store, "w1")            a watch that goes on whatever happens
+    #     await keys.follow(store, "w1")            a watch that resumes after failures
     await keys.end(store, seconds)
     check_store(keys.operations)
 """
@@ -27,7 +27,7 @@ KEYS: Final = "abcd"
 _END: Final = "end"
 TTL_SECONDS_MAX: Final = 3
 _LEASES: Final = 4
-"""So many are in use at a time."""
+"""How many leases are in use at a time."""
 _PAUSE_SECONDS: Final = 0.05
 _READ_SECONDS_MAX: Final = 3.0
 
@@ -45,7 +45,7 @@ class SharedKeys:
         self._clock, self._random = clock, random
         self._numbers = 0
         self._newest = 0
-        """The newest revision that anybody has seen."""
+        """The newest revision that any client has seen."""
         self._items: dict[str, list[Any]] = {}
         """The last observed items, used as the expected values of conditions."""
         self._leases: list[int] = []
@@ -69,7 +69,7 @@ class SharedKeys:
             return
 
     async def use(self, store: Store, user: str, seconds: float) -> Outcome:
-        """Draw one operation, have it done, and record it."""
+        """Generate one operation, run it, and record it."""
         if self._random.random() < 0.02:
             await self._compact(store, seconds)
         kind, args = self._draw()

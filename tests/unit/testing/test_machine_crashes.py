@@ -9,7 +9,7 @@ from examples.sqlite_bank import Bank
 from replog import BytesSnapshot, DiskStateMachine, StateMachine
 from replog.testing import StateMachineFault, check_state_machine
 
-QUICK = {"seeds": 0, "processes": False, "rubbish": False}
+QUICK = {"seeds": 0, "processes": False, "malformed": False}
 NUMBERS = [b"1", b"2", b"bad", b"3"]
 TRANSFERS = [b'[null, "ann", 9]', b'["ann", "bob", 4]', b'["bob", "cy", 5]', b'["bob", "cy", 1]']
 

@@ -272,7 +272,7 @@ def test_commands_are_bytes_and_there_are_some(commands: list[bytes]) -> None:
 
 
 def test_a_state_machine_none_of_whose_commands_raises_is_noted() -> None:
-    report = check_state_machine(Teams, [b"join red ann"], seeds=0, processes=False, rubbish=False)
+    report = check_state_machine(Teams, [b"join red ann"], seeds=0, processes=False, malformed=False)
 
     assert "no command raised, so it was not checked that a failing command changes nothing" in report.notes
     assert "it implements query, but no queries were given" in report.notes

@@ -9,7 +9,7 @@ from replog.replica.messages import Message
 from replog.testing.shell import VirtualLoop
 from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.messages import MessageLayer
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 
 
 class Bench:
@@ -40,7 +40,7 @@ def test_a_link_without_faults_keeps_its_order() -> None:
 
 def test_a_link_that_drops_drops_about_its_share() -> None:
     bench = Bench()
-    bench.messages.rates = Weather(drop=0.3)
+    bench.messages.rates = FaultProfile(drop=0.3)
 
     bench.send("a", "b", 1000)
 
@@ -50,7 +50,7 @@ def test_a_link_that_drops_drops_about_its_share() -> None:
 
 def test_a_link_duplicates_reorders_and_replays() -> None:
     bench = Bench()
-    bench.messages.rates = Weather(duplicate=0.2, reorder=0.2, replay=0.1)
+    bench.messages.rates = FaultProfile(duplicate=0.2, reorder=0.2, replay=0.1)
 
     bench.send("a", "b", 500)
 
@@ -98,7 +98,7 @@ def test_what_is_on_its_way_when_the_cut_comes_is_gone() -> None:
 def test_the_same_seed_gives_the_same_run() -> None:
     def run(seed: int) -> list[tuple[str, str, int]]:
         bench = Bench(seed)
-        bench.messages.rates = Weather(drop=0.2, duplicate=0.2, reorder=0.3, replay=0.2)
+        bench.messages.rates = FaultProfile(drop=0.2, duplicate=0.2, reorder=0.3, replay=0.2)
         bench.send("a", "b", 100)
         return bench.arrived
 

@@ -138,5 +138,5 @@ def test_synced_entries_may_await_repair_only_on_a_corrupt_disk() -> None:
     with pytest.raises(PropertyBroken, match="had synced up to 20"):
         rule.on_restart(record, found, LogMirror())
 
-    record.rotten = True
+    record.corrupted = True
     rule.on_restart(record, found, LogMirror())

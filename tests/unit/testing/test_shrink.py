@@ -9,14 +9,14 @@ import pytest
 
 from replog.testing.mutants import ALL, Mutant, planted
 from replog.testing.shrink import shrink
-from replog.testing.simulator.profiles import Weather
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
-STORMY = Weather(
+MANY_FAULTS = FaultProfile(
     nodes=5,
     clients=6,
     operations_per_second=300.0,
@@ -31,10 +31,10 @@ STORMY = Weather(
 )
 
 
-def failing(mutant: Mutant, weather: Weather = STORMY, storm_seconds: float = 2.0) -> Report:
+def failing(mutant: Mutant, faults: FaultProfile = MANY_FAULTS, fault_seconds: float = 2.0) -> Report:
     """The first seed that breaks something. Call it with the mutant planted."""
     for seed in range(1, 40):
-        report = run(Plan(seed=seed, weather=weather, storm_seconds=storm_seconds))
+        report = run(Plan(seed=seed, faults=faults, fault_seconds=fault_seconds))
         if report.broken is not None:
             return report
     raise AssertionError(f"{mutant.name} is found by none of 40 seeds")
@@ -59,8 +59,8 @@ def test_a_failure_is_shrunk_to_less_that_breaks_the_same_property(name: str) ->
         assert short.broken is not None
         assert short.broken.name == report.broken.name
         assert shrunk.steps, "not all kinds of fault are needed"
-        assert len(short.weather.active()) < len(report.weather.active())
-        assert short.weather.nodes <= report.weather.nodes
+        assert len(short.faults.active()) < len(report.faults.active())
+        assert short.faults.nodes <= report.faults.nodes
 
         again = run(short.plan)
 

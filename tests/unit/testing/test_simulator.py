@@ -12,8 +12,8 @@ import pytest
 from replog.testing.command import main
 from replog.testing.histories.history import Operation
 from replog.testing.mutants import ALL, Edit, planted
-from replog.testing.simulator.coverage import EXPECTED, STRIKES, Coverage
-from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, Weather, draw_weather
+from replog.testing.simulator.coverage import EXPECTED, INJECTED, Coverage
+from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, FaultProfile, generate_faults
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.sweep import SeedResult, Sweep, SweepTotals, run_one, sweep
@@ -48,7 +48,7 @@ _REPLAYED = {"everything"}
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", [name if name in _REPLAYED else exhaustive(name) for name in ALL_PROFILES])
 def test_a_plan_is_the_same_run_every_time(profile: str) -> None:
-    plan = Plan(seed=5, profile=profile, storm_seconds=1.5)
+    plan = Plan(seed=5, profile=profile, fault_seconds=1.5)
 
     first, again = everything_of(plan), everything_of(plan)
 
@@ -58,30 +58,30 @@ def test_a_plan_is_the_same_run_every_time(profile: str) -> None:
 
 @pytest.mark.slow
 def test_another_seed_is_another_run() -> None:
-    digests = {run(Plan(seed=seed, profile="crash-loop", storm_seconds=1.0)).digest for seed in range(1, 6)}
+    digests = {run(Plan(seed=seed, profile="crash-loop", fault_seconds=1.0)).digest for seed in range(1, 6)}
 
     assert len(digests) == 5
 
 
 def test_turning_one_fault_off_leaves_the_streams_of_the_others() -> None:
-    weather = Weather(crashes=1.0, partitions=1.0, drop=0.1)
+    faults = FaultProfile(crashes=1.0, partitions=1.0, drop=0.1)
     with_it, without = (
-        Simulator(Plan(seed=3, weather=weather)),
-        Simulator(Plan(seed=3, weather=weather.without("crashes"))),
+        Simulator(Plan(seed=3, faults=faults)),
+        Simulator(Plan(seed=3, faults=faults.without("crashes"))),
     )
 
     for name in ("network", "workload", "drift", "node n1", "disk n1"):
         assert with_it.stream(name).random() == without.stream(name).random()
 
 
-def test_a_weather_is_drawn_by_its_profile_alone() -> None:
+def test_faults_are_generated_from_their_profile_alone() -> None:
     for profile in PROFILES:
         assert (
-            draw_weather(Simulator(Plan(seed=9, profile=profile)).stream("weather"), profile)
-            == Simulator(Plan(seed=9, profile=profile)).weather
+            generate_faults(Simulator(Plan(seed=9, profile=profile)).stream("weather"), profile)
+            == Simulator(Plan(seed=9, profile=profile)).faults
         )
     for profile, fixed in DIRECTED.items():
-        assert Simulator(Plan(seed=1, profile=profile)).weather.active() == fixed.active()
+        assert Simulator(Plan(seed=1, profile=profile)).faults.active() == fixed.active()
     with pytest.raises(KeyError):
         Simulator(Plan(seed=1, profile="fair"))
 
@@ -92,7 +92,7 @@ def test_the_cores_own_invariants_are_checked_on_demand() -> None:
         "replog.raft.rules.leader", "become_leader", "next_index = ", "state.vote = None; next_index = "
     )
     mutant = replace(ALL[0], edits=(forgets_its_vote,))
-    plan = Plan(seed=1, profile="calm", storm_seconds=1.0)
+    plan = Plan(seed=1, profile="calm", fault_seconds=1.0)
     with planted(mutant):
         unseen, seen = run(plan), run(replace(plan, check_core=True))
 
@@ -108,18 +108,18 @@ def test_the_cores_own_invariants_are_checked_on_demand() -> None:
 
 @pytest.mark.slow
 def test_a_calm_run_meets_an_election_and_no_fault() -> None:
-    counts = run(Plan(seed=2, profile="calm", storm_seconds=2.0)).coverage.counts
+    counts = run(Plan(seed=2, profile="calm", fault_seconds=2.0)).coverage.counts
 
     assert counts["elections"] == 1
     assert counts["entries committed"] > 20
     assert counts["settled"] == 2, "before and after the ten writes and reads of L1"
-    for name in (*STRIKES, "leaders lost", "messages dropped", "messages replayed", "syncs failed", "sectors lost"):
+    for name in (*INJECTED, "leaders lost", "messages dropped", "messages replayed", "syncs failed", "sectors lost"):
         assert not counts[name], name
 
 
 @pytest.mark.slow
 def test_every_fault_that_is_on_is_counted() -> None:
-    weather = Weather(
+    faults = FaultProfile(
         nodes=3,
         operations_per_second=500.0,
         drop=0.05,
@@ -141,13 +141,13 @@ def test_every_fault_that_is_on_is_counted() -> None:
     )
     met = Coverage()
     for seed in range(1, 6):
-        report = run(Plan(seed=seed, weather=weather, storm_seconds=4.0))
+        report = run(Plan(seed=seed, faults=faults, fault_seconds=4.0))
         assert report.broken is None, report.describe()
         met.merge(report.coverage)
 
-    never = [name for name in STRIKES if not met.counts[name]]
+    never = [name for name in INJECTED if not met.counts[name]]
     assert never == ["rot", "nodes wiped and replaced"], "which were off"
-    assert met.strikes == sum(met.counts[name] for name in STRIKES)
+    assert met.injected == sum(met.counts[name] for name in INJECTED)
     for name in ("dropped", "duplicated", "reordered", "replayed"):
         assert met.counts[f"messages {name}"], name
 
@@ -155,7 +155,7 @@ def test_every_fault_that_is_on_is_counted() -> None:
 @pytest.mark.slow
 def test_a_run_counts_what_it_traces() -> None:
     lines: list[str] = []
-    report = run(Plan(seed=6, profile="crash-loop", storm_seconds=2.0), on_trace=lines.append)
+    report = run(Plan(seed=6, profile="crash-loop", fault_seconds=2.0), on_trace=lines.append)
     counts = report.coverage.counts
 
     assert counts["crashes"] == sum(" loses power" in line or " is killed" in line for line in lines) > 0
@@ -179,11 +179,11 @@ def test_what_was_never_met_is_named() -> None:
 
 @pytest.mark.slow
 def test_a_sweep_in_two_processes_finds_what_one_process_finds() -> None:
-    plan = Sweep(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, storm_seconds=1.0)
+    plan = Sweep(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, fault_seconds=1.0)
     outcomes: list[tuple[str, int]] = []
 
     alone = sweep(plan, on_outcome=lambda outcome, _: outcomes.append((outcome.profile, outcome.seed)))
-    together = sweep(Sweep(profiles=plan.profiles, seeds_max=3, first_seed=7, storm_seconds=1.0, processes=2))
+    together = sweep(Sweep(profiles=plan.profiles, seeds_max=3, first_seed=7, fault_seconds=1.0, processes=2))
 
     assert outcomes == [(profile, seed) for seed in (7, 8, 9) for profile in ("crash-loop", "calm")]
     assert alone.runs == together.runs == 6
@@ -199,9 +199,9 @@ def test_a_sweep_in_two_processes_finds_what_one_process_finds() -> None:
 
 @pytest.mark.slow
 def test_the_totals_of_a_sweep_are_the_sums_of_its_runs() -> None:
-    reports = [run(Plan(seed=seed, profile="crash-loop", storm_seconds=1.0)) for seed in (1, 2)]
+    reports = [run(Plan(seed=seed, profile="crash-loop", fault_seconds=1.0)) for seed in (1, 2)]
 
-    totals = sweep(Sweep(profiles=("crash-loop",), seeds_max=2, storm_seconds=1.0))
+    totals = sweep(Sweep(profiles=("crash-loop",), seeds_max=2, fault_seconds=1.0))
 
     assert totals.events == sum(report.events for report in reports)
     assert totals.virtual_us == sum(report.virtual_us for report in reports)
@@ -309,8 +309,8 @@ def test_outcomes_add_up() -> None:
 
 @pytest.mark.slow
 def test_a_report_of_a_clean_run_is_short() -> None:
-    report: Report = run(Plan(seed=3, profile="crash-loop", storm_seconds=1.0))
+    report: Report = run(Plan(seed=3, profile="crash-loop", fault_seconds=1.0))
 
-    assert report.describe().startswith("seed 3, profile crash-loop: all properties hold\n  weather: ")
+    assert report.describe().startswith("seed 3, profile crash-loop: all properties hold\n  faults: ")
     assert "reproduce:" not in report.describe(), "nothing is to be looked at"
-    assert run_one(Plan(seed=3, profile="crash-loop", storm_seconds=1.0)).text == ""
+    assert run_one(Plan(seed=3, profile="crash-loop", fault_seconds=1.0)).text == ""
