@@ -34,16 +34,17 @@ class Host:
         """The descriptor limit, at which it can neither connect nor accept."""
         self.job_seconds: Callable[[Executor | None], float] | None = None
         """Generates a job's delay in an executor. If None, jobs run promptly and in order."""
-        self._entered: list[Token[Host | None]] = []
 
     def __enter__(self) -> Self:
-        self._entered.append(HOST.set(self))
+        _ENTERED.set((*_ENTERED.get(), HOST.set(self)))
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        HOST.reset(self._entered.pop())
+        entered = _ENTERED.get()
+        HOST.reset(entered[-1])
+        _ENTERED.set(entered[:-1])
 
     @property
     def is_full(self) -> bool:
@@ -56,3 +57,5 @@ class Host:
 
 HOST: Final[ContextVar[Host | None]] = ContextVar("replog-virtual-host", default=None)
 """The host whose code runs now; None outside of all hosts."""
+_ENTERED: Final[ContextVar[tuple[Token[Host | None], ...]]] = ContextVar("replog-entered-hosts", default=())
+"""The open `with` blocks. Each task has its own, because those of several tasks may overlap."""

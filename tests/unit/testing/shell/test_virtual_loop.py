@@ -11,6 +11,7 @@ import threading
 import pytest
 
 from replog.testing.shell import Deadlock, LeftBehind, Livelock, TimeOver, VirtualLoop, network, run
+from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
 
 
@@ -247,3 +248,18 @@ def test_code_that_takes_long_holds_up_its_own_host_and_nobody_else() -> None:
     assert seconds == 4
     assert [at for name, at in ticks if name == "other"] == [1, 2, 3]
     assert [at for name, at in ticks if name == "slow"] == [1, 5.5, 6.5]
+
+
+def test_tasks_may_overlap_in_the_same_host() -> None:
+    async def visit(seconds: float) -> None:
+        with network().host("outer") as outer:
+            with network().host("n1") as inner:
+                await asyncio.sleep(seconds)
+                assert HOST.get() is inner
+            assert HOST.get() is outer
+        assert HOST.get() is None
+
+    async def main() -> None:
+        await asyncio.gather(visit(1), visit(2))
+
+    run(main())
