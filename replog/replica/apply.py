@@ -8,7 +8,9 @@ out. A possible duplicate is checked individually (`replog.replica.sessions`).
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 from typing import Final
 
 from replog.cluster_version import VERSION_6
@@ -60,6 +62,7 @@ _COMMAND: Final = int(EntryKind.COMMAND)
 _FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
 COMMAND_KINDS: Final = frozenset((_COMMAND, _FORMAT_1_COMMAND))
 _find_internal: Final = re.compile(b"[^%b]" % re.escape(bytes(sorted(COMMAND_KINDS)))).search
+_FIRST_INDEX: Final = itemgetter(0)
 _TURN_BYTES_MAX: Final = 4 * 1024 * 1024
 _TURN_ENTRIES_MAX: Final = 16_384
 """The limits per turn, which keep heartbeats on time."""
@@ -268,20 +271,12 @@ class Applier:
 def _spans(frames: EntryFrames, begin: Index) -> Iterator[tuple[Index, Term, Sequence[Origin]]]:
     """Cut the entries from `begin` on where the term or time changes. Each part has its end."""
     terms, origins = frames.terms, frames.origins
-    at_term = 0
-    start = 0
-    for position, origin in enumerate(origins):
-        following = origins[position + 1] if position + 1 < len(origins) else None
-        last = following.first_index - 1 if following is not None else frames.last_index
-        if following is not None and following.time == origin.time:
-            continue
-        first, group = origins[start].first_index, origins[start : position + 1]
-        start = position + 1
-        while first <= last:
-            while at_term + 1 < len(terms) and terms[at_term + 1][0] <= first:
-                at_term += 1
-            term_ends = terms[at_term + 1][0] - 1 if at_term + 1 < len(terms) else last
-            end = min(last, term_ends)
-            if end >= begin:
-                yield end, terms[at_term][1], group
-            first = end + 1
+    while begin <= frames.last_index:
+        next_term = bisect_right(terms, begin, key=_FIRST_INDEX)
+        start = end = bisect_right(origins, begin, key=_FIRST_INDEX) - 1
+        while end < len(origins) and origins[end].time == origins[start].time:
+            end += 1
+        begin = origins[end].first_index if end < len(origins) else frames.last_index + 1
+        if next_term < len(terms):
+            begin = min(begin, terms[next_term][0])
+        yield begin - 1, terms[next_term - 1][1], origins[start:end]
