@@ -179,6 +179,7 @@ class Database:
         """From cluster version 8 on, it is up to date during a command's statement."""
         self._is_schema_changed = False
         """In this batch, so that a rollback outdates the catalog."""
+        self._limits_recursion = False
         self._may_recurse = False
         """Whether the current statement may need a trial."""
         self._is_recursive = False
@@ -435,8 +436,8 @@ class Database:
         self._may_recurse = False
         if self._cluster_version >= VERSION_8 and self._mode == "command":
             catalog = self._catalog = self._catalog or self._internally(Catalog)
-            # A pragma takes effect when it is compiled.
-            self._may_recurse = (statement.may_recurse or catalog.may_recurse) and not statement.is_pragma
+            if self._limits_recursion and not statement.is_pragma:  # that takes effect when it is compiled
+                self._may_recurse = statement.may_recurse or catalog.may_recurse
         if self._pragma is not None and has_keyword(sql, r"\w"):
             self._pragma = None
         if statement.write == "INSERT" and (statement.is_upsert or self._probe.may_lack_rowids):

@@ -40,12 +40,15 @@ _VACUUMS_MAX: Final = 32
 class DatabaseFile:
     """All methods raise `LocalFailure`, after which the open transaction may be gone."""
 
-    def __init__(self, directory: str, schema: str, is_cancelled: Callable[[], bool]) -> None:
+    def __init__(
+        self, directory: str, schema: str, is_cancelled: Callable[[], bool], *, limits_recursion: bool = False
+    ) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
         self.pages = Pages()
         """As last measured. Any thread may read it."""
         self._schema = schema
+        self._limits_recursion = limits_recursion
         self._is_cancelled = is_cancelled
         self._connection: sqlite3.Connection | None = None
         self._has_batch = False
@@ -107,6 +110,7 @@ class DatabaseFile:
         )
         self._cursor = connection.cursor()
         self._database = Database(connection, str(self.path), self._is_cancelled)
+        self._database._limits_recursion = self._limits_recursion
         if not self.path.stat().st_size:  # it cannot be turned on later
             self._run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):

@@ -63,6 +63,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     """A query that runs longer fails, because commands wait for it."""
     query_bytes_max: ClassVar[float] = 1 << 30
     """A statement of a query fails if its rows take about this much memory."""
+    limits_recursion: ClassVar[bool] = False
+    """A command fails if it recurses for long over large values. All nodes must agree on it."""
 
     _queries_on_loop = False
     _cluster_version = VERSION_2
@@ -261,7 +263,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._batch = self._failure = self.__stall = None
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
-        self._file = DatabaseFile(directory, self.schema, self._is_cancelled)
+        self._file = DatabaseFile(directory, self.schema, self._is_cancelled, limits_recursion=self.limits_recursion)
         self.__open_transaction = Transaction(self._file, self._execute)
         return self._submit(self._file.open).result()
 

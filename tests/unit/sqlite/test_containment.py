@@ -32,6 +32,7 @@ class Sql(SQLiteStateMachine):
     schema = "CREATE TABLE t (x UNIQUE)"
     query_seconds_max = 300
     query_bytes_max = 1 << 20
+    limits_recursion = True
     calls = 0
 
     def execute(self, db, entry):

@@ -256,3 +256,13 @@ def test_the_longest_accepted_recursion_does_not_depend_on_a_nodes_history(tmp_p
 
     (count,) = {longest(base, warm_up) for warm_up, base in enumerate(BASES)}
     assert 20 < count < 200
+
+
+def test_a_program_that_has_not_asked_for_the_limit_keeps_its_result(machine, tmp_path, monkeypatch):
+    finite = f"CREATE TABLE sizes AS {numbers(500)} SELECT sum(length(hex(zeroblob(20000 + n)))) FROM r"
+    with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
+        run(machine, finite)
+
+    monkeypatch.delattr(type(machine), "limits_recursion")
+    with opened(tmp_path / "default", VERSION_8) as default:
+        assert run(default, finite) == b"ok"
