@@ -208,18 +208,25 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return futures
 
     def _read(self, request: bytes) -> bytes:
-        return self.__open_transaction.read(partial(self.__read_in_time, request))
+        def work(db: Database) -> bytes:
+            return _as_bytes("read", self.read(db, request))
 
-    def __read_in_time(self, request: bytes) -> bytes:
-        self._deadline = clock.monotonic() + self.query_seconds_max
+        return self._replog_contain(partial(self._replog_read, work, self.query_seconds_max))
+
+    def _replog_contain(self, work: Callable[[], _T]) -> _T:
+        """Run `work`, which keeps no change. If it aborts the open transaction, that is redone."""
+        return self.__open_transaction.read(work)
+
+    def _replog_read(self, work: Callable[[Database], _T], seconds: float) -> _T:
+        self._deadline = clock.monotonic() + seconds
         self._file._database._query_bytes_max = self.query_bytes_max
         try:
-            return self._file.call("query", lambda db: _as_bytes("read", self.read(db, request)))
+            return self._file.call("query", work)
         except LocalFailure:
             raise
         except BaseException as error:
             if clock.monotonic() > self._deadline:
-                raise _timeout(self.query_seconds_max) from error
+                raise _timeout(seconds) from error
             if isinstance(error, StopIteration) or not isinstance(error, Exception):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
@@ -228,7 +235,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
-                self._file.end_interrupt(_timeout(self.query_seconds_max))
+                self._file.end_interrupt(_timeout(seconds))
 
     def _run_background_step(self) -> None:
         """End an overdue query whose steps are so slow that SQLite rarely polls the deadline."""
