@@ -21,6 +21,7 @@ nav:
       - Replicated objects: embedding.md
       - Evolving objects: evolution.md
       - State machines: state-machines.md
+      - SQL service: sql.md
       - SQLite and state on disk: state-on-disk.md
       - Key-value client: key-value.md
       - Key-value store and etcd API: etcd.md
@@ -63,6 +64,7 @@ nav:
           - replog.tracing: reference/api/replog.tracing.md
           - replog.testing: reference/api/replog.testing.md
           - replog.sqlite: reference/api/replog.sqlite.md
+          - replog.sqlite.dbapi: reference/api/replog.sqlite.dbapi.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md
       - Glossary: glossary.md

@@ -20,6 +20,7 @@ SAYS = {
     "grpc_only.py": ["the leader is n1", "b'hello'"],
     "hello_log.py": ["three -> line 3", "after a restart: one, two, three"],
     "sqlite_bank.py": ["after a restart, ann has 70"],
+    "sqlalchemy_bank.py": ["ann has 70", "bob has 30"],
     "three_nodes.py": ["over 'first'", "read: 'second'"],
 }
 SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.py"}

@@ -51,6 +51,7 @@ PACKAGES: Final = (
     "replog.tracing",
     "replog.testing",
     "replog.sqlite",
+    "replog.sqlite.dbapi",
     "replog.wal",
     "replog.raft",
 )

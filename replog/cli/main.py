@@ -34,6 +34,7 @@ MODULES: Final = (
     "replog.cli.config",
     "replog.cli.cert",
     "replog.cli.kv",
+    "replog.cli.sql",
     "replog.cli.etcd",
     "replog.cli.cluster.commands",
     "replog.cli.backup",

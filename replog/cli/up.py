@@ -32,11 +32,11 @@ from replog.kv.store import KeyValueStore
 from replog.restore import RestorePlan
 from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
-from replog.server.config_file import known_variables
+from replog.server.config_file import known_variables, load
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
 from replog.server.process import loop_factory
-from replog.server.state_machine import MACHINE_HELP, check_machine, make_machine
+from replog.server.state_machine import MACHINE_HELP, SQL, check_machine, make_machine
 from replog.system import platform
 from replog.system.directories import relative_path
 from replog.system.ownership import keeping_owner
@@ -258,8 +258,12 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
     processes = f"{len(running)} nodes run as processes" if len(running) > 1 else "1 node runs as a process"
     say(f"{processes}, with logs and data under {cluster.directory}")
     program = _program()
-    say(f"  {program} kv put greeting hello{where}")
-    say(f"  {program} kv get greeting{where}")
+    if load(first.config_path, {}).process.app == SQL:
+        say(f"  {program} sql{where}")
+        say(f"  in SQLAlchemy: sqlite+replog://?endpoints={','.join(cluster.addresses)}")
+    else:
+        say(f"  {program} kv put greeting hello{where}")
+        say(f"  {program} kv get greeting{where}")
     say(f"  {program} status{where}")
     say(f"  in a browser: http://{first.address}/")
     if (tls := cluster.certificate_files) is not None:

@@ -30,7 +30,7 @@ from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM, private
 from replog.security.discovery import CLUSTER_FILE
 from replog.server.config_file import load, render
-from replog.server.state_machine import KEY_VALUE
+from replog.server.state_machine import KEY_VALUE, SQL
 from replog.system import platform
 from replog.system.ownership import inherit
 from replog.types import NodeId
@@ -153,6 +153,8 @@ def change_app(local: LocalNode, app: str) -> None:
     old = load(local.config_path, {}).process.app
     if old == KEY_VALUE:
         raise ConfigError("MACHINE", app, f"kv, as {local.data_dir} holds a key-value store; or another --dir")
+    if old != app and SQL in (old, app):
+        raise ConfigError("MACHINE", app, f"{old}, whose data {local.data_dir} holds; or another --dir")
     if old != app:
         line = render({"process": {"app": app}}).splitlines()[1]
         text = Path(local.config_path).read_text(encoding="utf-8")

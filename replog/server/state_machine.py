@@ -1,6 +1,6 @@
 """The state machine that a configuration names: the key-value store, or code of the user.
 
-A name is `kv`, or a comma-separated list of `[name=]module:attribute[types]`::
+A name is `kv`, `sql`, or a comma-separated list of `[name=]module:attribute[types]`::
 
     shop:Orders
     shop:make_objects
@@ -30,12 +30,14 @@ if TYPE_CHECKING:
     from replog.objects.machine import Objects
 
 KEY_VALUE: Final = "kv"
+SQL: Final = "sql"
 MACHINE_HELP: Final = (
-    "module:attribute of a state machine, a replicated class or object, or a function that returns objects. Repeat"
+    "sql for the SQL service, or"
+    " module:attribute of a state machine, a replicated class or object, or a function that returns objects. Repeat"
     " it for several objects, with names and types as in 'mails=replog.objects:Queue[str]'. The current directory"
     " is on the import path."
 )
-_ALLOWED: Final = "module:Class of your state machine, or kv"
+_ALLOWED: Final = "module:Class of your state machine, or kv or sql"
 _PART: Final = re.compile(r"(?:(?P<name>\w+)\s*=\s*)?(?P<module>[\w.]+):(?P<path>[\w.]+)(?:\[(?P<types>.+)\])?")
 
 
@@ -45,7 +47,7 @@ class _Unusable(Exception):
 
 def check_machine(field: str, name: str) -> None:
     """Raise `ConfigError` unless `name` may name a state machine; nothing is imported."""
-    if name != KEY_VALUE and name not in old_settings.APPS and not _parts(name):
+    if name not in (KEY_VALUE, SQL) and name not in old_settings.APPS and not _parts(name):
         raise ConfigError(field, name, _ALLOWED)
 
 
@@ -82,6 +84,10 @@ def load_application(name: str) -> StateMachine | Objects:
     check_machine("state machine", name)
     if name == KEY_VALUE:
         return KeyValueStore()
+    if name == SQL:
+        from replog.sqlite import SQLService
+
+        return SQLService()
     if os.getcwd() not in sys.path and "" not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:

@@ -629,7 +629,8 @@ class Database:
     def _blob_size(self, arguments: Sequence[object]) -> int:
         size: int = self._plain.execute("SELECT max(1, ifnull(CAST(? AS INTEGER), 1))", arguments).fetchone()[0]
         self._budget.steps += min(size, _BLOB_BYTES_MAX) // BYTES_PER_STEP
-        if size > _BLOB_BYTES_MAX or self._budget.must_stop:
+        is_too_long = self._mode == "query" and size > self._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
+        if size > _BLOB_BYTES_MAX or is_too_long or self._budget.must_stop:
             raise OverflowError  # SQLite reports "string or blob too big"
         return size
 

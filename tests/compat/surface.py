@@ -47,6 +47,7 @@ PUBLIC_PACKAGES = (
     "raft",
     "restore",
     "sqlite",
+    "sqlite.dbapi",
     "testing",
     "wal",
 )

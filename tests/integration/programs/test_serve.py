@@ -86,7 +86,7 @@ def test_a_node_without_a_cluster_says_what_it_waits_for(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("machine", "says"),
     [
-        ("nonsense", "replog: MACHINE: found 'nonsense', allowed: module:Class of your state machine, or kv"),
+        ("nonsense", "replog: MACHINE: found 'nonsense', allowed: module:Class of your state machine, or kv or sql"),
         (
             "nowhere_of_test:Tally",
             "replog: state machine: found 'nowhere_of_test:Tally', allowed: a module that is installed, or is in ",

@@ -66,7 +66,10 @@ def test_a_container_needs_the_environment_alone() -> None:
             "cluster.initial_members.n1: found 'nowhere', allowed: host:port",
         ),
         ("[cluster.initial_members]\nn1 = 7", "initial_members.n1: found 7, allowed: a string host:port"),
-        ("[process]\napp = 'sql'", "process.app: found 'sql', allowed: module:Class of your state machine, or kv"),
+        (
+            "[process]\napp = 'nosql'",
+            "process.app: found 'nosql', allowed: module:Class of your state machine, or kv or sql",
+        ),
         ("[etcd]\nlease_reads = 2", "etcd.lease_reads: found 2, allowed: true or false"),
         ("[etcd]\nquota_bytes = 0", "etcd.quota_bytes: found 0, allowed: a whole number from 1 to"),
         ("cluster = 3", "cluster: found 3, allowed: a table [cluster]"),

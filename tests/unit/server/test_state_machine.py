@@ -90,8 +90,8 @@ def test_renames_and_removals_survive_the_combination_of_parts() -> None:
 @pytest.mark.parametrize(
     ("name", "says"),
     [
-        ("sql", "allowed: module:Class of your state machine, or kv"),
-        ("shop_of_test.py:Orders!", "allowed: module:Class of your state machine, or kv"),
+        ("nosql", "allowed: module:Class of your state machine, or kv or sql"),
+        ("shop_of_test.py:Orders!", "allowed: module:Class of your state machine, or kv or sql"),
         ("nowhere_of_test:Orders", "allowed: a module that is installed, or is in "),
         (
             "lacks_of_test:Orders",
@@ -106,7 +106,7 @@ def test_renames_and_removals_survive_the_combination_of_parts() -> None:
         ("shop_of_test:Queue[Nothing]", "allowed: a generic class with its types, as in Queue[str] (unknown type"),
         ("shop_of_test:Queue[print(1)]", "allowed: a generic class with its types, as in Queue[str] (unknown type"),
         ("shop_of_test:Counter[int]", "allowed: a generic class with its types"),
-        ("shop_of_test:Mails,", "allowed: module:Class of your state machine, or kv"),
+        ("shop_of_test:Mails,", "allowed: module:Class of your state machine, or kv or sql"),
         ("shop_of_test:Orders,shop_of_test:Mails", "allowed: Orders alone and without a name"),
         ("all=shop_of_test:objects", "allowed: a single object after all="),
         ("shop_of_test:Mails,shop_of_test:Mails", "allowed: a class that can be replicated (there are two objects"),

@@ -1,0 +1,144 @@
+"""The SQL service on three local nodes, beside a local `sqlite3` and the key-value store.
+
+Run `python -m cluster.bench.sql`. The default import needs about 15 GiB of free space.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sqlite3
+import tempfile
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from cluster.bench.processes import cpu_seconds, rss_bytes
+from replog.kv import KeyValueClient
+from replog.server.local import LocalCluster
+from replog.sqlite import dbapi
+from replog.sqlite.transfer import import_file
+
+_TABLE: Final = "CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)"
+_INSERT: Final = "INSERT INTO t (value) VALUES (?)"
+_VALUE: Final = bytes(100)
+_IN_FLIGHT: Final = (1, 64)
+
+
+@asynccontextmanager
+async def _cluster(directory: Path, app: str) -> AsyncIterator[LocalCluster]:
+    with LocalCluster.create(str(directory / app), process={"app": app}) as cluster:
+        cluster.start_all()
+        await cluster.wait_serving()
+        await cluster.wait_leader()
+        await cluster.disconnect()
+        yield cluster
+
+
+class _Meter:
+    def __init__(self, cluster: LocalCluster | None = None) -> None:
+        self.pids = [cluster.process(name).pid for name in cluster.nodes] if cluster else []
+        self._began = self._clocks()
+
+    def _clocks(self) -> tuple[float, float, float]:
+        return time.monotonic(), time.process_time(), sum(map(cpu_seconds, self.pids))
+
+    def report(self, name: str, count: int) -> None:
+        wall, client, nodes = ((now - then) / count for now, then in zip(self._clocks(), self._began, strict=True))
+        print(f"{name:42}{1 / wall:10,.0f}/s   CPU each: client {client * 1e6:,.0f} us, nodes {nodes * 1e6:,.0f} us")
+
+
+def _in_threads(calls: Sequence[Callable[[], object]], seconds: float) -> int:
+    end = time.monotonic() + seconds
+
+    def repeat(call: Callable[[], object]) -> int:
+        count = 0
+        while not count or time.monotonic() < end:
+            call()
+            count += 1
+        return count
+
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return sum(pool.map(repeat, calls))
+
+
+def _local(directory: Path, seconds: float) -> None:
+    with closing(sqlite3.connect(directory / "local.db", isolation_level=None, check_same_thread=False)) as db:
+        db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {_TABLE}")
+        _Meter().report("sqlite3 inserts, 1 in flight", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
+
+
+async def _puts(cluster: LocalCluster, seconds: float) -> None:
+    async def repeat(end: float) -> int:
+        count = 0
+        while not count or time.monotonic() < end:
+            await client.put(os.urandom(8), _VALUE)
+            count += 1
+        return count
+
+    async with KeyValueClient(cluster.client()) as client:
+        await repeat(0)
+        for tasks in _IN_FLIGHT:
+            meter = _Meter(cluster)
+            counts = await asyncio.gather(*(repeat(time.monotonic() + seconds) for _ in range(tasks)))
+            meter.report(f"key-value puts, {tasks} in flight", sum(counts))
+
+
+def _inserts(cluster: LocalCluster, seconds: float) -> None:
+    connect = partial(dbapi.connect, cluster.addresses, tls="")
+    connect().executescript(_TABLE)
+    for threads in _IN_FLIGHT:
+        calls = [partial(connect(isolation_level=None).execute, _INSERT, [_VALUE]) for _ in range(threads)]
+        _Meter(cluster).report(f"SQL inserts, {threads} in flight", _in_threads(calls, seconds))
+    with closing(connect()) as db:
+
+        def transaction(size: int) -> None:
+            with db:
+                for _ in range(size):
+                    db.execute(_INSERT, [_VALUE])
+
+        for size in (1, 100, 1000, 10_000):
+            name = f"SQL inserts in transactions of {size:,}"
+            _Meter(cluster).report(name, size * _in_threads([partial(transaction, size)], seconds))
+
+
+async def _import(cluster: LocalCluster, path: Path, mib: int) -> None:
+    with closing(sqlite3.connect(path)) as source, source:
+        source.execute("CREATE TABLE imported (id INTEGER PRIMARY KEY, value BLOB)")
+        source.executemany("INSERT INTO imported VALUES (?, randomblob(1000))", zip(range(mib * 1024)))
+    meter = _Meter(cluster)
+    before = {pid: rss_bytes(pid) for pid in meter.pids}
+    with closing(dbapi.connect(cluster.addresses, tls="")) as db:
+        assert import_file(db, path) == mib * 1024
+        meter.report(f"MiB of an import of {mib:,} MiB", mib)
+    for name in cluster.nodes:
+        async with cluster.client_of(name) as client:
+            await client.read_barrier(timeout=600)
+    print("peak memory added per node, MiB:", *((rss_bytes(pid, "VmHWM") - rss) >> 20 for pid, rss in before.items()))
+
+
+async def measure(directory: Path, seconds: float, import_mib: int) -> None:
+    if seconds:
+        _local(directory, seconds)
+        async with _cluster(directory, "kv") as cluster:
+            await _puts(cluster, seconds)
+    async with _cluster(directory, "sql") as cluster:
+        if seconds:
+            _inserts(cluster, seconds)
+        if import_mib:
+            await _import(cluster, directory / "source.db", import_mib)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=float, default=4, help="of each rate; 0 skips them")
+    parser.add_argument("--import-mib", type=int, default=1024, help="0 skips the import")
+    parser.add_argument("--dir", help="for the data; default: the temporary directory")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory(dir=arguments.dir) as temporary:
+        asyncio.run(measure(Path(temporary), arguments.seconds, arguments.import_mib))

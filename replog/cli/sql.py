@@ -1,0 +1,184 @@
+"""`replog sql`: statements, scripts, a shell, import and export for the SQL service."""
+
+from __future__ import annotations
+
+import csv
+import io
+import math
+import os
+import sqlite3
+import sys
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, cast
+
+import typer
+
+from replog.cli import values
+from replog.cli.exit_codes import NegativeAnswer
+from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
+from replog.cli.output import JSON_OPTION, Form, emit, say, write_data
+from replog.errors import ConfigError
+from replog.security.discovery import DIRECTORY_DEFAULT
+from replog.text.escaping import escape
+
+if TYPE_CHECKING:
+    from replog.sqlite.dbapi import Connection, Cursor
+
+_Printer = Callable[[list[str], "Cursor"], None]
+_OBJECTS: Final = "FROM sqlite_master WHERE name NOT GLOB 'sqlite_*' AND name NOT GLOB '_replog_*'"
+_SHORTCUTS: Final = {
+    ".tables": f"SELECT name {_OBJECTS} AND type IN ('table', 'view') ORDER BY name",
+    ".schema": f"SELECT sql || ';' {_OBJECTS}",
+}
+_SHELL_HELP: Final = "End each statement with a semicolon. Other commands: .tables, .schema, .quit"
+_MEASURED_ROWS: Final = 1000
+_COLUMN_WIDTH_MAX: Final = 60
+"""Longer values are printed in full, but do not widen their column."""
+
+
+def register(root: typer.Typer) -> None:
+    """Add `sql` to the command line."""
+    root.command(short_help="Run SQL on the SQL service, or import or export a database.")(sql)
+
+
+def sql(
+    statements: Annotated[str | None, typer.Argument(help="SQL, separated by semicolons.", show_default=False)] = None,
+    script: Annotated[
+        str | None, typer.Option("--file", "-f", parser=values.path, help="Run the statements in this file.")
+    ] = None,
+    source: Annotated[
+        str | None, typer.Option("--import", parser=values.path, help="Atomically add this SQLite database or dump.")
+    ] = None,
+    target: Annotated[
+        str | None, typer.Option("--export", parser=values.path, help="Write the database to this new SQLite file.")
+    ] = None,
+    as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV with a header.")] = False,
+    as_json: bool = JSON_OPTION,
+    endpoints: Endpoints = None,
+    directory: Directory = DIRECTORY_DEFAULT,
+    certificates: ClientCertificates = None,
+    timeout: Timeout = 30.0,
+) -> None:
+    """Run SQL on a cluster that hosts the SQL service (`replog up sql`).
+
+    Without STATEMENTS or a file it reads standard input, or opens a shell on a terminal. Outside of
+    BEGIN, each statement commits by itself. A script stops at its first error.
+    """
+    from replog.sqlite import dbapi, transfer
+
+    if sum(each is not None for each in (statements, script, source, target)) > 1:
+        raise typer.BadParameter("give only one of STATEMENTS, --file, --import and --export")
+    if as_csv and as_json:
+        raise typer.BadParameter("--csv and --json are mutually exclusive")
+    if target is not None and (os.path.lexists(target) or not Path(target).parent.is_dir()):
+        raise ConfigError("--export", target, "a new file in an existing directory")
+    printer = _print_csv if as_csv else _print_json if as_json else _print_table
+    addresses, cluster_id, tls = find_cluster(endpoints, directory, certificates)
+    try:
+        connection = dbapi.connect(addresses, timeout=timeout, isolation_level=None, cluster_id=cluster_id, tls=tls)
+        with closing(connection):
+            if source is not None:
+                say(f"imported {transfer.import_file(connection, Path(source)):,} rows from {source}")
+            elif target is not None:
+                transfer.export_file(connection, Path(target))
+                say(f"exported the database to {target}")
+            elif statements is not None:
+                _run(connection, [statements], printer)
+            elif script is None and sys.stdin.isatty():
+                _shell(connection, printer)
+            else:
+                with (
+                    sys.stdin.buffer if script is None or script == "-" else open(script, "rb") as file,
+                    transfer.text_of(cast("io.BufferedReader", file)) as lines,
+                ):
+                    _run(connection, lines, printer)
+            if connection.in_transaction:
+                raise NegativeAnswer("the last transaction has no COMMIT, and was rolled back")
+    except (sqlite3.Error, UnicodeError) as error:
+        cause = f"the input is not SQL in UTF-8 ({error})" if isinstance(error, UnicodeError) else str(error)
+        is_refused = source is not None and not isinstance(error, dbapi.CommitUnknown)
+        raise NegativeAnswer(f"cannot import {source}: {cause}; nothing was changed" if is_refused else cause) from None
+
+
+def _run(connection: Connection, lines: Iterable[str], printer: _Printer) -> None:
+    from replog.sqlite.transfer import statements_in
+
+    for statement in statements_in(lines):
+        try:
+            cursor = connection.execute(statement)
+        except sqlite3.Error as error:
+            raise type(error)(f"{error}, in: {' '.join(statement[:1000].split())[:80]}") from None
+        if cursor.description:
+            printer([column[0] for column in cursor.description], cursor)
+            sys.stdout.flush()
+
+
+def _shell(connection: Connection, printer: _Printer) -> None:
+    with suppress(ImportError):
+        import readline  # noqa: F401 - gives `input` editing and a history
+    say(_SHELL_HELP)
+    pending = ""
+    while True:
+        try:
+            pending += input("...> " if pending else "sql*> " if connection.in_transaction else "sql> ") + "\n"
+            command = pending.strip().rstrip(";")
+            if command in (".quit", ".exit"):
+                return
+            if command in _SHORTCUTS:
+                for (text,) in connection.execute(_SHORTCUTS[command]):
+                    write_data(text.encode())
+                sys.stdout.flush()
+            elif command.startswith("."):
+                say(_SHELL_HELP)
+            elif command and not sqlite3.complete_statement(pending):
+                continue
+            else:
+                _run(connection, [pending], printer)
+        except EOFError:
+            return
+        except KeyboardInterrupt:
+            say("")
+        except (sqlite3.Error, ValueError) as error:
+            say(f"error: {error}", stderr=True)
+        pending = ""
+
+
+def _plain(value: object) -> object:
+    """A blob becomes its SQL literal, and infinity, which JSON lacks, becomes text."""
+    if isinstance(value, bytes):
+        return f"x'{value.hex()}'"
+    return str(value) if value in (math.inf, -math.inf) else value
+
+
+def _print_table(names: list[str], cursor: Cursor) -> None:
+    from rich.cells import cell_len
+
+    def cells(row: Iterable[object]) -> list[str]:
+        return ["NULL" if value is None else escape(str(_plain(value))) for value in row]
+
+    header, *first = map(cells, [names, *cursor.fetchmany(_MEASURED_ROWS)])
+    widths = [min(max(map(cell_len, column)), _COLUMN_WIDTH_MAX) for column in zip(header, *first, strict=True)]
+    for *row, last in chain([header, ["-" * width for width in widths]], first, map(cells, cursor)):
+        say(
+            "  ".join(
+                [*(cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=False)), last]
+            )
+        )
+
+
+def _print_csv(names: list[str], cursor: Cursor) -> None:
+    for row in chain([names], cursor):
+        csv.writer(line := io.StringIO()).writerow(map(_plain, row))
+        write_data(line.getvalue().removesuffix("\r\n").encode())
+
+
+def _print_json(names: list[str], cursor: Cursor) -> None:
+    keys: list[str] = []
+    for name in names:  # a join may repeat a name
+        while name in keys:
+            name += "_"
+        keys.append(name)
+    emit(Form.JSON, (dict(zip(keys, map(_plain, row), strict=True)) for row in cursor))

@@ -1,0 +1,192 @@
+"""One connection's requests to the service: waits for the lock, uploads, and pages of results."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sqlite3
+import time
+from collections.abc import Callable, Generator, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Any, Final, TypeVar
+
+from replog import errors
+from replog.blocking.client import ReplogClient
+from replog.blocking.node import Node
+from replog.client.requests import Consistency
+from replog.sqlite import protocol
+from replog.sqlite.protocol import PART_BYTES, Reply, Statement, Status, encode, error_of
+
+_T = TypeVar("_T")
+_CLEANUP_SECONDS: Final = 1.0
+_SECONDS_PER_PART: Final = 2.0
+"""Added to the timeout of a write for each of its parts."""
+_NOT_SQL: Final = "the cluster does not seem to run the SQL service (replog up sql)"
+
+
+class CommitUnknown(sqlite3.DatabaseError):
+    """No response came in time, so the transaction may or may not have been committed.
+
+    It is applied at most once. Read the database to find out.
+    """
+
+
+def statement_of(sql: str, bindings: list[protocol.Bindings], *, keys_off: bool = False) -> Statement:
+    return Statement(sql, bindings, time.time_ns() // 1_000_000, os.urandom(16), keys_off)
+
+
+def in_parts(items: Iterable[_T]) -> Iterator[list[_T]]:
+    """At least one list. Only a single item exceeds `PART_BYTES`."""
+    part: list[_T] = []
+    size = 0
+    for item in items:
+        added = len(encode(item))
+        if part and size + added > PART_BYTES:
+            yield part
+            part, size = [], 0
+        part.append(item)
+        size += added
+    yield part
+
+
+def _translated(error: Exception, *, may_commit: bool = False) -> sqlite3.Error:
+    kind, detail = getattr(error, "kind", type(error).__name__), getattr(error, "detail", str(error))
+    if kind == protocol.SQLFailed.__name__:
+        return error_of(detail)
+    if may_commit and isinstance(error, errors.OutcomeUnknown | errors.SessionExpired | errors.NodeStopped):
+        return CommitUnknown(f"the transaction may have been committed: {error}")
+    if isinstance(error, errors.ProposalTooLarge):
+        return sqlite3.DataError(f"a statement or row is too large: {error}")
+    return sqlite3.OperationalError(str(error))
+
+
+def _call(request: Callable[[], bytes]) -> Reply:
+    if asyncio._get_running_loop() is None:
+        data = request()
+    else:  # the client refuses to block a loop, but programs and notebooks use `sqlite3` there
+        with ThreadPoolExecutor(1) as thread:
+            data = thread.submit(request).result()
+    try:
+        return protocol.REPLIES.decode(data)
+    except ValueError:
+        raise sqlite3.InterfaceError(_NOT_SQL) from None
+
+
+class Channel:
+    """All methods raise only `sqlite3.Error`."""
+
+    def __init__(self, client: ReplogClient | Node, timeout: float) -> None:
+        self._client, self._timeout = client, timeout
+        self._secret = os.urandom(16)
+        self._name = protocol.public_name(self._secret)
+        self.serial = count(1).__next__
+        self._abandoned: list[bytes] = []
+        """Spools to delete later, because the garbage collector must not block."""
+
+    def greet(self) -> None:
+        """Another state machine must never get a command of this one."""
+        try:
+            self._query(protocol.Unlock(0), "linearizable", self._timeout)
+        except sqlite3.Error as error:
+            if isinstance(error.__cause__, errors.QueryFailed):
+                raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from error.__cause__
+            raise
+
+    def _query(self, query: protocol.Query, consistency: Consistency, timeout: float) -> Reply:
+        request = protocol.pack(self._secret, query)
+        # The client batches queries that have equal timeouts, and a batch waits for its slowest.
+        timeout += int.from_bytes(self._name[:4]) * 1e-12
+        try:
+            return _call(partial(self._client.query, request, consistency, timeout=timeout))
+        except (errors.ReplogError, protocol.SQLFailed, OSError) as error:
+            raise _translated(error) from error
+
+    def _propose(self, command: protocol.Command, seconds: float = 0) -> Reply:
+        payload = protocol.pack(self._name, command)
+        try:
+            return _call(partial(self._client.propose, payload, timeout=self._timeout + seconds))
+        except errors.ReplogError as error:
+            raise _translated(error, may_commit=isinstance(command, protocol.Write)) from error
+
+    def deadline(self) -> float:
+        return time.monotonic() + self._timeout
+
+    def check(self, deadline: float) -> None:
+        if time.monotonic() > deadline:
+            self.unlock()
+            raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY database is locked")
+
+    def query(self, query: protocol.Query, consistency: Consistency = "linearizable") -> Reply:
+        """Wait for the lock until the timeout, and for a statement as long as it runs."""
+        self.delete_spools()
+        deadline = self.deadline()
+        while True:
+            reply = self._query(query, consistency, self._timeout)
+            if reply.status in (Status.LOCKED, Status.UNKNOWN_WRITER):
+                self.check(deadline)
+            elif reply.status is not Status.RUNNING:
+                return reply
+            if reply.status is Status.UNKNOWN_WRITER:
+                self._propose(protocol.Hello())
+                consistency = "linearizable"
+
+    def _command(self, command: protocol.Command, seconds: float = 0) -> Reply:
+        deadline = self.deadline()
+        while (reply := self._propose(command, seconds)).status is Status.LOCKED:
+            self.check(deadline)
+            self.query(protocol.Share(self.serial()))
+        return reply
+
+    def write(
+        self,
+        statements: Iterable[Statement],
+        version: str = "",
+        seconds: float = 0,
+        sequences: dict[str, int] | None = None,
+    ) -> Reply:
+        """Commit any number of statements atomically. `seconds` extends the timeout."""
+        parts = in_parts(statements)
+        write, reply = protocol.Write(next(parts), version, sequences=sequences or {}), None
+        try:
+            for part in parts:
+                write.upload = write.upload or os.urandom(16)
+                self._command(protocol.Stage(write.upload, write.statements))
+                write.statements, write.parts = part, write.parts + 1
+            reply = self._command(write, seconds + _SECONDS_PER_PART * write.parts)
+            return reply
+        finally:
+            if write.upload and (reply is None or reply.status is not Status.DONE):
+                with suppress(sqlite3.Error):  # it also expires
+                    self._command(protocol.Discard(write.upload))
+
+    def rows(self, reply: Reply) -> Generator[tuple[Any, ...], None, None]:
+        """All rows of a result. Closing the generator frees them on the node."""
+
+        def pages(page: Reply) -> Generator[tuple[Any, ...], None, None]:
+            more = page.more
+            try:
+                yield ()
+                yield from page.rows
+                while page.more:
+                    page = self.query(protocol.Fetch(self.serial(), *page.more), "stale")
+                    yield from page.rows
+            finally:
+                self._abandoned += more[:1] if more else ()
+            self.delete_spools()
+
+        next(rows := pages(reply))  # enters the `try`
+        return rows
+
+    def delete_spools(self) -> None:
+        while self._abandoned:
+            self._clean_up(protocol.Fetch(self.serial(), self._abandoned.pop(), None))
+
+    def unlock(self) -> None:
+        self._clean_up(protocol.Unlock(0))
+
+    def _clean_up(self, query: protocol.Query) -> None:
+        with suppress(sqlite3.Error):  # locks and spools also expire
+            self._query(query, "stale", _CLEANUP_SECONDS)

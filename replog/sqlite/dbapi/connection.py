@@ -1,0 +1,341 @@
+"""`connect`, `Connection` and `Cursor`."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from functools import lru_cache
+from itertools import chain, islice
+from typing import Any, Final, Self
+
+from replog.blocking.client import ReplogClient
+from replog.blocking.node import Node
+from replog.errors import ConfigError
+from replog.security.discovery import Tls, chosen
+from replog.sqlite.database import Parameters
+from replog.sqlite.dbapi.channel import Channel, in_parts, statement_of
+from replog.sqlite.dbapi.parsing import bindings_of, classify
+from replog.sqlite.dbapi.transaction import Transaction
+from replog.sqlite.foreign_keys import BOOLEANS
+from replog.sqlite.protocol import Action, Bindings, Read, Reply, Statement, Step, error_of
+from replog.sqlite.rowids import quoted
+from replog.sqlite.statements import split
+from replog.validation import parsing
+from replog.validation.arguments import check_seconds
+
+_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+
+
+class _SharedClient(ReplogClient):
+    """Serves all connections of a process to one cluster, so that their commits are batched."""
+
+    def __del__(self) -> None:
+        if self._started is not None and self._started.is_open:
+            self._started.begin_closing()
+
+
+_clients: Final = weakref.WeakValueDictionary[object, _SharedClient]()
+
+
+def connect(
+    cluster: str | Sequence[str] | ReplogClient | Node,
+    *,
+    timeout: float = 30.0,
+    isolation_level: str | None = "DEFERRED",
+    cluster_id: str = "",
+    tls: Tls = None,
+) -> Connection:
+    """Connect to a cluster that runs `SQLService`.
+
+    - `cluster`: the `host:port` of some nodes, as a list or separated by commas. Or a client or
+      node of `replog.blocking`, which stays open after the connection.
+    - `timeout`: how many seconds a call waits for a leader, the write lock or a commit.
+    - `isolation_level`: see `Connection.isolation_level`.
+    - `cluster_id`, `tls`: as for `replog.ReplogClient`. They apply only to addresses.
+    """
+    check_seconds("timeout", timeout)
+    if not timeout:
+        raise ConfigError("timeout", timeout, "more than 0 seconds")
+    if not isinstance(cluster, ReplogClient | Node):
+        needs_tls = parsing.endpoints("cluster", [*cluster] if isinstance(cluster, tuple) else cluster)
+        files = chosen(tls, [*needs_tls])
+        if files is None and any(needs_tls.values()):
+            raise ConfigError("cluster", cluster, "https:// only with a certificate: pass tls")
+        key = os.getpid(), *needs_tls, cluster_id, files
+        cluster = _clients.get(key) or _SharedClient([*needs_tls], cluster_id=cluster_id, tls=files or "")
+        _clients[key] = cluster
+    connection = Connection(Channel(cluster, timeout))
+    connection.isolation_level = isolation_level
+    connection._open().greet()
+    return connection
+
+
+class Connection:
+    """A connection from `connect`, for one thread at a time. It survives failovers.
+
+    As a context manager it commits, or rolls back after an exception, and stays open.
+    """
+
+    row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
+    """Converts the rows of new cursors, as in `sqlite3`. It may be `sqlite3.Row`."""
+
+    def __init__(self, _channel: Channel, /) -> None:
+        self._channel: Channel | None = _channel
+        self._transaction: Transaction | None = None
+        self._level: str | None = None
+        self._keys_off = False
+        self._ends_at_release = False
+        """A savepoint has begun the transaction."""
+
+    @property
+    def isolation_level(self) -> str | None:
+        """When a transaction takes the write lock. All levels are serializable.
+
+        - `"DEFERRED"`: at its first write.
+        - `"IMMEDIATE"`: at its first statement, so that it waits for others and does not conflict.
+        - `None`: each statement outside of `BEGIN` commits by itself. Setting this commits.
+        """
+        return self._level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        if level is None:
+            self.commit()
+        elif str(level).upper() not in _LEVELS:
+            raise ValueError(f"isolation_level is {level!r}; it must be 'DEFERRED', 'IMMEDIATE' or None")
+        self._level = level and level.upper()
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open. A read also opens one."""
+        return self._transaction is not None
+
+    def cursor(self) -> Cursor:
+        """A new cursor."""
+        self._open()
+        return Cursor(self)
+
+    def execute(self, sql: str, parameters: Parameters = (), /) -> Cursor:
+        """Call `execute` on a new cursor."""
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Cursor:
+        """Call `executemany` on a new cursor."""
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> Cursor:
+        """Call `executescript` on a new cursor."""
+        return self.cursor().executescript(script)
+
+    def commit(self) -> None:
+        """Make the transaction durable on a majority. It ends even if this raises.
+
+        After any `sqlite3.Error` but `CommitUnknown`, nothing was committed.
+        """
+        self._open()
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            try:
+                transaction.commit()
+            except BaseException:
+                transaction.unlock()
+                raise
+
+    def rollback(self) -> None:
+        """Drop the transaction. This succeeds even if the cluster is unreachable."""
+        self._open().delete_spools()
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            transaction.unlock()
+
+    def close(self) -> None:
+        """Roll back, and close the connection. Closing twice is harmless."""
+        if self._channel is not None:
+            self.rollback()
+            self._channel = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.commit()
+        else:
+            self.rollback()
+
+    def _open(self) -> Channel:
+        if self._channel is None:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+        return self._channel
+
+    def _begin(self, level: str | None) -> Transaction:
+        if self._transaction is None:
+            self._transaction = Transaction(self._open(), locks=level in ("IMMEDIATE", "EXCLUSIVE"))
+            self._ends_at_release = level is None
+        return self._transaction
+
+    def _execute(self, sql: str, bindings: Bindings) -> Reply:
+        kind, argument = classify(sql)
+        if kind not in ("read", "write", "drop_table"):
+            return self._control(kind, argument)
+        # With foreign keys on, DROP TABLE would delete the child rows of a table that is rebuilt.
+        statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
+        if self._transaction is not None or self._level is not None:
+            return self._begin(self._level).execute(Action.READ if kind == "read" else Action.WRITE, statement)
+        channel = self._open()
+        if kind != "read":
+            return channel.write([statement])
+        reply = channel.query(Read(channel.serial(), [Step(Action.READ, statement)]))
+        if reply.error:
+            raise error_of(reply.error)
+        return reply
+
+    def _execute_many(self, statements: Iterator[Statement]) -> int:
+        if self._transaction is None and self._level is None:
+            return self._open().write(statements).rowcount
+        transaction, first = self._begin(self._level), [*islice(statements, 2)]
+        if len(first) == 1:
+            return transaction.execute(Action.WRITE, first[0]).rowcount
+        transaction.savepoint(Action.SAVEPOINT, "\0")
+        try:
+            count = sum(transaction.execute(Action.WRITE, each).rowcount for each in chain(first, statements))
+            transaction.savepoint(Action.RELEASE, "\0")
+        except BaseException:
+            transaction.savepoint(Action.ROLLBACK_TO, "\0")
+            raise
+        return count
+
+    def _control(self, kind: str, argument: str) -> Reply:
+        match kind:
+            case "begin":
+                if self._transaction is not None and self._level is not None and self._transaction.has_only_read:
+                    self.rollback()  # in `sqlite3`, reads would not have begun one
+                if self._transaction is not None:
+                    raise sqlite3.OperationalError("cannot start a transaction within a transaction")
+                transaction = self._begin(argument.upper())
+                try:
+                    if argument:
+                        transaction.speculate([])
+                except BaseException:
+                    self.rollback()
+                    raise
+            case "commit":
+                self.commit()
+            case "rollback":
+                self.rollback()
+            case "savepoint" | "release" | "rollback_to":
+                if self._transaction is None and kind != "savepoint":
+                    raise sqlite3.OperationalError(f"no such savepoint: {argument}")
+                transaction = self._begin(self._level)
+                transaction.savepoint(Action[kind.upper()], argument)
+                if self._ends_at_release and not transaction.depth:
+                    self.commit()
+            case "foreign_keys":
+                if not argument:
+                    return Reply(columns=(kind,), rows=[(int(not self._keys_off),)])
+                self._keys_off = not BOOLEANS[argument.lower()]
+        return Reply()
+
+
+class Cursor:
+    """Runs statements, and iterates over the rows of the last one."""
+
+    arraysize = 1
+    """The default size of `fetchmany`."""
+    description: tuple[tuple[str, None, None, None, None, None, None], ...] | None = None
+    """An item for each column of the result, which begins with its name."""
+    rowcount = -1
+    """The number of rows that an INSERT, UPDATE or DELETE has changed."""
+    lastrowid: int | None = None
+    """The last rowid that `execute` has inserted on this cursor."""
+
+    def __init__(self, connection: Connection, /) -> None:
+        self.connection = connection
+        self.row_factory = connection.row_factory
+        self._rows: Iterator[Any] | None = iter(())
+
+    def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
+        """Run one statement, with parameters for `?` or `:name`. If it fails, it has no effect."""
+        self._reset()
+        reply = self.connection._execute(sql, bindings_of(parameters))
+        self.description = tuple([(name, None, None, None, None, None, None) for name in reply.columns]) or None
+        self.rowcount = reply.rowcount
+        self.lastrowid = self.lastrowid if reply.lastrowid is None else reply.lastrowid
+        self._rows = self.connection._open().rows(reply) if reply.more else iter(reply.rows)
+        return self
+
+    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Self:
+        """Run an INSERT, UPDATE or DELETE for each item. If one fails, none has an effect."""
+        self._reset()
+        if classify(sql)[0] != "write":
+            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+        parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._keys_off
+        self.rowcount = self.connection._execute_many(statement_of(sql, part, keys_off=keys_off) for part in parts)
+        return self
+
+    def executescript(self, script: str, /) -> Self:
+        """Commit, and run several statements. Outside of `BEGIN`, each commits by itself."""
+        level, self.connection.isolation_level = self.connection.isolation_level, None
+        try:
+            for statement in split(script):
+                self.execute(statement)
+        finally:
+            self.connection._level = level
+        return self
+
+    def fetchone(self) -> Any:
+        """The next row, or `None`."""
+        return next(self, None)
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Up to `size` further rows."""
+        return [*islice(self, self.arraysize if size is None else size)]
+
+    def fetchall(self) -> list[Any]:
+        """All remaining rows."""
+        return [*self]
+
+    def close(self) -> None:
+        """Drop the remaining rows."""
+        self._rows = None
+
+    def setinputsizes(self, sizes: object, /) -> None:
+        """Does nothing."""
+
+    def setoutputsize(self, size: object, column: object = None, /) -> None:
+        """Does nothing."""
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        rows, factory = self._open(), self.row_factory
+        try:
+            row = next(rows)
+        except (sqlite3.Error, KeyboardInterrupt):
+            self.close()  # or the result would seem complete at the next call
+            raise
+        if factory is None:
+            return row
+        is_row = isinstance(factory, type) and issubclass(factory, sqlite3.Row)
+        return factory(_described(self.description) if is_row else self, row)
+
+    def _open(self) -> Iterator[Any]:
+        self.connection._open()
+        if self._rows is None:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
+        return self._rows
+
+    def _reset(self) -> None:
+        self._open()
+        self._rows, self.description, self.rowcount = iter(()), None, -1
+
+
+@lru_cache(maxsize=256)
+def _described(description: tuple[tuple[str, ...], ...]) -> Any:
+    """`sqlite3.Row` takes its names only from a cursor of `sqlite3`."""
+    with closing(sqlite3.connect(":memory:")) as local:
+        return local.execute(f"SELECT {', '.join(f'0 AS {quoted(column[0])}' for column in description)} LIMIT 0")

@@ -1,0 +1,80 @@
+"""Classifies statements and converts parameters. The node enforces what a read may do."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Mapping
+from datetime import date, time
+from functools import lru_cache
+from typing import Any, Final
+
+from replog.sqlite.database import Parameters
+from replog.sqlite.foreign_keys import BOOLEANS
+from replog.sqlite.protocol import Bindings
+from replog.sqlite.statements import keywords, write_verb
+
+_COMMENTS: Final = re.compile(r"""('[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\])|--[^\n]*|/\*.*?(?:\*/|\Z)|\ufeff""", re.DOTALL)
+_NAME: Final = r"""([\w$]+|(?:"[^"]*")+|(?:'[^']*')+|`[^`]*`|\[[^\]]*\])"""
+_PRAGMA: Final = r"PRAGMA\s+(?:main\s*\.\s*)?"
+_CONTROL: Final = {
+    "begin": r"BEGIN(?:\s+DEFERRED|\s+(IMMEDIATE|EXCLUSIVE))?(?:\s+TRANSACTION)?",
+    "commit": r"(?:COMMIT|END)(?:\s+TRANSACTION)?",
+    "rollback": r"ROLLBACK(?:\s+TRANSACTION)?",
+    "savepoint": rf"SAVEPOINT\b\s*{_NAME}",
+    "release": rf"RELEASE\b(?:\s+SAVEPOINT\b)?\s*{_NAME}",
+    "rollback_to": rf"ROLLBACK(?:\s+TRANSACTION)?\s+TO\b(?:\s+SAVEPOINT\b)?\s*{_NAME}",
+    "foreign_keys": rf"""{_PRAGMA}foreign_keys(?:\s*[=(]\s*['"]?({"|".join(BOOLEANS)})['"]?\s*\)?)?""",
+    "nothing": rf"|{_PRAGMA}(?:journal_mode|synchronous|busy_timeout|cache_size|temp_store|mmap_size)\s*[=(][^;]*",
+}
+_WRITES: Final = (
+    r"(?:CREATE|ALTER|DROP|REINDEX|ANALYZE|VACUUM)\b|PRAGMA\b.*\b(?:user_version|defer_foreign_keys)\s*[=(]"
+)
+
+
+@lru_cache(maxsize=256)
+def classify(sql: str) -> tuple[str, str]:
+    """`read`, `write`, `drop_table` or a key of `_CONTROL`, and that statement's argument."""
+    if "\0" in sql:
+        raise sqlite3.ProgrammingError("the query contains a null character")
+    text = _COMMENTS.sub(lambda found: found[1] or " ", sql).strip("; \t\r\n\f")
+    if re.match(r"(?i)DROP\s+TABLE\b", text):
+        return "drop_table", ""
+    if write_verb(keywords(text)) or re.match(_WRITES, text, re.IGNORECASE | re.DOTALL):
+        return "write", ""
+    for kind, pattern in _CONTROL.items():
+        if found := re.fullmatch(pattern, text, re.IGNORECASE):
+            return kind, "".join(found.groups("")).strip("\"'`[]")
+    return "read", ""
+
+
+def bindings_of(parameters: Parameters) -> Bindings:
+    if isinstance(parameters, Mapping):
+        return {str(name): _value(value) for name, value in parameters.items()}
+    if not hasattr(parameters, "__getitem__"):
+        raise sqlite3.ProgrammingError("parameters must be a sequence or a mapping")
+    return [*map(_value, parameters)]
+
+
+def _value(value: Any) -> object:
+    if value is None or type(value) in (str, float, bytes):
+        return value
+    if type(value) is not int:
+        adapter = sqlite3.adapters.get((type(value), sqlite3.PrepareProtocol))
+        if isinstance(value, date | time) and getattr(adapter, "__module__", None) in (None, "sqlite3.dbapi2"):
+            return str(value)  # like the default adapters, which are deprecated
+        value = sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
+    match value:
+        case int():
+            if not -(2**63) <= value < 2**63:
+                raise OverflowError("Python int too large to convert to SQLite INTEGER")
+            return int(value)
+        case float():
+            return float(value)
+        case str():
+            return str.__str__(value)
+        case bytes() | bytearray() | memoryview():
+            return bytes(value)
+        case None:
+            return None
+    raise sqlite3.ProgrammingError(f"Error binding parameter: type '{type(value).__name__}' is not supported")

@@ -1,0 +1,158 @@
+"""The client's record of a transaction, from which any leader can resume it."""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from typing import Final, NoReturn
+
+from replog.sqlite.dbapi.channel import Channel, in_parts
+from replog.sqlite.protocol import Action, Read, Reply, Speculate, Statement, Status, Step, error_of
+
+READS_MAX: Final = 10_000
+"""Before the first write. More are forgotten, since a connection may never commit."""
+
+
+class SerializationError(sqlite3.OperationalError):
+    """Another transaction has changed a result that this one has seen.
+
+    Nothing was committed. Roll back, and run the whole transaction again.
+    """
+
+    sqlite_errorcode = sqlite3.SQLITE_BUSY_SNAPSHOT
+    sqlite_errorname = "SQLITE_BUSY_SNAPSHOT"
+
+
+class Transaction:
+    def __init__(self, channel: Channel, *, locks: bool) -> None:
+        self._channel = channel
+        self._locks = locks
+        """From the first write on, all steps run under the write lock."""
+        self._steps: list[Step] = []
+        """All that the application has seen, including errors and what it has rolled back."""
+        self._writes: list[Statement] = []
+        self._savepoints: list[tuple[str, int]] = []
+        """Each with the number of writes before it."""
+        self._after: tuple[int, str] | None = None
+        """Names the node's speculation, if that has exactly `_steps`."""
+        self._seconds = 0.0
+        self._has_failed = False
+
+    @property
+    def depth(self) -> int:
+        return len(self._savepoints)
+
+    @property
+    def has_only_read(self) -> bool:
+        return not (self._writes or self._savepoints or self._has_failed)
+
+    def execute(self, action: Action, statement: Statement) -> Reply:
+        is_first_write = action is Action.WRITE and not self._locks
+        self._locks |= is_first_write
+        try:
+            reply = self._run(Step(action, statement))
+        except BaseException:
+            if is_first_write:
+                self.unlock()
+            raise
+        if reply.error:
+            raise error_of(reply.error)
+        if action is Action.WRITE:
+            self._writes.append(statement)
+        return reply
+
+    def savepoint(self, action: Action, name: str) -> None:
+        if action is Action.SAVEPOINT:
+            self._run(Step(action, depth=self.depth))
+            self._savepoints.append((name.lower(), len(self._writes)))
+            return
+        depth = next((at for at in reversed(range(self.depth)) if self._savepoints[at][0] == name.lower()), None)
+        if depth is None:
+            raise sqlite3.OperationalError(f"no such savepoint: {name}")
+        if action is Action.ROLLBACK_TO:
+            try:
+                self._run(Step(action, depth=depth))
+            except BaseException:
+                self._has_failed = True  # a commit would include the unwanted writes
+                raise
+            del self._writes[self._savepoints[depth][1] :], self._savepoints[depth + 1 :]
+        else:
+            self._run(Step(action, depth=depth))
+            del self._savepoints[depth:]
+
+    def _run(self, step: Step) -> Reply:
+        if self._has_failed:
+            self._fail()
+        reply = Reply()
+        if self._locks:
+            reply = self.speculate([step])
+        elif step.action is Action.READ:
+            reply = self._channel.query(Read(self._channel.serial(), [step]))
+            if len(self._steps) >= READS_MAX:
+                self._forget_reads(step)
+        step.digest, step.version = reply.digest, reply.version
+        self._steps.append(step)
+        return reply
+
+    def _forget_reads(self, example: Step) -> None:
+        """Replace them by one that conflicts with any write since the first."""
+        version = next((step.version for step in self._steps if step.action is Action.READ), None)
+        self._steps = [Step(Action.SAVEPOINT, depth=depth) for depth in range(self.depth)]
+        if version is not None:
+            self._steps.append(Step(Action.READ, example.statement, digest=b"forgotten", version=version))
+
+    def speculate(self, steps: list[Step]) -> Reply:
+        """Run `steps` after the earlier ones, which are sent again if the node has dropped them."""
+        after, self._after = self._after, None
+        began, deadline = time.monotonic(), None
+        while True:
+            for part in [steps] if after else in_parts(self._steps + steps):
+                query = Speculate(self._channel.serial(), part, after)
+                reply = self._channel.query(query, "stale" if after else "linearizable")
+                if reply.status is Status.CONFLICT:
+                    self._fail()
+                if reply.status is Status.STALE:
+                    break
+                after = query.serial, reply.version
+            else:
+                self._after = after
+                self._seconds += time.monotonic() - began
+                return reply
+            after, deadline = None, deadline or self._channel.deadline()
+            self._channel.check(deadline)
+
+    def commit(self) -> None:
+        """After an exception, call `unlock`."""
+        if self._has_failed:
+            self._fail()
+        if not self._writes:
+            self._check_reads()
+            self.unlock()
+            return
+        deadline = self._channel.deadline()
+        while True:
+            version = self._after[1] if self._after else self.speculate([]).version
+            if self._channel.write(self._writes, version, int(2 * self._seconds)).status is Status.DONE:
+                return
+            self._after = None
+            self._channel.check(deadline)
+
+    def _check_reads(self) -> None:
+        """All results must hold in one version of the database."""
+        if self._after or len({step.version for step in self._steps if step.version}) < 2:
+            return
+        reads = [step for step in self._steps if step.statement]
+        if any(step.action is Action.WRITE for step in reads):
+            self.speculate([])
+        elif self._channel.query(Read(self._channel.serial(), reads)).status is Status.CONFLICT:
+            self._fail()
+
+    def unlock(self) -> None:
+        if self._locks:
+            self._locks = False
+            self._channel.unlock()
+
+    def _fail(self) -> NoReturn:
+        self._has_failed = True
+        self.unlock()
+        raise SerializationError("could not serialize the transaction; roll it back and run it again")

@@ -1,0 +1,75 @@
+"""The SQLAlchemy dialect for `sqlite+replog://` URLs. An entry point registers it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sqlalchemy import exc
+from sqlalchemy.dialects.sqlite.base import SQLiteDialect
+from sqlalchemy.engine import URL, Connection
+
+from replog.sqlite import dbapi
+from replog.sqlite.protocol import OWN_TABLES
+
+_LEVELS: Final = {"SERIALIZABLE": "DEFERRED", "IMMEDIATE": "IMMEDIATE", "AUTOCOMMIT": None}
+_USAGE: Final = "write sqlite+replog://host:port?endpoints=host:port,host:port&tls=DIRECTORY&timeout=30&cluster_id=ID"
+
+
+class ReplogDialect(SQLiteDialect):
+    """Its name stays `sqlite`, so Alembic and all `sqlite_` options apply."""
+
+    driver = "replog"
+    default_paramstyle = "qmark"
+    supports_statement_cache = True
+    returns_native_bytes = True
+
+    @classmethod
+    def import_dbapi(cls) -> Any:
+        return dbapi
+
+    def create_connect_args(self, url: URL) -> tuple[list[Any], dict[str, Any]]:
+        options: dict[str, Any] = {name: ",".join(values) for name, values in url.normalized_query.items()}
+        addresses = [options.pop("endpoints")] if "endpoints" in options else []
+        if url.host:
+            host = f"[{url.host}]" if ":" in url.host else url.host
+            addresses.insert(0, f"{host}:{url.port}" if url.port else host)
+        if unknown := sorted(options.keys() - {"tls", "timeout", "cluster_id"}):
+            raise exc.ArgumentError(f"unknown option {unknown[0]!r} in the URL; {_USAGE}")
+        if url.username or url.password or url.database or not addresses:
+            raise exc.ArgumentError(f"the URL needs an address, and has no user or database name; {_USAGE}")
+        if "timeout" in options:
+            try:
+                options["timeout"] = float(options["timeout"])
+            except ValueError:
+                raise exc.ArgumentError(f"timeout is {options['timeout']!r}; it must be in seconds") from None
+        return [",".join(addresses)], options
+
+    def connect(self, *arguments: Any, **options: Any) -> Any:
+        options.pop("check_same_thread", None)  # many applications pass it for `sqlite3`
+        return dbapi.connect(*arguments, **options)
+
+    def _get_server_version_info(self, connection: Connection) -> tuple[int, ...]:
+        return tuple(map(int, connection.exec_driver_sql("SELECT sqlite_version()").scalar_one().split(".")))
+
+    def get_isolation_level_values(self, _connection: Any) -> Any:
+        return [*_LEVELS]
+
+    def get_isolation_level(self, connection: Any) -> Any:
+        return "IMMEDIATE" if connection.isolation_level == "IMMEDIATE" else "SERIALIZABLE"
+
+    def set_isolation_level(self, connection: Any, level: str) -> None:
+        connection.isolation_level = _LEVELS[level]
+
+    def detect_autocommit_setting(self, connection: Any) -> bool:
+        return connection.isolation_level is None
+
+    def is_disconnect(self, error: Exception, *_: Any) -> bool:
+        return isinstance(error, dbapi.ProgrammingError) and "closed database" in str(error)
+
+    def get_schema_names(self, *_: Any, **_options: Any) -> list[str]:
+        return ["main"]
+
+    def get_table_names(self, *arguments: Any, **options: Any) -> list[str]:
+        """Without replog's tables, which Alembic would offer to drop."""
+        base: Any = super()  # its method has no annotations
+        return [name for name in base.get_table_names(*arguments, **options) if name not in OWN_TABLES]

@@ -1,0 +1,211 @@
+"""The commands and queries of the SQL service. Both have this layout::
+
+    | format u8 | connection: 16 bytes | a MessagePack array that begins with its tag |
+
+A query names its connection by a random secret, and a command by that secret's hash. Only a writer
+can get a hash into the log, so the secret proves the right to take the write lock.
+
+Commands, their results and their effects are frozen. A node fails a command of an unknown format,
+so a new one must wait for a new cluster version.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from enum import IntEnum
+from hashlib import sha256
+from typing import Any, Final
+
+from msgspec import Struct, msgpack
+
+from replog.sqlite.database import RECORD_TABLE, RefusedSQL
+
+FORMAT: Final = b"\x01"
+PART_BYTES: Final = 1 << 20
+"""Statements and rows travel in parts of about this size."""
+OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts")
+Bindings = list[Any] | dict[str, Any]
+encode: Final = msgpack.Encoder().encode
+
+
+class Statement(Struct, array_like=True):
+    """With everything but the database that its result depends on."""
+
+    sql: str
+    bindings: list[Bindings]
+    """It runs once for each item."""
+    unix_ms: int
+    seed: bytes
+    keys_off: bool = False
+
+
+# -- commands --
+
+
+class Hello(Struct, array_like=True, tag=0):
+    """Changes nothing. The leader also logs it in place of a write that must wait for the lock."""
+
+
+class Write(Struct, array_like=True, tag=1):
+    """Atomically runs the `parts` of `upload`, and then `statements`."""
+
+    statements: list[Statement]
+    version: str = ""
+    """If given, the database must still have this version."""
+    upload: bytes = b""
+    parts: int = 0
+    sequences: dict[str, int] = {}
+    """The AUTOINCREMENT counters of imported tables."""
+
+
+class Stage(Struct, array_like=True, tag=2):
+    """Stores the next part of a write that is too large for one command."""
+
+    upload: bytes
+    statements: list[Statement]
+
+
+class Discard(Struct, array_like=True, tag=3):
+    upload: bytes
+
+
+# -- queries --
+
+
+class Action(IntEnum):
+    READ = 0
+    WRITE = 1
+    SAVEPOINT = 2
+    RELEASE = 3
+    ROLLBACK_TO = 4
+
+
+class Step(Struct, array_like=True):
+    """One call in a transaction."""
+
+    action: Action
+    statement: Statement | None = None
+    depth: int = 0
+    """Of a savepoint."""
+    digest: bytes = b""
+    """Of the result that the application has seen, if it has."""
+    version: str = ""
+    """Of the database that gave that result."""
+
+
+class Query(Struct, array_like=True):
+    serial: int
+    """A repeated query has the same one, and waits for the same work."""
+
+
+class Read(Query, tag=0):
+    steps: list[Step]
+
+
+class Speculate(Query, tag=1):
+    """Takes the write lock, and runs steps whose changes only this connection sees."""
+
+    steps: list[Step]
+    after: tuple[int, str] | None
+    """The serial of the preceding steps and the version that they ran on. None begins anew."""
+
+
+class Share(Query, tag=2):
+    """Takes the write lock for one command, along with other such commands."""
+
+
+class Unlock(Query, tag=3):
+    pass
+
+
+class Export(Query, tag=4):
+    """Its rows are the pieces of a database file."""
+
+
+class Fetch(Query, tag=5):
+    spool: bytes
+    offset: int | None
+    """None deletes the spool."""
+
+
+class Status(IntEnum):
+    DONE = 0
+    LOCKED = 1
+    """Another connection has the write lock."""
+    STALE = 2
+    """The transaction's steps must run again."""
+    CONFLICT = 3
+    """A step has had another result than the application saw."""
+    RUNNING = 4
+    """Repeat the query."""
+    UNKNOWN_WRITER = 5
+    """Propose `Hello`, and repeat the query."""
+
+
+class Reply(Struct, array_like=True):
+    """To a command or a query. It has the result of the last statement."""
+
+    status: Status = Status.DONE
+    error: str = ""
+    columns: tuple[str, ...] = ()
+    rows: list[tuple[Any, ...]] = []
+    rowcount: int = -1
+    lastrowid: int | None = None
+    digest: bytes = b""
+    version: str = ""
+    more: tuple[bytes, int] | None = None
+    """The spool and offset of further rows."""
+
+
+Command = Hello | Write | Stage | Discard
+COMMANDS: Final = msgpack.Decoder(Command)
+QUERIES: Final = msgpack.Decoder(Read | Speculate | Share | Unlock | Export | Fetch)
+STATEMENTS: Final = msgpack.Decoder(list[Statement])
+REPLIES: Final = msgpack.Decoder(Reply)
+
+
+def pack(connection: bytes, message: Command | Query) -> bytes:
+    return FORMAT + connection + encode(message)
+
+
+def unpack(decoder: msgpack.Decoder[Any], data: bytes) -> Any:
+    try:
+        if data[:1] == FORMAT:
+            return decoder.decode(data[17:])
+    except (ValueError, RecursionError):
+        pass
+    raise sqlite3.InterfaceError("not a request of the SQL service in format 1; use replog.sqlite.dbapi")
+
+
+def connection_of(data: bytes) -> bytes:
+    return data[1:17]
+
+
+def is_hello(data: bytes) -> bool:
+    return len(data) == 19 and data == pack(connection_of(data), Hello())
+
+
+def is_write(data: bytes) -> bool:
+    """By the tag alone, which is too little to decide a result."""
+    return len(data) > 18 and data[18] == Write.__struct_config__.tag
+
+
+def public_name(secret: bytes) -> bytes:
+    return sha256(secret).digest()[:16]
+
+
+class SQLFailed(Exception):
+    """Rolls back a command. Its text is from `describe`."""
+
+
+def describe(error: sqlite3.Error) -> str:
+    code, name = getattr(error, "sqlite_errorcode", 1), getattr(error, "sqlite_errorname", "SQLITE_ERROR")
+    return f"{type(error).__name__} {code} {name} {error}"
+
+
+def error_of(description: str) -> sqlite3.Error:
+    kind, code, name, message = description.split(" ", 3)
+    known: list[type[sqlite3.Error]] = [RefusedSQL, sqlite3.InterfaceError, *sqlite3.DatabaseError.__subclasses__()]
+    error = next((each for each in known if each.__name__ == kind), sqlite3.DatabaseError)(message)
+    error.sqlite_errorcode, error.sqlite_errorname = int(code), name
+    return error

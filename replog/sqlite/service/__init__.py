@@ -1,0 +1,1 @@
+"""The node's side of the SQL service. `machine` has the overview."""

@@ -1,0 +1,116 @@
+"""What the commands of format 1 do. All of it is frozen, including the numbers."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from typing import Final
+from zlib import crc32
+
+from replog.sqlite import protocol
+from replog.sqlite.database import Database, RefusedSQL
+from replog.sqlite.protocol import Discard, Reply, Stage, Statement, Status, Write, encode
+from replog.sqlite.rowids import ROWID_MAX, TOO_LARGE
+from replog.sqlite.rows import Rows
+from replog.types import Entry
+
+SCHEMA: Final = """
+    CREATE TABLE _replog_sql_version (version TEXT NOT NULL);
+    INSERT INTO _replog_sql_version VALUES ('0');
+    CREATE TABLE _replog_sql_parts (id INTEGER PRIMARY KEY, upload BLOB NOT NULL, time INTEGER, statements BLOB);
+    CREATE INDEX _replog_sql_uploads ON _replog_sql_parts (upload, time);
+"""
+HELLO_RESULT: Final = encode(Reply(Status.LOCKED))
+_RESERVED: Final = "_replog_sql"
+_RESULT_BYTES_MAX: Final = 8 << 20
+"""Sessions keep the results of commands in memory."""
+_STEPS_PER_PART: Final = 250_000_000
+_UPLOAD_IDLE_MS_MAX: Final = 600_000
+_DISCARD: Final = """
+    DELETE FROM _replog_sql_parts WHERE upload IN (
+        SELECT upload FROM _replog_sql_parts GROUP BY upload HAVING upload = ? OR max(time) < ?
+    )
+"""
+
+
+def version_of(db: Database) -> str:
+    """It changes with every write, and does not repeat after a restore."""
+    return str(db.execute("SELECT version FROM _replog_sql_version")[0][0])
+
+
+def apply(db: Database, entry: Entry) -> bytes:
+    command = protocol.unpack(protocol.COMMANDS, entry.payload)
+    match command:
+        case Write():
+            result = encode(_write(db, command, entry))
+            if len(result) > _RESULT_BYTES_MAX:
+                raise sqlite3.DataError("the statement returns more than 8 MiB; run it in a transaction")
+            return result
+        case Stage():
+            row = [command.upload, entry.time, encode(command.statements)]
+            db.execute("INSERT INTO _replog_sql_parts VALUES (NULL, ?, ?, ?)", row)
+            _discard(db, None, entry)
+        case Discard():
+            _discard(db, command.upload, entry)
+        case _:
+            return HELLO_RESULT
+    return encode(Reply())
+
+
+def _discard(db: Database, upload: bytes | None, entry: Entry) -> None:
+    """Delete the parts of `upload`, and those of abandoned ones."""
+    db.execute(_DISCARD, [upload, entry.time - _UPLOAD_IDLE_MS_MAX])
+
+
+def _write(db: Database, write: Write, entry: Entry) -> Reply:
+    if write.parts:
+        db.allow_steps(_STEPS_PER_PART * (write.parts + 1))
+    if write.version and write.version != version_of(db):
+        return Reply(Status.STALE)
+    rows, changed = Rows(), -1
+    for statement in _with_parts(db, write) if write.parts else write.statements:
+        rows = run(db, statement)
+        if rows.rowcount >= 0:
+            changed = max(changed, 0) + rows.rowcount
+    for table, value in write.sequences.items():
+        _set_sequence(db, table, value)
+    if write.version or not entry.index % 64:  # rarely for single statements, which it would slow down
+        _discard(db, None, entry)
+    db.execute("UPDATE _replog_sql_version SET version = ?", [f"{entry.index}-{crc32(entry.payload):x}"])
+    db._check_command()  # here, a violated deferred key is reported like other errors
+    return Reply() if write.version else Reply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
+
+
+def _with_parts(db: Database, write: Write) -> Iterator[Statement]:
+    parts = db.execute("SELECT id FROM _replog_sql_parts WHERE upload = ? ORDER BY id", [write.upload])
+    if len(parts) != write.parts:
+        raise sqlite3.OperationalError("the upload has expired after ten idle minutes; nothing was changed")
+    for part in parts:
+        ((statements,),) = db.execute("SELECT statements FROM _replog_sql_parts WHERE id = ?", part)
+        db.execute("DELETE FROM _replog_sql_parts WHERE id = ?", part)  # the new rows reuse its pages
+        yield from protocol.STATEMENTS.decode(statements)
+    yield from write.statements
+
+
+def _set_sequence(db: Database, table: str, value: int) -> None:
+    if value > ROWID_MAX:
+        raise RefusedSQL(f"refused {TOO_LARGE}")
+    db.execute("DELETE FROM sqlite_sequence WHERE name = ?", [table])
+    db._internally(lambda connection: connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", [table, value]))
+
+
+def run(db: Database, statement: Statement) -> Rows:
+    """Run a statement that may write."""
+    if _RESERVED in statement.sql.lower():
+        raise RefusedSQL(f"refused a write whose SQL contains {_RESERVED}: it is reserved; pass text as a parameter")
+    if statement.keys_off != db._keys.is_off:
+        db.execute(f"PRAGMA foreign_keys = {int(not statement.keys_off)}")
+    set_inputs(db, statement)
+    if len(statement.bindings) == 1:
+        return db.execute(statement.sql, statement.bindings[0])
+    return db.executemany(statement.sql, statement.bindings)
+
+
+def set_inputs(db: Database, statement: Statement) -> None:
+    db.set_clock(statement.unix_ms / 1000)
+    db.set_seed(statement.seed)

@@ -1,0 +1,88 @@
+"""The queue of writers on one node. It only prevents wasted work: no result depends on it.
+
+A transaction holds the lock exclusively. Single commands share it. All methods run on the event
+loop.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+IDLE_SECONDS_MAX: Final = 5.0
+_SHARED_SECONDS_MAX: Final = 1.5
+"""A command may never be applied, for example if it is a duplicate."""
+_WRITERS_MAX: Final = 65_536
+_WRITER_SECONDS_MAX: Final = 600.0
+"""After this long without a command, a connection must prove its role again."""
+
+
+@dataclass(slots=True)
+class _Claim:
+    is_exclusive: bool
+    seen_at: float
+    wake: Callable[[], None] | None = None
+    is_granted: bool = False
+
+
+class WriteLock:
+    def __init__(self) -> None:
+        self._queue: dict[bytes, _Claim] = {}
+        self._writers: OrderedDict[bytes, float] = OrderedDict()
+
+    def is_writer(self, connection: bytes) -> bool:
+        return time.monotonic() < self._writers.get(connection, 0)
+
+    @property
+    def is_contended(self) -> bool:
+        return any(claim.is_exclusive for claim in self._queue.values())
+
+    def is_held_by(self, connection: bytes) -> bool:
+        return connection in self._queue and self._queue[connection].is_granted
+
+    def acquire(self, connection: bytes, *, is_exclusive: bool, wake: Callable[[], None] | None = None) -> bool:
+        """Join the queue or stay in it. If the lock is granted later, `wake` is called."""
+        claim = self._queue.get(connection)
+        if claim is None or claim.is_exclusive != is_exclusive:
+            self._queue.pop(connection, None)
+            claim = self._queue[connection] = _Claim(is_exclusive, 0)
+            self._grant()
+        claim.seen_at, claim.wake = time.monotonic(), None if claim.is_granted else wake
+        return claim.is_granted
+
+    def touch(self, connection: bytes) -> None:
+        if connection in self._queue:
+            self._queue[connection].seen_at = time.monotonic()
+
+    def release(self, connection: bytes) -> None:
+        if self._queue.pop(connection, None):
+            self._grant()
+
+    def on_applied(self, connection: bytes, *, ends_transaction: bool) -> None:
+        self._writers[connection] = time.monotonic() + _WRITER_SECONDS_MAX
+        self._writers.move_to_end(connection)
+        if len(self._writers) > _WRITERS_MAX:
+            self._writers.popitem(last=False)
+        if claim := self._queue.get(connection):
+            self.touch(connection)
+            if ends_transaction or not claim.is_exclusive:
+                self.release(connection)
+
+    def expire(self) -> None:
+        now = time.monotonic()
+        for connection, claim in [*self._queue.items()]:
+            if now - claim.seen_at > (IDLE_SECONDS_MAX if claim.is_exclusive else _SHARED_SECONDS_MAX):
+                self.release(connection)
+
+    def _grant(self) -> None:
+        for position, claim in enumerate(self._queue.values()):
+            if claim.is_exclusive and position:
+                return
+            wake, claim.wake, claim.is_granted = claim.wake, None, True
+            if wake:
+                wake()
+            if claim.is_exclusive:
+                return

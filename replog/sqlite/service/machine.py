@@ -1,0 +1,344 @@
+"""`SQLService`: serializable SQL transactions on a log of commands.
+
+A transaction runs *speculatively* on the leader, through queries, while it holds the write lock.
+Its commit is one command with its writes and the version of the database that they ran on. Every
+node runs them if the database still has that version, so they have the results that the application
+saw. Otherwise the client runs all steps again, and commits only if no result has changed.
+
+Safety rests on that version alone. The lock, the speculation and the spools are local to a node,
+and may be lost at any time.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time as clock
+from collections import deque
+from collections.abc import Callable, Generator, Sequence
+from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor, wait
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, BinaryIO, Final, TypeVar, final
+
+from replog.errors import LocalFailure, QueryFailed
+from replog.sqlite import protocol
+from replog.sqlite.database import Database
+from replog.sqlite.machine import SQLiteStateMachine
+from replog.sqlite.protocol import Reply, Status, connection_of, describe, encode
+from replog.sqlite.service import commands, results
+from replog.sqlite.service.lock import WriteLock
+from replog.sqlite.service.readers import WAL_BYTES_MAX, Reader, export
+from replog.sqlite.service.speculation import Speculation
+from replog.sqlite.statements import has_keyword
+from replog.statemachine import Checkpoint, Digest, _answer_each
+from replog.types import CommandError, Entry, Index, Term, Time
+
+_T = TypeVar("_T")
+QUICK_SECONDS: Final = 0.025
+"""A read that is not done this long after its arrival leaves the thread that applies commands."""
+_HOLD_SECONDS: Final = 0.5
+"""Every query gets a reply this soon, or its client would try another node."""
+_ABANDONED_SECONDS: Final = 5.0
+_READERS: Final = 4
+_READS_MAX: Final = 1024
+
+
+@dataclass(slots=True)
+class _Job:
+    """The work for a query and its repetitions."""
+
+    work: Future[bytes | None] | None
+    """Without it, or without a result, the job waits for `reader` to start."""
+    reader: Reader | None = None
+    changes: int = 0
+    """The reader needs a checkpoint with this many."""
+    polled_at: float = 0.0
+    is_delivered: bool = False
+    reply: Future[bytes] = field(default_factory=Future)
+
+    def deliver(self, work: Future[bytes | None]) -> None:
+        with suppress(InvalidStateError):
+            if error := work.exception():
+                self.reply.set_exception(error)
+            elif (result := work.result()) is None:
+                if self.work is work:
+                    self.work = None
+                return
+            else:
+                self.reply.set_result(result)
+            self.is_delivered = True
+
+
+def _resolve(reply: Future[bytes], status: Status) -> None:
+    with suppress(InvalidStateError):
+        reply.set_result(encode(Reply(status)))
+
+
+def _encoded(work: Callable[..., Reply | None], *arguments: Any) -> bytes | None:
+    try:
+        reply = work(*arguments)
+    except sqlite3.Error as error:
+        raise protocol.SQLFailed(describe(error)) from None
+    return None if reply is None else encode(reply)
+
+
+@final
+class SQLService(SQLiteStateMachine):
+    """A SQL database for `replog.sqlite.dbapi`, SQLAlchemy and `replog sql`.
+
+    Pass `SQLService()` to a node, or host it with `replog up sql`.
+    """
+
+    schema = commands.SCHEMA
+    _keeps_speculation = False
+    _changes: int
+    _flushed: int
+    _wanted: int
+
+    # -- commands --
+
+    def execute(self, db: Database, entry: Entry) -> bytes:
+        """Apply a command of the driver."""
+        try:
+            return commands.apply(db, entry)
+        except sqlite3.Error as error:
+            raise protocol.SQLFailed(describe(error)) from None
+
+    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """Turn away the writes that would overtake a transaction."""
+        lock = self._lock
+        if payloads and not lock.is_contended:  # the next transaction waits until these are applied
+            lock.acquire(connection_of(payloads[-1]), is_exclusive=False)
+            return payloads
+        return [
+            protocol.pack(connection_of(each), protocol.Hello())
+            if each.startswith(protocol.FORMAT) and not lock.is_held_by(connection_of(each))
+            else each
+            for each in payloads
+        ]
+
+    def frees_space(self, command: bytes) -> bool:
+        """`DELETE` and `DROP` are accepted while the disks are nearly full."""
+        with suppress(sqlite3.Error):
+            match protocol.unpack(protocol.COMMANDS, command):
+                case protocol.Write(statements, parts=0):
+                    return all(has_keyword(each.sql, r"^[\s;]*(?:DELETE|DROP)\b") for each in statements)
+                case protocol.Hello() | protocol.Discard():
+                    return True
+        return False
+
+    def apply_batch(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
+    ) -> list[bytes | CommandError]:
+        """Apply the commands, and wait for them."""
+        return self._on_applied(payloads, super().apply_batch(first_index, term, time, payloads))
+
+    def _apply_some(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
+    ) -> list[bytes | CommandError]:
+        if self._batch is None and all(map(protocol.is_hello, payloads)):  # waiting writers end no speculation
+            return self._on_applied(payloads, [commands.HELLO_RESULT] * len(payloads))
+        return self._on_applied(payloads, super()._apply_some(first_index, term, time, payloads, is_over))
+
+    def _on_applied(self, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
+        for payload in payloads[: len(outcomes)]:
+            self._changes += not protocol.is_hello(payload)
+            self._lock.on_applied(connection_of(payload), ends_transaction=protocol.is_write(payload))
+        return outcomes
+
+    def _submit(self, work: Callable[[], _T]) -> Future[_T]:
+        """Commands, checkpoints and digests must never see a speculation."""
+
+        def without_speculation() -> _T:
+            if self._speculation is not None:
+                self._speculation.end()
+            return work()
+
+        return super()._submit(work if self._keeps_speculation else without_speculation)
+
+    def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
+        """Skipped during a long transaction, which could not finish if each digest restarted it."""
+        if self._speculation is not None and self._speculation.is_costly and self._lock.is_contended:
+            return Digest({})
+        return (yield from super()._replog_digest(sweep))
+
+    def _submit_query(self, work: Callable[..., Reply | None], *arguments: Any) -> Future[bytes | None]:
+        return super()._submit(partial(_encoded, work, *arguments))
+
+    # -- queries --
+
+    def query(self, request: bytes) -> bytes:  # noqa: ARG002
+        """Refused, because it would block the node. Use the driver."""
+        raise sqlite3.NotSupportedError("the SQL service answers only the queries of replog.sqlite.dbapi")
+
+    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
+        return _answer_each(self._answer, requests)
+
+    def _answer(self, request: bytes) -> bytes | Future[bytes]:
+        query = protocol.unpack(protocol.QUERIES, request)
+        connection, reply = protocol.public_name(connection_of(request)), Future[bytes]()
+        self._lock.touch(connection)
+        if isinstance(query, protocol.Unlock):
+            if self._lock.is_held_by(connection) and self._speculation is not None:
+                self._submit_query(self._speculation.end, connection)
+            self._lock.release(connection)
+            return encode(Reply())
+        job = self._jobs.get((connection, query.serial))
+        if job is None and isinstance(query, protocol.Speculate | protocol.Share):
+            if not self._lock.is_writer(connection):
+                return encode(Reply(Status.UNKNOWN_WRITER))
+            is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
+            if not self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake):
+                self._lock_waiters.append((clock.monotonic(), reply))
+                return reply
+            if not is_exclusive:
+                return encode(Reply())
+        job = self._jobs[connection, query.serial] = job or self._start(connection, query)
+        _resolve(job.reply, Status.RUNNING)
+        job.reply, job.polled_at = reply, clock.monotonic()
+        if work := job.work:
+            work.add_done_callback(job.deliver)
+        return reply
+
+    def _start(self, connection: bytes, query: protocol.Query) -> _Job:
+        if isinstance(query, protocol.Speculate):
+            return _Job(self._submit_query(self._speculate, connection, query, self._cluster_version))
+        if len(self._jobs) >= _READS_MAX:
+            raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
+        if isinstance(query, protocol.Fetch):
+            return _Job(self._fetcher.submit(_encoded, self._fetch, query))
+        if isinstance(query, protocol.Read):
+            work = partial(results.read, self._spools, query.steps)
+            quick = self._submit_query(self._read_quickly, query, clock.monotonic() + QUICK_SECONDS)
+            return _Job(quick, Reader(self._file.path, work), self._changes)
+        return _Job(None, Reader(self._file.path, partial(export, self._spools)), self._changes)
+
+    def _fetch(self, query: protocol.Fetch) -> Reply:
+        if query.offset is not None:
+            return self._spools.fetch(query.spool, query.offset)
+        self._spools.delete(query.spool)
+        return Reply()
+
+    def _read_quickly(self, query: protocol.Read, deadline: float) -> Reply | None:
+        """None leaves it to a `Reader`."""
+        assert self._speculation is not None
+        if self._speculation.is_costly or clock.monotonic() >= deadline:
+            return None
+        self._speculation.end()
+        work = partial(results.read_quickly, self._spools, query.steps)
+        try:
+            return self._replog_contain(partial(self._replog_read, work, deadline - clock.monotonic()))
+        except (QueryFailed, results.NotQuick, MemoryError):
+            return None
+
+    def _speculate(self, connection: bytes, query: protocol.Speculate, cluster_version: int) -> Reply:
+        assert self._speculation is not None
+        try:
+            return self._replog_contain(partial(self._speculation.run, connection, query, cluster_version))
+        except LocalFailure:
+            raise
+        except Exception:
+            self._speculation.end()
+            if self._speculation.raise_limit():
+                return Reply(Status.STALE)
+            raise
+
+    def _run_background_step(self) -> None:
+        super()._run_background_step()
+        now = clock.monotonic()
+        self._lock.expire()
+        while self._lock_waiters and now - self._lock_waiters[0][0] > _HOLD_SECONDS:
+            _resolve(self._lock_waiters.popleft()[1], Status.LOCKED)
+        for name in self._spools.idle():
+            self._fetcher.submit(self._spools.delete, name)
+        for key, job in [*self._jobs.items()]:
+            if now - job.polled_at > _HOLD_SECONDS:
+                _resolve(job.reply, Status.RUNNING)
+            if job.is_delivered or now - job.polled_at > _ABANDONED_SECONDS:
+                del self._jobs[key]
+                if job.reader:
+                    job.reader.cancel("its client has gone")
+            elif job.reader:
+                self._advance(job, job.reader)
+
+    def _advance(self, job: _Job, reader: Reader) -> None:
+        reader.poll(self._file._wal_bytes)
+        if job.work is None:
+            if self._file._wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it
+                job.changes = self._changes = max(self._changes, self._flushed + 1)
+            self._wanted = max(self._wanted, job.changes)
+            if job.changes <= self._flushed or reader.is_cancelled:
+                work = job.work = self._readers.submit(_encoded, reader.run)
+                work.add_done_callback(job.deliver)
+
+    # -- files --
+
+    def open(self, directory: str) -> bytes | None:
+        """Open or create the database in `directory`."""
+        self._speculation: Speculation | None = None
+        self._lock, self._spools = WriteLock(), results.Spools()
+        self._lock_waiters: deque[tuple[float, Future[bytes]]] = deque()
+        self._jobs: dict[tuple[bytes, int], _Job] = {}
+        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
+        self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
+        record = super().open(directory)
+        # Counts of changes: all, those in the last checkpoint, and those that a reader waits for.
+        self._changes, self._flushed, self._wanted = int(record is None), 0, 0
+        self._speculation = self._new_speculation()
+        return record
+
+    def _new_speculation(self) -> Speculation:
+        return Speculation(self._file, self._spools, partial(self._replog_read, seconds=self.query_seconds_max))
+
+    def needs_checkpoint(self) -> bool:
+        """Also when a slow read waits for one."""
+        is_restart = self._batch is not None and self._is_committed
+        # The pages of a large speculation also grow the WAL, and a checkpoint would only end it.
+        is_useless = self._changes == self._flushed and self._lock.is_contended
+        return (super().needs_checkpoint() and not is_useless) or (self._wanted > self._flushed and not is_restart)
+
+    def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
+        """Commit the commands since the last checkpoint, which shows them to slow reads."""
+        commit, changes = super().checkpoint(checkpoint), self._changes
+
+        def flush() -> None:
+            commit()
+            self._flushed = changes
+
+        return flush
+
+    def checkpoint_space_needed(self) -> int:
+        """Includes the pages of an open transaction."""
+        self._keeps_speculation = True
+        try:
+            return super().checkpoint_space_needed()
+        finally:
+            self._keeps_speculation = False
+
+    def restore(self, source: BinaryIO) -> None:
+        """Replace the database file."""
+        self._end_reads("the node is restoring a snapshot")
+        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
+        wait([self._submit(bool)])  # ends the speculation, unless the connection has failed
+        self._speculation = self._new_speculation()
+        super().restore(source)
+        self._flushed = self._changes
+
+    def close(self) -> None:
+        """Interrupt all reads, and close the database."""
+        if self._thread is not None:
+            self._end_reads("the node is stopping")
+            super().close()
+            self._fetcher.shutdown()
+            for name in self._spools.idle(0):
+                self._spools.delete(name)
+
+    def _end_reads(self, cause: str) -> None:
+        """Their clients repeat them."""
+        jobs, self._jobs = self._jobs, {}
+        for job in [*jobs.values()]:
+            _resolve(job.reply, Status.RUNNING)
+            if job.reader:
+                job.reader.cancel(cause)
+        self._readers.shutdown()

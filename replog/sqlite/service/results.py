@@ -1,0 +1,178 @@
+"""Runs reads, and digests results. Rows beyond the first page wait in a temporary file, a *spool*.
+
+So a client that reads slowly holds neither a connection to the database nor the node's memory.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sqlite3
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from shutil import disk_usage
+from threading import RLock
+from typing import IO, Any, Final
+
+from replog.sqlite.database import Database
+from replog.sqlite.protocol import PART_BYTES, REPLIES, Action, Bindings, Reply, Status, Step, describe, encode
+from replog.sqlite.rows import Rows
+from replog.sqlite.service.commands import set_inputs, version_of
+
+_SPOOLS_MAX: Final = 128
+_IDLE_SECONDS_MAX: Final = 600.0
+_VALUE_BYTES_MAX: Final = 32 << 20
+_QUICK_BYTES_MAX: Final = 32 << 10
+"""SQLite cannot interrupt a function, and `instr` or `LIKE` can take hours on long values."""
+_PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
+"""At the limit of a value's length it returns NULL, and not an error."""
+_MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
+_ROW_BYTES: Final = 64
+"""Roughly what a row takes in memory, beyond its contents."""
+
+
+class NotQuick(Exception):
+    """The read needs its own connection."""
+
+
+@dataclass(slots=True)
+class _Spool:
+    file: IO[bytes]
+    used_at: float
+    size: int = 0
+
+
+class Spools:
+    """Thread-safe. A spool is a sequence of replies, each after its length."""
+
+    def __init__(self) -> None:
+        self._spools: dict[bytes, _Spool] = {}
+        self._lock = RLock()
+
+    def collect(self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True) -> Reply:
+        """The digest of all rows, and their first page unless only the digest is wanted."""
+        first = page = Reply()
+        digest, size, name = sha256(), 0, b""
+        try:
+            for row in rows:
+                digest.update(encoded := encode(row))
+                if len(encoded) > _VALUE_BYTES_MAX:
+                    raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
+                if size >= PART_BYTES:
+                    if name:
+                        self._append(name, page)
+                    name, page, size = name or self._create(), Reply(), 0
+                if keeps:
+                    page.rows.append(row)
+                    size += len(encoded) + _ROW_BYTES
+            if name:
+                self._append(name, page)
+                first.more = name, 0
+        except BaseException:
+            self.delete(name)
+            raise
+        first.digest = digest.digest()
+        return first
+
+    def _create(self) -> bytes:
+        with self._lock:
+            if len(self._spools) >= _SPOOLS_MAX:
+                self.delete(min(self._spools, key=lambda name: self._spools[name].used_at))
+            name = os.urandom(16)
+            self._spools[name] = _Spool(tempfile.TemporaryFile(), time.monotonic())  # noqa: SIM115
+            return name
+
+    def _use(self, name: bytes) -> _Spool:
+        if name not in self._spools:
+            raise sqlite3.OperationalError("the rest of the result is gone, as after a failover; run the query again")
+        self._spools[name].used_at = time.monotonic()
+        return self._spools[name]
+
+    def check_space(self, added_bytes: int) -> None:
+        """The log may be on the same disk, so results must never fill it."""
+        used = sum(spool.size for spool in [*self._spools.values()])
+        if 4 * (used + added_bytes) > used + disk_usage(tempfile.gettempdir()).free:
+            raise OSError("results would take over a quarter of the free space in the node's temporary directory")
+
+    def _append(self, name: bytes, page: Reply) -> None:
+        data = encode(page)
+        with self._lock:
+            self.check_space(len(data))
+            spool = self._use(name)
+            spool.size += spool.file.write(len(data).to_bytes(4) + data)
+
+    def fetch(self, name: bytes, offset: int) -> Reply:
+        with self._lock:
+            spool = self._use(name)
+            spool.file.seek(offset)
+            data = spool.file.read(min(int.from_bytes(spool.file.read(4)), 2 * _VALUE_BYTES_MAX))
+        page, end = REPLIES.decode(data), offset + 4 + len(data)
+        page.more = (name, end) if end < spool.size else None
+        return page
+
+    def delete(self, name: bytes) -> None:
+        with self._lock:
+            spool = self._spools.pop(name, None)
+        if spool:
+            spool.file.close()
+
+    def idle(self, seconds: float = _IDLE_SECONDS_MAX) -> list[bytes]:
+        return [name for name, spool in self._spools.copy().items() if time.monotonic() - spool.used_at >= seconds]
+
+
+def select(spools: Spools, step: Step, db: Database, bytes_max: int = _VALUE_BYTES_MAX) -> Reply:
+    """Run a step on a read-only `db`, without holding all of its rows."""
+    statement, reply = step.statement, Reply()
+    assert statement is not None
+
+    def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
+        nonlocal reply
+        reply = spools.collect(cursor.execute(sql, bindings), keeps=not step.digest)
+        return Rows()
+
+    set_inputs(db, statement)
+    limit = db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, bytes_max)
+    try:
+        columns = db._run(run, statement.sql, statement.bindings[0]).columns
+    except sqlite3.Error as error:
+        if db._is_cancelled():
+            raise
+        if bytes_max < _VALUE_BYTES_MAX:  # the limit causes errors of several kinds
+            raise NotQuick from None
+        return Reply(error=describe(error))
+    finally:
+        db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+    reply.columns = columns
+    return reply
+
+
+def run_steps(steps: Sequence[Step], version: str, run: Callable[[Step], Reply]) -> Reply:
+    """Return the last result, unless one differs from what the application has seen."""
+    reply = Reply()
+    for step in steps:
+        if step.action is Action.READ and step.version == version:
+            continue
+        reply = run(step)
+        seen = reply.digest, reply.error, reply.columns, reply.rowcount, reply.lastrowid
+        reply.digest = sha256(encode(seen)).digest()[:16]
+        if step.digest and step.digest != reply.digest:
+            return Reply(Status.CONFLICT)
+    reply.version = version
+    return reply
+
+
+def read(spools: Spools, steps: Sequence[Step], db: Database) -> Reply:
+    return run_steps(steps, version_of(db), lambda step: select(spools, step, db))
+
+
+def read_quickly(spools: Spools, steps: Sequence[Step], db: Database) -> Reply:
+    """Like `read`, but only on short values. Raises `NotQuick`."""
+    texts = [step.statement.sql for step in steps if step.statement]
+    if sum(map(len, texts)) > _QUICK_BYTES_MAX // 4 or any(map(_PRINTF.search, texts)):
+        raise NotQuick
+    if any(_PRINTF.search(sql) for (sql,) in db.execute(_MAY_PRINTF)):
+        raise NotQuick
+    return run_steps(steps, version_of(db), lambda step: select(spools, step, db, _QUICK_BYTES_MAX))

@@ -1,0 +1,115 @@
+"""The uncommitted steps of one transaction, in a savepoint of the state machine's connection.
+
+All other work on that connection ends the speculation first. The client then sends its steps again.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from replog.sqlite.budget import STEPS_MAX, STEPS_PER_ROW, Budget
+from replog.sqlite.database import Database
+from replog.sqlite.failures import as_local_failure
+from replog.sqlite.files import DatabaseFile
+from replog.sqlite.protocol import Action, Reply, Speculate, Status, Step, describe
+from replog.sqlite.service import commands
+from replog.sqlite.service.results import Spools, run_steps, select
+
+_CHEAP_SECONDS: Final = 0.005
+
+
+class Speculation:
+    """All methods run in the state machine's thread."""
+
+    def __init__(
+        self, file: DatabaseFile, spools: Spools, read: Callable[[Callable[[Database], Reply]], Reply]
+    ) -> None:
+        self._file, self._spools, self._read = file, spools, read
+        self._db: Database | None = None
+        """The connection with the savepoint. A redo replaces the file's."""
+        self._owner, self._serial, self._version = b"", 0, ""
+        self._seconds = 0.0
+        self._rows = 0
+        """In the database, when they were last counted."""
+        self._budget = Budget()
+
+    @property
+    def is_costly(self) -> bool:
+        """Whether running it again would take long. Any thread may read it."""
+        return self._db is self._file._database and self._seconds > _CHEAP_SECONDS
+
+    def end(self, owner: bytes | None = None) -> None:
+        if self._db is self._file._database and owner in (None, self._owner):
+            with as_local_failure(self._file.path):
+                self._file._roll_back("speculation")
+                self._file._run("RELEASE speculation")
+            self._db._reset()
+            self._db = None
+
+    def run(self, owner: bytes, request: Speculate, cluster_version: int) -> Reply:
+        """After an exception, call `end`."""
+        file, began, self._budget = self._file, time.thread_time(), Budget()
+        if request.after is None:
+            self.end()
+            if file._database._cluster_version != cluster_version:  # no batch has run under it
+                file.begin_batch(cluster_version)
+            file._control("SAVEPOINT speculation")
+            self._db, self._owner, self._seconds = file._database, owner, 0.0
+            self._version = file.call("query", commands.version_of)
+        elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
+            return Reply(Status.STALE)
+        self._serial = request.serial
+        reply = run_steps(request.steps, self._version, self._step)
+        self._seconds += time.thread_time() - began
+        return reply
+
+    def raise_limit(self) -> bool:
+        """After `end`: whether the last write lacked steps that a command would get.
+
+        Raises if it has exceeded even those.
+        """
+        if self._budget.is_kept:
+            return False
+        rows, self._rows = self._rows, self._file.count_rows()
+        if STEPS_PER_ROW * (self._rows - rows) < STEPS_MAX // 10:
+            raise sqlite3.OperationalError(
+                "the statement exceeded its limit of SQL steps; look for an endless recursion"
+            )
+        return True
+
+    def _step(self, step: Step) -> Reply:
+        match step.action:
+            case Action.READ:
+                return self._read(partial(select, self._spools, step))
+            case Action.WRITE:
+                return self._write(step)
+            case Action.ROLLBACK_TO:
+                self._roll_back(f"level_{step.depth}")
+            case _:
+                self._file._control(f"{step.action.name} level_{step.depth}")
+        return Reply()
+
+    def _write(self, step: Step) -> Reply:
+        """A failed statement leaves nothing, even with `OR FAIL`, so the commit can omit it."""
+        assert step.statement is not None
+        self._budget = Budget(STEPS_MAX + STEPS_PER_ROW * self._rows)
+        self._file._control("SAVEPOINT step")
+        try:
+            rows = self._file.call("command", partial(commands.run, statement=step.statement), self._budget)
+        except sqlite3.Error as error:
+            self._roll_back("step")
+            reply = Reply(error=describe(error))
+        else:
+            reply = self._spools.collect(rows, keeps=not step.digest)
+            reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid
+        self._file._control("RELEASE step")
+        self._file._database._pragma = None
+        return reply
+
+    def _roll_back(self, savepoint: str) -> None:
+        self._file._roll_back(savepoint)
+        self._file._database._internally(self._file._database._keys.find_actions)

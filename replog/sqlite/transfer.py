@@ -1,0 +1,161 @@
+"""Imports a SQLite file or dump into the SQL service, and exports a file."""
+
+# ruff: noqa: S608 - all names are quoted
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import sqlite3
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from graphlib import CycleError, TopologicalSorter
+from io import BufferedReader, TextIOWrapper
+from pathlib import Path
+from typing import Final
+
+from replog.filesystem import OS_FILE_SYSTEM
+from replog.sqlite.dbapi.channel import in_parts, statement_of
+from replog.sqlite.dbapi.connection import Connection
+from replog.sqlite.protocol import OWN_TABLES, Export, Statement
+from replog.sqlite.rowids import quoted, rowid_of
+from replog.sqlite.statements import split
+
+_CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
+_DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
+
+
+def text_of(file: BufferedReader) -> TextIOWrapper:
+    """UTF-8, or UTF-16 with a byte order mark, as PowerShell redirects output."""
+    is_wide = file.peek(2)[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+    return TextIOWrapper(file, "utf-16" if is_wide else "utf-8-sig", newline="")
+
+
+def statements_in(lines: Iterable[str]) -> Iterator[str]:
+    """The statements of a script that may not fit in memory."""
+    pending = ""
+    for line in lines:
+        if "\0" in line:
+            raise sqlite3.DataError("the file is not SQL text: it contains a null character")
+        pending += line
+        if ";" in line and sqlite3.complete_statement(pending):
+            yield from split(pending)
+            pending = ""
+    yield from split(pending)
+
+
+def import_file(connection: Connection, path: Path) -> int:
+    """Add all of the file's objects and rows atomically, and return the number of rows."""
+    with _source(path) as source:
+        source.execute("BEGIN")
+        if (finding := source.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
+            raise sqlite3.DatabaseError(f"the database is corrupt: {finding}")
+        if violation := source.execute("PRAGMA foreign_key_check").fetchone():
+            raise sqlite3.IntegrityError(f"a row of {violation[0]} references a missing row of {violation[2]}")
+        plan = _Plan(source)
+        connection.execute("BEGIN")
+        try:  # a name that is taken, or refused SQL, should not wait for the upload
+            for sql in plan.before + plan.after:
+                connection.execute(sql)
+        finally:
+            connection.rollback()
+        return max(0, connection._open().write(plan.statements(), sequences=plan.sequences).rowcount)
+
+
+@contextmanager
+def _source(path: Path) -> Iterator[sqlite3.Connection]:
+    if sqlite3.sqlite_version_info < (3, 37):
+        raise sqlite3.NotSupportedError(f"an import needs SQLite 3.37 or newer; this is {sqlite3.sqlite_version}")
+    with path.open("rb") as file, tempfile.TemporaryDirectory(prefix="replog-import-") as directory:
+        if not file.peek(16).startswith(b"SQLite format 3\0"):
+            path = Path(directory, "dump.sqlite3")
+            with text_of(file) as lines:
+                _load_dump(lines, path)
+        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)) as source:
+            yield source
+
+
+def _load_dump(lines: Iterable[str], path: Path) -> None:
+    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+        database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)  # a dump must not write other files
+        database.execute("PRAGMA synchronous = OFF")
+        for statement in statements_in(lines):
+            database.execute(statement)
+        if database.in_transaction:
+            raise sqlite3.DatabaseError("the dump is truncated: its transaction has no COMMIT")
+
+
+class _Plan:
+    """The statements that rebuild a database. Triggers come last, so that they do not fire."""
+
+    def __init__(self, source: sqlite3.Connection) -> None:
+        self._source = source
+        self._kinds = {name: kind for _, name, kind, *_ in source.execute("PRAGMA main.table_list")}
+        objects = [
+            (kind, name, sql)
+            for kind, name, table, sql in source.execute("SELECT type, name, tbl_name, sql FROM sqlite_master")
+            if sql and table not in OWN_TABLES and not name.startswith("sqlite_") and self._kinds.get(name) != "shadow"
+        ]
+        if not objects:
+            raise sqlite3.DataError("the file has no tables")
+        self._tables = {name: sql for kind, name, sql in objects if kind == "table"}
+        for name, sql in self._tables.items():
+            if self._kinds[name] == "virtual" and re.search(_CONTENTLESS, sql):
+                raise sqlite3.NotSupportedError(f"{name} is a contentless full-text index, whose text cannot be read")
+        self.before = [sql for wanted in ("table", "index", "view") for kind, _, sql in objects if kind == wanted]
+        self.after = [sql for kind, _, sql in objects if kind == "trigger"]
+        if user_version := source.execute("PRAGMA user_version").fetchone()[0]:
+            self.after.append(f"PRAGMA user_version = {user_version}")
+        counters = "SELECT name, max(CAST(seq AS INTEGER)) FROM sqlite_sequence WHERE seq NOT NULL GROUP BY name"
+        rows = source.execute(counters).fetchall() if "sqlite_sequence" in self._kinds else []
+        self.sequences = {name: value for name, value in rows if name in self._tables}
+
+    def statements(self) -> Iterator[Statement]:
+        for sql in ("PRAGMA defer_foreign_keys = ON", *self.before):
+            yield statement_of(sql, [[]])
+        for table in self._parents_first():
+            yield from self._inserts(table)
+        for sql in self.after:
+            yield statement_of(sql, [[]])
+
+    def _parents_first(self) -> list[str]:
+        """While a row lacks its parent, SQLite searches the children for each new parent."""
+        names, sql = {name.lower(): name for name in self._tables}, 'SELECT "table" FROM pragma_foreign_key_list(?)'
+        parents = {
+            table: sorted(
+                {names.get(parent.lower(), table) for (parent,) in self._source.execute(sql, [table])} - {table}
+            )
+            for table in self._tables
+        }
+        while True:
+            try:
+                return [*TopologicalSorter(parents).static_order()]
+            except CycleError as cycle:
+                parent, child, *_ = cycle.args[1]
+                parents[child].remove(parent)
+
+    def _inserts(self, table: str) -> Iterator[Statement]:
+        if self._kinds[table] == "virtual" and re.search(_DERIVED, self._tables[table]):
+            return
+        described = self._source.execute(f"PRAGMA table_xinfo({quoted(table)})").fetchall()
+        columns = [quoted(name) for _, name, *_, is_hidden in described if not is_hidden]
+        if (rowid := rowid_of(self._source, table)) and rowid not in columns:
+            columns.insert(0, rowid)
+        insert = f"INSERT INTO {quoted(table)} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})"
+        for part in in_parts(self._source.execute(f"SELECT {', '.join(columns)} FROM {quoted(table)}")):
+            yield statement_of(insert, part)
+
+
+def export_file(connection: Connection, path: Path) -> None:
+    """Write the database as of one moment. The file appears only when it is complete."""
+    channel = connection._open()
+    with tempfile.TemporaryDirectory(prefix=".replog-export-", dir=path.parent) as directory:
+        partial = Path(directory, "partial")
+        partial.touch(mode=0o600)
+        with partial.open("wb") as file:
+            file.writelines(piece for (piece,) in channel.rows(channel.query(Export(channel.serial()))))
+            file.flush()
+            os.fsync(file.fileno())
+        partial.rename(path)
+    OS_FILE_SYSTEM.sync_dir(str(path.parent))

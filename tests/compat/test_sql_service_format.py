@@ -1,0 +1,29 @@
+"""Logged commands of the SQL service keep their results and effects.
+
+Never change the fixture. Each line has a cluster time, a command and its result, in Latin-1.
+"""
+
+import json
+from contextlib import closing
+
+import pytest
+
+from replog.cluster_version import NEWEST_VERSION, VERSION_8
+from replog.sqlite import SQLService
+from tests import ROOT
+
+FIXTURE = ROOT / "tests/data/compat/sql-service-1.jsonl"
+
+
+def result_of(service, index, time, command):
+    (result,) = service.apply_batch(index, 1, time, [command.encode("latin-1")])
+    return result.decode("latin-1") if isinstance(result, bytes) else [result.kind, result.message]
+
+
+@pytest.mark.parametrize("version", range(VERSION_8, NEWEST_VERSION + 1))
+def test_format_1(version, tmp_path):
+    with closing(SQLService()) as service:
+        service.open(str(tmp_path))
+        service.set_cluster_version(version)
+        for index, (time, command, result) in enumerate(map(json.loads, FIXTURE.read_text().splitlines()), 1):
+            assert result_of(service, index, time, command) == result, command

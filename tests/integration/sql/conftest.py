@@ -1,0 +1,37 @@
+from contextlib import ExitStack, closing
+
+import pytest
+
+from replog import ClusterConfig, NodeConfig
+from replog.blocking import Node
+from replog.sqlite import SQLService, dbapi
+
+
+def sql_node(directory, machine=SQLService, **options):
+    cluster = ClusterConfig(cluster_id="sql", initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
+    options = {"bind_address": "127.0.0.1:0", "segment_bytes_max": 16 << 20, "preallocate": False, **options}
+    return Node(cluster, NodeConfig(node_id="n1", data_dir=str(directory), **options), machine())
+
+
+@pytest.fixture
+def node(tmp_path):
+    with sql_node(tmp_path / "n1") as node:
+        yield node
+
+
+@pytest.fixture
+def connect(node):
+    with ExitStack() as stack:
+        yield lambda **options: stack.enter_context(closing(dbapi.connect(node.bound_address, tls="", **options)))
+
+
+@pytest.fixture
+def auto(connect):
+    """In autocommit mode, with two tables."""
+    connection = connect(isolation_level=None)
+    connection.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE); CREATE TABLE other (v)")
+    return connection
+
+
+def column(connection, sql="SELECT v FROM t ORDER BY id"):
+    return [row[0] for row in connection.execute(sql)]

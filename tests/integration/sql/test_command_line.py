@@ -1,0 +1,114 @@
+"""`replog sql`, with import and export."""
+
+import codecs
+import io
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from replog.cli.main import run
+from tests.integration.sql.conftest import column
+
+PLAIN = """
+    CREATE TABLE child (parent REFERENCES "pa""rent" (name), note TEXT);
+    CREATE TABLE "pa""rent" (id INTEGER PRIMARY KEY AUTOINCREMENT, name, best REFERENCES pairs);
+    CREATE UNIQUE INDEX names ON "pa""rent" (name);
+    CREATE TABLE pairs (a PRIMARY KEY, b REFERENCES "pa""rent") WITHOUT ROWID;
+    INSERT INTO "pa""rent" VALUES (1, 'é;', x'00ff'), (7, 'gone', NULL);
+    DELETE FROM "pa""rent" WHERE id = 7;
+    INSERT INTO pairs VALUES (x'00ff', 1);
+    INSERT INTO child (rowid, parent, note) VALUES (5, 'é;', 'one;\r\ntwo');
+    CREATE VIEW notes AS SELECT note FROM child;
+    CREATE TRIGGER fires AFTER INSERT ON child BEGIN DELETE FROM pairs; END;
+"""
+
+
+@pytest.fixture
+def sql(node, capsys):
+    def call(*arguments):
+        code = run(["sql", "-e", node.bound_address, "--certificates", "", *map(str, arguments)])
+        return code, *capsys.readouterr()
+
+    return call
+
+
+def dump(path, script=""):
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(script)
+        return [*database.iterdump()]
+
+
+def test_output_formats(sql):
+    query = "SELECT 1 AS a, 'x,' || char(27) AS a, NULL AS n, x'ff' AS b"
+    assert sql(query)[1] == "a  a       n     b\n-  ------  ----  -----\n1  x,\\x1b  NULL  x'ff'\n"
+    assert sql(query, "--csv")[1] == "a,a,n,b\n1,\"x,\x1b\",,x'ff'\n"
+    assert sql(query, "--json")[1] == '{"a":1,"a_":"x,\\u001b","n":null,"b":"x\'ff\'"}\n'
+
+
+def test_a_script_stops_at_its_first_error(sql, auto, tmp_path, monkeypatch):
+    script = tmp_path / "script.sql"
+    script.write_bytes(codecs.BOM_UTF8 + b"INSERT INTO t VALUES (1, 1);\r\nBEGIN; DELETE FROM t; oops; COMMIT")
+    assert sql("-f", script) == (1, "", 'replog: near "oops": syntax error, in: oops;\n')
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(b"BEGIN; DELETE FROM t"))))
+    assert "has no COMMIT" in sql()[2]
+    assert column(auto) == [1]
+
+
+def test_the_shell_continues_after_an_error(sql, auto, monkeypatch):
+    lines = iter(["oops;", "SELECT", "7 AS n;", ".tables", ".quit"])
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("builtins.input", lambda _: next(lines))
+    code, out, err = sql()
+    assert (code, out.splitlines()[1:]) == (0, ["n", "-", "7", "other", "t"])
+    assert "syntax error" in err
+
+
+@pytest.mark.parametrize("encoding", [None, "utf-8", "utf-16"])
+def test_an_export_equals_the_imported_file_or_dump(encoding, sql, tmp_path):
+    source, target = tmp_path / "a b%#.db", tmp_path / "out.db"
+    lines = dump(source, PLAIN)
+    if encoding:
+        source.write_bytes("\n".join(lines).encode(encoding))
+    assert sql("--import", source) == (0, f"imported 3 rows from {source}\n", "")
+    assert "already exists; nothing was changed" in sql("--import", source)[2]
+    assert sql("--export", target)[0] == 0
+    assert dump(target) == lines
+    assert sql("--export", target)[0] == 2
+
+
+def test_an_import_keeps_rowids_generated_columns_and_virtual_tables(sql, auto, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "in.db")) as source:
+        source.executescript("""
+            CREATE TABLE docs (body, size AS (length(body))); INSERT INTO docs (rowid, body) VALUES (9, 'red fox');
+            CREATE VIRTUAL TABLE outer_text USING fts5 (body, content=docs);
+            CREATE VIRTUAL TABLE words USING fts5vocab (outer_text, row);
+            INSERT INTO outer_text (outer_text) VALUES ('rebuild');
+            CREATE VIRTUAL TABLE own USING fts5 (body); INSERT INTO own VALUES ('red hen');
+            CREATE VIRTUAL TABLE boxes USING rtree (id, low, high); INSERT INTO boxes VALUES (4, 1, 2);
+            PRAGMA user_version = 3; ANALYZE""")
+        assert sql("--import", tmp_path / "in.db")[::2] == (0, "")
+        for table in ("docs", "outer_text('fox')", "own('hen')", "boxes", "words", "pragma_user_version"):
+            query = f"SELECT rowid, * FROM {table}"
+            assert auto.execute(query).fetchall() == source.execute(query).fetchall() != []
+
+
+def test_a_bad_import_changes_nothing(sql, connect, tmp_path):
+    path = tmp_path / "in"
+    text, image = "\n".join(dump(path, PLAIN)).encode(), path.read_bytes()
+    for content, cause in [
+        (image[:-4096], "malformed"),
+        (image.replace("é;".encode(), b"abc", 2), "corrupt"),
+        (text.removesuffix(b"COMMIT;"), "truncated"),
+        (b"", "no tables"),
+        (b"\x89PNG", "not SQL"),
+        (f"ATTACH '{tmp_path}/other' AS other".encode(), "attached"),
+        (text + b"DELETE FROM pairs", "missing row"),
+        (b"CREATE VIRTUAL TABLE f USING fts5 (x, content='')", "contentless"),
+        (b"CREATE TABLE big (x); INSERT INTO big VALUES (zeroblob(2e6)), (zeroblob(9e6))", "too large"),
+    ]:
+        path.write_bytes(content)
+        code, _, error = sql("--import", path)
+        assert (code, cause in error) == (1, True), error
+    left = "SELECT name FROM sqlite_master WHERE name NOT GLOB '_replog*' UNION SELECT id FROM _replog_sql_parts"
+    assert column(connect(), left) == []

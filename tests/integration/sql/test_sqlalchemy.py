@@ -1,0 +1,83 @@
+"""The dialect, Alembic, and SQLAlchemy's compliance suite."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+import sqlalchemy as sa
+from alembic import command
+from alembic.autogenerate import compare_metadata
+from alembic.config import Config
+from alembic.migration import MigrationContext
+
+from replog.sqlite.dialect import ReplogDialect
+from tests import ROOT
+from tests.integration.sql import bank
+from tests.integration.sql.conftest import column
+
+
+@pytest.fixture
+def engine(node):
+    engine = sa.create_engine(f"sqlite+replog://{node.bound_address}", connect_args={"check_same_thread": False})
+    bank.create(engine)
+    yield engine
+    engine.dispose()
+
+
+def test_urls():
+    def parsed(rest):
+        return ReplogDialect().create_connect_args(sa.make_url(f"sqlite+replog://{rest}"))
+
+    assert parsed("[::1]:1/?endpoints=b:2,c:3&tls=/a&timeout=2") == (["[::1]:1,b:2,c:3"], {"tls": "/a", "timeout": 2})
+    for rest in ("", "/file.db", "ann@a:1", "a:1?ssl=1", "a:1?timeout=soon"):
+        with pytest.raises(sa.exc.ArgumentError):
+            parsed(rest)
+
+
+def test_autogenerate_sees_only_the_tables_of_the_application(engine):
+    with engine.connect() as connection:
+        assert compare_metadata(MigrationContext.configure(connection), bank.Base.metadata) == []
+
+
+def test_a_batch_migration_is_atomic_and_keeps_child_rows(engine, connect, tmp_path):
+    bank.transfer(engine, 1, 2, 30)
+    command.init(Config(tmp_path / "alembic.ini"), str(tmp_path / "migrations"))
+    config = Config()
+    config.set_main_option("script_location", str(tmp_path / "migrations"))
+    config.set_main_option("sqlalchemy.url", str(engine.url))
+    revision = tmp_path / "migrations/versions/one.py"
+    source = f"from alembic import op\nfrom {bank.__name__} import migrate\nrevision, down_revision = 'one', None\n"
+    revision.write_text(f"{source}def upgrade(): migrate(op.get_bind()); 1 / 0")
+    with pytest.raises(ZeroDivisionError):
+        command.upgrade(config, "head")
+    assert len(sa.inspect(engine).get_columns("accounts")) == 2
+
+    revision.write_text(f"{source}def upgrade(): migrate(op.get_bind())")
+    command.upgrade(config, "head")
+
+    db = connect()
+    assert column(db, "SELECT amount || currency FROM transfers JOIN accounts a ON a.id = payer") == ["30EUR"]
+    assert column(db, "SELECT * FROM alembic_version") == ["one"]
+
+
+@pytest.mark.long
+@pytest.mark.exhaustive
+@pytest.mark.timeout(1200)
+def test_the_compliance_suite(node, tmp_path):
+    """Its plugin takes over pytest, so it needs its own process."""
+    files = {
+        "pytest.ini": f"[pytest]\npython_classes = *Test\npythonpath = {ROOT.as_posix()}",
+        "setup.cfg": "[sqla_testing]\nrequirement_cls = tests.integration.sql.requirements:Requirements\n"
+        f"profile_file = profiles.txt\n[db]\ndefault = sqlite+replog://{node.bound_address}",
+        "conftest.py": "from sqlalchemy.testing.plugin.pytestplugin import *",
+        "test_suite.py": "from sqlalchemy.testing.suite import *",
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    need_schemas = "(test_check_constraint and [True) or (test_metadata and -True])"  # and do not declare it
+    arguments = [sys.executable, "-m", "pytest", "-q", "--tb=line", "-rfE", "-k", f"not ({need_schemas})"]
+    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True)
+    print(done.stdout, done.stderr)
+    assert done.returncode == 0
+    assert int(re.search(r"(\d+) passed", done.stdout)[1]) > 500
