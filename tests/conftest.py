@@ -44,6 +44,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 _REAL = tuple(str(Path(__file__).parent / name) for name in ("integration", "fault"))
 _ON_THE_REAL_CLOCK = tuple(str(Path(__file__).parent / name) for name in ("performance", "fault", "containers"))
+_LONG = tuple(Path(__file__).parent / "simulation" / name for name in ("audit", "disks", "joining"))
 
 
 @pytest.fixture(autouse=True)
@@ -124,6 +125,11 @@ def pytest_timeout_set_timer() -> Generator[None, object, object]:
     if sys.platform != "win32":
         signal.setitimer(signal.ITIMER_REAL, signal.getitimer(signal.ITIMER_REAL)[0], 20)
     return result
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.parent in _LONG:
+        item.add_marker("long")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
