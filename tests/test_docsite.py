@@ -14,7 +14,17 @@ from tests.compat import surface
 
 
 def page(name):
-    return reference.expand((ROOT / "docs" / "reference" / f"{name}.md").read_text(encoding="utf-8"))
+    return (ROOT / "docs" / "reference" / f"{name}.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["api", "cli", "configuration", "errors", "metrics"])
+def test_the_stored_reference_is_current(name):
+    texts = [page(name), reference.expand(page(name))]
+    if name == "cli":  # the layout of help texts depends on the versions of Python and Typer
+        texts = [set(re.findall(r"(?m)^#.*|`--[\w-]+", text)) for text in texts]
+
+    assert texts[0] == texts[1], "run `python -m docs.docsite`"
 
 
 def released(kind):
