@@ -54,6 +54,10 @@ def main(extra):
             import pyrage
 
             recipients.append(str(pyrage.x25519.Identity.generate().to_public()))
+        case "sqlalchemy":
+            import sqlalchemy
+
+            assert sqlalchemy.make_url("sqlite+replog://").get_dialect().__module__.startswith("replog.")
         case "s3":
             os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
             with suppress(replog.errors.BackupNotFound):
