@@ -28,6 +28,12 @@ fail() {
     exit 1
 }
 
+# What to do if the script ends here. The last output may be that of `replog reset`, which says to start the node.
+remedy=
+halfway="do not start the nodes, which could found a new cluster; correct the cause and repeat the command"
+trap '[ -z "$remedy" ] || echo "$0: unfinished: $remedy" >&2' EXIT
+trap 'exit 1' HUP INT TERM
+
 find_contact() { # sets $contact to a running node that knows a leader
     for contact in $five; do
         if compose exec -T "$contact" replog status >/dev/null 2>&1; then return 0; fi
@@ -64,7 +70,10 @@ continue_from() { # NODE: the only one with data
     start "$contact"
     wait_for_voter "$contact"
     extra=$(compose ps --all --quiet node4 node5)
-    if [ -n "$extra" ]; then set_members $five; else set_members $three; fi
+    if [ -n "$extra" ]; then set -- $five; else set -- $three; fi
+    remedy="$contact has the data; add the others with: $0 scale $#"
+    set_members "$@"
+    remedy=
 }
 
 scale() {
@@ -85,11 +94,17 @@ stop_for_recovery() {
 }
 
 restore() {
+    for option; do
+        case ${option%%=*} in --data-dir | --node-id | --cluster-id | --initial-members)
+            fail "${option%%=*} is not allowed: the target is always this cluster; nothing was changed" ;;
+        esac
+    done
     offline node1 backup restore "$@" --dry-run
     for option; do
         case $option in --dry-run | --help | -h) exit ;; esac
     done
     compose stop $five
+    remedy=$halfway
     reset_all_but none
     offline node1 backup restore "$@" --initial-members node1=node1:7000
     continue_from node1
@@ -107,6 +122,7 @@ recover)
     ;;
 "recover node"[1-5]" --yes")
     stop_for_recovery
+    remedy=$halfway
     offline "$2" recover $data --yes
     reset_all_but "$2"
     continue_from "$2"

@@ -1,0 +1,69 @@
+"""`cluster/compose.sh` against a fake Compose. `tests/containers` runs it against the real one."""
+
+import os
+import re
+import subprocess
+
+import pytest
+
+from tests import ROOT
+
+FAKE_DOCKER = """#!/bin/sh
+echo "$*" >> calls
+case "$*" in
+    *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
+    *"replog status") grep -q "up --detach" calls ;;
+    *"member list"*) echo '{"voters":["node1","node2","node3"]}' ;;
+esac
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    (tmp_path / "docker").write_text(FAKE_DOCKER)
+    (tmp_path / "docker").chmod(0o700)
+
+    def run(arguments, failing="nothing", signal=""):
+        environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FAILING": failing, "SIGNAL": signal}
+        command = [ROOT / "cluster/compose.sh", *arguments.split()]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
+        return done, (tmp_path / "calls").read_text()
+
+    return run
+
+
+@pytest.mark.parametrize("option", ["--data-dir", "--node-id", "--cluster-id", "--initial-members"])
+@pytest.mark.parametrize("separator", [" ", "="])
+def test_a_restore_to_another_target_leaves_the_cluster_alone(run, option, separator):
+    done, calls = run(f"restore /backups {option}{separator}rehearsal")
+
+    assert (done.returncode, calls) == (1, "compose version\n")
+    assert option in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "failing", "emptied", "is_halfway"),
+    [
+        ("restore /backups", "nothing", "12345", False),
+        ("restore /backups --dry-run", "nothing", "", False),
+        ("restore /backups", "--dry-run", "", False),
+        ("restore /backups", "--initial-members", "12345", True),
+        ("recover node2 --yes", "nothing", "1345", False),
+        ("recover node2 --yes", "node2 recover", "", True),
+        ("recover node2 --yes", "node3 reset", "13", True),
+    ],
+)
+@pytest.mark.parametrize("signal", ["", "TERM"])
+def test_a_procedure_stops_at_an_error_and_warns_if_it_is_halfway(run, arguments, failing, emptied, is_halfway, signal):
+    done, calls = run(arguments, failing, signal)
+
+    assert (done.returncode == 0) == (failing == "nothing")
+    assert "".join(re.findall(r"node(\d) reset", calls)) == emptied
+    assert ("repeat the command" in done.stderr) == is_halfway
+
+
+def test_a_procedure_whose_first_node_runs_is_finished_by_scaling(run):
+    done, _ = run("restore /backups", "member set")
+
+    assert done.returncode == 1
+    assert done.stderr.endswith("compose.sh scale 3\n")
