@@ -153,6 +153,29 @@ def test_a_disaster_procedure_covers_every_node_and_stops_at_an_error(heading, f
     assert ("maintenance=false" in done.stdout) == (failing == "nothing")
 
 
+@pytest.mark.parametrize(
+    "survivor", ["1", "replog-1", "replog-tools-1", "pod/replog-tools-1", "pods/replog-tools-1", ""]
+)
+def test_a_recovery_never_resets_its_survivor(survivor):
+    block = re.sub(r"survivor=\S+", f"survivor={survivor}", commands("kubernetes", "Recovering from quorum loss"))
+
+    done = subprocess.run(
+        ["sh", "-c", f"FAILING=nothing\n{FAKE_TOOLS}{block}"], capture_output=True, text=True, timeout=60
+    )
+
+    assert "".join(re.findall(r"tools-(\d) -- replog reset", done.stdout)) == ("0234" if survivor == "1" else "")
+
+
+@pytest.mark.parametrize("heading", ["Recovering from quorum loss", "Restoring a backup"])
+def test_a_disaster_procedure_selects_one_cluster_of_a_release(heading):
+    script = f"FAILING=nothing\n{FAKE_TOOLS}{commands('kubernetes', heading)}"
+
+    trace = subprocess.run(["sh", "-xc", script], capture_output=True, text=True, timeout=60).stderr
+
+    used = {frozenset(re.findall(r"([^,]+)=", selector)) for selector in re.findall(r" -l (\S+)", trace)}
+    assert used == {frozenset(render()["StatefulSet", "db-replog"]["spec"]["selector"]["matchLabels"])}
+
+
 def test_a_maintenance_pod_has_a_data_directory_even_on_a_new_volume(tmp_path):
     (container,) = render("--set=maintenance=true")["Pod", "db-replog-tools-0"]["spec"]["containers"]
     command = [part.replace("sleep infinity", "true") for part in container["command"]]
