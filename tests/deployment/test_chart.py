@@ -301,6 +301,30 @@ def test_each_generated_certificate_has_one_identity(tmp_path):
         assert (found.identity.kind, found.identity.name, found.problems) == (*expected, ())
 
 
+def test_an_ip_address_among_the_extra_hosts_is_certified_as_one():
+    manifests = render("--set=replicas=1,tls.extraHosts={192.0.2.1,2001:db8::1,192.0.2.1.example}")
+
+    pem = base64.b64decode(manifests["Secret", "db-replog-tls-0"]["data"]["tls.crt"])
+    names = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(each) for each in names.get_values_for_type(x509.IPAddress)] == ["192.0.2.1", "2001:db8::1"]
+    assert "192.0.2.1.example" in names.get_values_for_type(x509.DNSName)
+
+
+def test_an_empty_map_or_list_may_be_null():
+    def nulls(values, prefix=""):
+        for key, value in values.items():
+            if value in ({}, []):
+                yield f"--set={prefix}{key}=null"
+            elif isinstance(value, dict):
+                yield from nulls(value, f"{prefix}{key}.")
+
+    usual, cleared = render(), render(*nulls(yaml.safe_load((CHART / "values.yaml").read_text())))
+
+    assert cleared.keys() == usual.keys()
+    before, after = (each["StatefulSet", "db-replog"]["spec"]["template"]["metadata"] for each in (usual, cleared))
+    assert after == before
+
+
 def test_the_pod_monitor_selects_the_nodes_and_has_the_certificate_and_job_that_it_needs():
     manifests = render(
         "--set=fullnameOverride=db,tls.clients.prometheus=reader,podMonitor.enabled=true,podMonitor.labels.release=kps"

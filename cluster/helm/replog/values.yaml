@@ -29,7 +29,7 @@ tls:
   existingSecretPrefix: ""
   # Client certificates to generate, as user: role. Each gets the Secret <name>-client-<user>.
   clients: {}
-  # Additional DNS names for generated node certificates.
+  # Additional DNS names or IP addresses for generated node certificates.
   extraHosts: []
   days: 825
   # To replace the generated CA, upgrade with trust, then sign, then done.

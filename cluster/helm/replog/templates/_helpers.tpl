@@ -63,7 +63,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- $defaults := dict "cluster" (dict "cluster_id" (include "replog.name" .)) "process" (dict "app" .Values.app "audit_file" "-") -}}
 {{- with .Values.backup.to }}{{ $_ := set $defaults "node" (dict "backup_to" .) }}{{ end -}}
-{{- range $section, $settings := mergeOverwrite $defaults (deepCopy .Values.config) -}}
+{{- range $section, $settings := mergeOverwrite $defaults (.Values.config | default dict | deepCopy) -}}
 {{- range $name, $value := $settings -}}
 {{ toJson $section }}.{{ toJson $name }} = {{ toJson $value }}
 {{ end -}}
@@ -73,8 +73,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{/* The labels and annotations of a pod. Takes (list ROOT COMPONENT ANNOTATIONS). */}}
 {{- define "replog.podMetadata" -}}
 {{- $root := first . -}}
-labels: {{ merge (dict "app.kubernetes.io/component" (index . 1)) (include "replog.selector" $root | fromYaml) $root.Values.podLabels | toJson }}
-annotations: {{ merge (last .) $root.Values.podAnnotations | toJson }}
+labels: {{ merge (dict "app.kubernetes.io/component" (index . 1)) (include "replog.selector" $root | fromYaml) ($root.Values.podLabels | default dict) | toJson }}
+annotations: {{ merge (last .) ($root.Values.podAnnotations | default dict) | toJson }}
 {{- end -}}
 
 {{/* What all pods have in common. */}}

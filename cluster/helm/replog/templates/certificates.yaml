@@ -50,7 +50,7 @@ data:
 {{- range $ordinal := until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" $name $ordinal }}
 {{- $hosts := list (printf "%s.node.replog" $pod) "replog" "localhost" (printf "%s.%s" $pod (include "replog.domain" $)) $name (printf "%s.%s" $name $.Release.Namespace) $service (printf "%s.%s" $service $.Values.clusterDomain) }}
-{{- $_ := set $wanted (printf "%s-tls-%d" $name $ordinal) (list $pod (concat $hosts $.Values.tls.extraHosts | uniq)) }}
+{{- $_ := set $wanted (printf "%s-tls-%d" $name $ordinal) (list $pod (concat $hosts ($.Values.tls.extraHosts | default list) | uniq)) }}
 {{- end }}
 {{- range $user, $role := .Values.tls.clients }}
 {{- $_ := set $wanted (printf "%s-client-%s" $name $user) (list $user (list (printf "%s.%s.client.replog" $user $role))) }}
@@ -76,7 +76,15 @@ data:
   tls.crt: {{ get $live.data "tls.crt" }}
   tls.key: {{ get $live.data "tls.key" }}
   {{- else }}
-  {{- $issued := genSignedCert (first $subject) nil (last $subject) (int $.Values.tls.days) $ca }}
+  {{- $addresses := list }}
+  {{- $names := last $subject }}
+  {{- range $names }}
+  {{- if regexMatch `^(\d+(\.\d+){3}|([[:xdigit:]]*:){2,}[[:xdigit:].]*)$` . }}
+  {{- $addresses = append $addresses . }}
+  {{- $names = without $names . }}
+  {{- end }}
+  {{- end }}
+  {{- $issued := genSignedCert (first $subject) $addresses $names (int $.Values.tls.days) $ca }}
   tls.crt: {{ b64enc $issued.Cert }}
   tls.key: {{ b64enc $issued.Key }}
   {{- end }}

@@ -2,7 +2,7 @@
 {{- $name := include "replog.name" . }}
 {{- $secret := .Values.podMonitor.existingSecret }}
 {{- if not $secret }}
-{{- if not (hasKey .Values.tls.clients "prometheus") }}
+{{- if not (hasKey (.Values.tls.clients | default dict) "prometheus") }}
 {{- fail "podMonitor needs a client certificate: set tls.clients.prometheus=reader, or podMonitor.existingSecret" }}
 {{- end }}
 {{- $secret = printf "%s-client-prometheus" $name }}
