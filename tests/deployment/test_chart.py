@@ -245,13 +245,16 @@ def test_the_values_of_an_earlier_release_give_the_same_pods(tmp_path):
     shutil.copytree(CHART, tmp_path / "new")
     shutil.copy(earlier / "values.yaml", tmp_path / "new")
 
-    old, new = (render(chart=each)["StatefulSet", "db-replog"]["spec"] for each in (earlier, tmp_path / "new"))
+    old, new = (
+        render("--set=image.tag=old", chart=each)["StatefulSet", "db-replog"]["spec"]
+        for each in (earlier, tmp_path / "new")
+    )
 
     assert new == old
 
 
 def test_the_image_of_an_earlier_release_gets_neither_seeds_nor_initial_members(tmp_path):
-    own = "--set=tls.existingSecretPrefix=nodes"
+    own = "--set=tls.existingSecretPrefix=nodes,image.tag=old"
     manifests = render(own, "--set=replicas=1", chart=earlier_chart(tmp_path))
     for _ in range(2):
         manifests = render(own, chart=installed(manifests, tmp_path))
