@@ -19,7 +19,7 @@ from replog.cli import values
 from replog.cli.exit_codes import EXIT_DAMAGE
 from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size, say
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import ConfigError, MalformedMessage, SnapshotCorrupt, StorageFailed
+from replog.errors import ConfigError, MalformedMessage, SnapshotCorrupt, StorageFailed, UnknownNode
 from replog.filesystem import OS_FILE_SYSTEM, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage import migration
@@ -311,8 +311,18 @@ def recover(
     """
     if not hard_state_file.exists(_FS, directory):
         raise ConfigError("DIR", directory, "the data directory of a node (it has a file hard_state)")
-    with keeping_owner(directory):
-        plan = plan_lost_quorum_recovery(directory, address=address or None)
+    try:
+        with keeping_owner(directory):
+            plan = plan_lost_quorum_recovery(directory, address=address or None)
+    except UnknownNode as error:
+        if error.known:
+            raise
+        raise ConfigError(
+            "DIR",
+            directory,
+            "a data directory that records a membership. If this one was wiped, recover another node; "
+            "if it has the data, pass --address",
+        ) from None
     if not as_json:
         for line in plan.describe().splitlines():
             say(line)

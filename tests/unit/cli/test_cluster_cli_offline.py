@@ -171,6 +171,16 @@ def test_a_running_nodes_directory_is_refused_by_its_process(
     assert "locked by process" in refused.err
 
 
+def test_a_node_that_was_started_on_an_empty_disk_is_no_survivor(tmp_path, replog, cluster):
+    path = str(tmp_path / "n1")
+    DiskStorage.open(path, cluster, node_config(path)).close()
+
+    refused = replog("recover", path, "--yes")
+
+    assert refused.code == 2
+    assert "recover another node" in " ".join(refused.err.split())
+
+
 def test_a_recovery_is_a_dry_run_until_it_is_told_to_be_one_no_more(
     directory: str, replog: Replog, cluster: ClusterConfig
 ) -> None:
