@@ -48,7 +48,7 @@ from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
-from replog.sqlite.statements import calls, has_keyword, keywords, may_recurse, split, write_verb
+from replog.sqlite.statements import calls, has_keyword, keywords, may_have_keyword, may_recurse, split, write_verb
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
@@ -586,7 +586,7 @@ class Database:
             # SQLite compiles an update of its schema when it first opens a virtual table.
             is_internal = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
             if action in _WRITES and first.endswith(_RTREE_SUFFIXES):  # and an R*Tree compiles its writes
-                is_internal = not has_keyword(self._sql, r"\b(?:INTO|UPDATE|DELETE|DROP)\b")
+                is_internal = not may_have_keyword(self._sql, r"\b(?:INTO|UPDATE|DELETE|DROP)\b")
             return "" if action in _READS or is_internal else "a write in a query: use a command"
         return self._objection_in_command(action, first, second, database)
 

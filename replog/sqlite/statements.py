@@ -12,6 +12,7 @@ _NOT_KEYWORDS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]
 _SEMICOLONS: Final = re.compile(rf"""(;)|{_NOT_KEYWORDS.pattern}|['"`\[].*""", re.DOTALL)
 _SPACE: Final = r"[ \t\n\v\f\r\ufeff]|--[^\n]*|/\*.*?(?:\*/|\Z)"
 _PREFIX: Final = re.compile(rf"(?:;|{_SPACE})*+", re.DOTALL)
+_TCL_PARAMETER: Final = re.compile(r"[$@:#](?:\w|[^\0-\x7f])*+\(")
 _TOKENS: Final = re.compile(
     rf"""{_SPACE}|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^\]]*\]|(?:[\w$]|[^\0-\x7f])+|.)""", re.DOTALL
 )
@@ -24,6 +25,11 @@ def keywords(sql: str) -> str:
 
 def has_keyword(sql: str, pattern: str) -> bool:
     return re.search(pattern, keywords(sql), re.IGNORECASE) is not None
+
+
+def may_have_keyword(sql: str, pattern: str) -> bool:
+    """Never misses one. `has_keyword` can, since a parameter such as `$a(')` may hold a quote."""
+    return re.search(pattern, sql if _TCL_PARAMETER.search(sql) else keywords(sql), re.IGNORECASE) is not None
 
 
 def tokens(sql: str) -> list[str]:

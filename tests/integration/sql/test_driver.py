@@ -350,3 +350,12 @@ def test_a_reader_can_neither_write_nor_take_the_lock(tmp_path):
         assert not service(node)._lock.is_contended
         writer.close()
         reader.close()
+
+
+@pytest.mark.parametrize("name", ["$a(')", "@€::b(')", ":a(/*)", '#a(")'])
+def test_a_quote_in_the_name_of_a_parameter_does_not_hide_a_write_in_a_read(name, auto, monkeypatch):
+    monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
+    auto.executescript("CREATE TABLE tree_node (v); INSERT INTO tree_node VALUES (1)")
+    with pytest.raises(RefusedSQL):
+        auto.execute(f"WITH x AS (SELECT {name}) DELETE FROM tree_node -- '\"", {name[1:]: 1})
+    assert column(auto, "SELECT * FROM tree_node") == [1]
