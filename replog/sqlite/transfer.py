@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from graphlib import CycleError, TopologicalSorter
 from io import BufferedReader, TextIOWrapper
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +21,7 @@ from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
 from replog.sqlite.protocol import OWN_TABLES, Export, Statement
 from replog.sqlite.rowids import quoted, rowid_of
-from replog.sqlite.statements import split
+from replog.sqlite.statements import split, tokens
 
 _CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
 _DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
@@ -86,16 +87,24 @@ def _load_dump(lines: Iterable[str], path: Path) -> None:
             raise sqlite3.DatabaseError("the dump is truncated: its transaction has no COMMIT")
 
 
+def _storage_of_virtual_tables(source: sqlite3.Connection, kinds: dict[str, str]) -> set[str]:
+    """SQLite goes by names, so it counts `f_content` even as the external content of `f`."""
+    virtual = source.execute("SELECT name, sql FROM sqlite_master WHERE type = 'table' AND NOT rootpage")
+    external = {f"{name}_content".lower() for name, sql in virtual if ("content", "=") in pairwise(tokens(sql))}
+    return {name for name, kind in kinds.items() if kind == "shadow" and name.lower() not in external}
+
+
 class _Plan:
     """The statements that rebuild a database. Triggers come last, so that they do not fire."""
 
     def __init__(self, source: sqlite3.Connection) -> None:
         self._source = source
         self._kinds = {name: kind for _, name, kind, *_ in source.execute("PRAGMA main.table_list")}
+        storage = _storage_of_virtual_tables(source, self._kinds)
         objects = [
             (kind, name, sql)
             for kind, name, table, sql in source.execute("SELECT type, name, tbl_name, sql FROM sqlite_master")
-            if sql and table not in OWN_TABLES and not name.startswith("sqlite_") and self._kinds.get(name) != "shadow"
+            if sql and table not in OWN_TABLES and not name.startswith("sqlite_") and name not in storage
         ]
         if not objects:
             raise sqlite3.DataError("the file has no tables")
@@ -140,6 +149,12 @@ class _Plan:
             return
         described = self._source.execute(f"PRAGMA table_xinfo({quoted(table)})").fetchall()
         columns = [quoted(name) for _, name, *_, is_hidden in described if not is_hidden]
+        if self._kinds[table] == "virtual" and ("languageid", "=") in pairwise(tokens(self._tables[table])):
+            columns.append(quoted(described[-1][1]))
+        if self._kinds.get(f"{table}_config") == "shadow":  # the settings of FTS5, such as its ranking
+            settings = self._source.execute(f"SELECT k, v FROM {quoted(f'{table}_config')} WHERE k != 'version'")
+            for setting in settings:
+                yield statement_of(f"INSERT INTO {quoted(table)} ({quoted(table)}, rank) VALUES (?, ?)", [setting])
         if (rowid := rowid_of(self._source, table)) and rowid not in columns:
             columns.insert(0, rowid)
         insert = f"INSERT INTO {quoted(table)} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})"

@@ -112,3 +112,16 @@ def test_a_bad_import_changes_nothing(sql, connect, tmp_path):
         assert (code, cause in error) == (1, True), error
     left = "SELECT name FROM sqlite_master WHERE name NOT GLOB '_replog*' UNION SELECT id FROM _replog_sql_parts"
     assert column(connect(), left) == []
+
+
+def test_an_import_keeps_the_content_and_settings_of_full_text_indexes(sql, auto, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "in.db")) as source:
+        source.executescript("""
+            CREATE TABLE docs_content (body, author); INSERT INTO docs_content VALUES ('red fox', 'ann');
+            CREATE VIRTUAL TABLE docs USING fts5 (body, content=docs_content);
+            INSERT INTO docs (docs) VALUES ('rebuild'); INSERT INTO docs (docs, rank) VALUES ('rank', 'bm25(9)');
+            CREATE VIRTUAL TABLE old USING fts4 (body, languageid=lang); INSERT INTO old (body, lang) VALUES ('a', 3);
+            CREATE VIRTUAL TABLE derived USING fts4 (content=docs_content)""")
+        assert sql("--import", tmp_path / "in.db")[::2] == (0, "")
+        for query in ("SELECT * FROM docs_content", "SELECT rank FROM docs('fox')", "SELECT lang FROM old"):
+            assert auto.execute(query).fetchall() == source.execute(query).fetchall() != []
