@@ -63,6 +63,13 @@ class ReplogDialect(SQLiteDialect):
     def detect_autocommit_setting(self, connection: Any) -> bool:
         return connection.isolation_level is None
 
+    def do_commit(self, connection: Any) -> None:
+        try:
+            connection.commit()
+        except BaseException:
+            connection.rollback()  # SQLAlchemy may return the connection to its pool without one
+            raise
+
     def is_disconnect(self, error: Exception, *_: Any) -> bool:
         return isinstance(error, dbapi.ProgrammingError) and "closed database" in str(error)
 

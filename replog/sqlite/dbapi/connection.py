@@ -131,18 +131,14 @@ class Connection:
         return self.cursor().executescript(script)
 
     def commit(self) -> None:
-        """Make the transaction durable on a majority. It ends even if this raises.
+        """Make the transaction durable on a majority. If this raises, call `rollback`.
 
         After any `sqlite3.Error` but `CommitUnknown`, nothing was committed.
         """
         self._open()
-        transaction, self._transaction = self._transaction, None
-        if transaction is not None:
-            try:
-                transaction.commit()
-            except BaseException:
-                transaction.unlock()
-                raise
+        if self._transaction is not None:
+            self._transaction.commit()
+            self._transaction = None
 
     def rollback(self) -> None:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
@@ -161,9 +157,10 @@ class Connection:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            self.commit()
-        else:
+        try:
+            if kind is None:
+                self.commit()
+        finally:
             self.rollback()
 
     def _open(self) -> Channel:

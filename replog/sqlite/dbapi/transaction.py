@@ -6,7 +6,7 @@ import sqlite3
 import time
 from typing import Final, NoReturn
 
-from replog.sqlite.dbapi.channel import Channel, in_parts
+from replog.sqlite.dbapi.channel import Channel, CommitUnknown, in_parts
 from replog.sqlite.protocol import Action, Read, Reply, Speculate, Statement, Status, Step, error_of
 
 READS_MAX: Final = 10_000
@@ -36,7 +36,8 @@ class Transaction:
         self._after: tuple[int, str] | None = None
         """Names the node's speculation, if that has exactly `_steps`."""
         self._seconds = 0.0
-        self._has_failed = False
+        self._failure: type[sqlite3.Error] | None = None
+        """All further calls raise it, so that no retry commits only a part, or nothing."""
 
     @property
     def depth(self) -> int:
@@ -44,7 +45,7 @@ class Transaction:
 
     @property
     def has_only_read(self) -> bool:
-        return not (self._writes or self._savepoints or self._has_failed)
+        return not (self._writes or self._savepoints or self._failure)
 
     def execute(self, action: Action, statement: Statement) -> Reply:
         is_first_write = action is Action.WRITE and not self._locks
@@ -73,7 +74,7 @@ class Transaction:
             try:
                 self._run(Step(action, depth=depth))
             except BaseException:
-                self._has_failed = True  # a commit would include the unwanted writes
+                self._failure = self._failure or SerializationError  # a commit would include the unwanted writes
                 raise
             del self._writes[self._savepoints[depth][1] :], self._savepoints[depth + 1 :]
         else:
@@ -81,8 +82,7 @@ class Transaction:
             del self._savepoints[depth:]
 
     def _run(self, step: Step) -> Reply:
-        if self._has_failed:
-            self._fail()
+        self._check_usable()
         reply = Reply()
         if self._locks:
             reply = self.speculate([step])
@@ -122,9 +122,19 @@ class Transaction:
             self._channel.check(deadline)
 
     def commit(self) -> None:
-        """After an exception, call `unlock`."""
-        if self._has_failed:
-            self._fail()
+        try:
+            self._check_usable()
+            self._commit()
+        except BaseException as error:
+            self._failure = type(error) if isinstance(error, sqlite3.Error) else CommitUnknown
+            self.unlock()
+            raise
+
+    def _check_usable(self) -> None:
+        if self._failure:
+            raise self._failure("an earlier error has ended the transaction; roll back before you continue")
+
+    def _commit(self) -> None:
         if not self._writes:
             self._check_reads()
             self.unlock()
@@ -153,6 +163,6 @@ class Transaction:
             self._channel.unlock()
 
     def _fail(self) -> NoReturn:
-        self._has_failed = True
+        self._failure = SerializationError
         self.unlock()
         raise SerializationError("could not serialize the transaction; roll it back and run it again")

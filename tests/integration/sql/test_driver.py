@@ -121,6 +121,7 @@ def test_write_skew_is_a_conflict_that_fails_the_whole_transaction(auto, connect
     for call in (lambda: second.execute(INSERT, [2]), lambda: second.execute("SELECT 1"), second.commit):
         with pytest.raises(SerializationError):
             call()
+    second.rollback()
     assert column(second) == [1]
 
 
@@ -350,6 +351,19 @@ def test_a_reader_can_neither_write_nor_take_the_lock(tmp_path):
         assert not service(node)._lock.is_contended
         writer.close()
         reader.close()
+
+
+def test_a_repeated_commit_does_not_report_lost_writes_as_committed(auto, connect):
+    auto.execute("CREATE TABLE child (t REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    db = connect()
+    db.execute("INSERT INTO child VALUES (1)")
+    for call in (db.commit, db.commit, lambda: db.execute(INSERT, [1])):
+        with pytest.raises(sqlite3.IntegrityError):
+            call()
+    db.rollback()
+    with pytest.raises(sqlite3.IntegrityError), db:
+        db.execute("INSERT INTO child VALUES (1)")
+    assert column(db) == []
 
 
 @pytest.mark.parametrize("name", ["$a(')", "@€::b(')", ":a(/*)", '#a(")'])
