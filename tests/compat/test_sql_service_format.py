@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_8
+from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.sqlite import SQLService
 from tests import ROOT
 
@@ -20,7 +20,7 @@ def result_of(service, index, time, command):
     return result.decode("latin-1") if isinstance(result, bytes) else [result.kind, result.message]
 
 
-@pytest.mark.parametrize("version", range(VERSION_8, NEWEST_VERSION + 1))
+@pytest.mark.parametrize("version", range(VERSION_2, NEWEST_VERSION + 1))
 def test_format_1(version, tmp_path):
     with closing(SQLService()) as service:
         service.open(str(tmp_path))

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, BinaryIO, Final, TypeVar, final
 
+from replog.cluster_version import VERSION_8
 from replog.errors import LocalFailure, QueryFailed
 from replog.sqlite import protocol
 from replog.sqlite.database import Database
@@ -91,12 +92,18 @@ class SQLService(SQLiteStateMachine):
     """
 
     schema = commands.SCHEMA
+    limits_recursion = True
+    _cluster_version = VERSION_8
     _keeps_speculation = False
     _changes: int
     _flushed: int
     _wanted: int
 
     # -- commands --
+
+    def set_cluster_version(self, version: int) -> None:
+        """At least 8, as on any node with this class, so a new cluster needs only a majority."""
+        super().set_cluster_version(max(version, VERSION_8))
 
     def execute(self, db: Database, entry: Entry) -> bytes:
         """Apply a command of the driver."""

@@ -7,10 +7,10 @@ from replog.blocking import Node
 from replog.sqlite import SQLService, dbapi
 
 
-def sql_node(directory, machine=SQLService, **options):
-    cluster = ClusterConfig(cluster_id="sql", initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
+def sql_node(directory, machine=SQLService, members=None, **options):
+    cluster = ClusterConfig(cluster_id="sql", initial_members=members or {"n1": "127.0.0.1:1"}, tick_ms=10)
     options = {"bind_address": "127.0.0.1:0", "segment_bytes_max": 16 << 20, "preallocate": False, **options}
-    return Node(cluster, NodeConfig(node_id="n1", data_dir=str(directory), **options), machine())
+    return Node(cluster, NodeConfig(node_id=directory.name, data_dir=str(directory), **options), machine())
 
 
 @pytest.fixture
