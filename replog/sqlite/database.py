@@ -395,6 +395,12 @@ class Database:
             raise sqlite3.ProgrammingError("allow_steps must precede the first statement of a command")
         self._budget.allowed = max(self._budget.allowed, steps)
 
+    def _forget_statements(self) -> None:
+        """Empty the caches. `sqlite3` drops a compiled statement only for a newer one."""
+        _screen.cache_clear()
+        for number in range(CACHED_STATEMENTS):
+            self._connection.execute(f"-- {number}")
+
     def _count_distinct(self, sql: str) -> None:
         if len(self._distinct) < DISTINCT_STATEMENTS and self._budget.is_limited:
             self._distinct.add(sql)

@@ -24,6 +24,8 @@ HELLO_RESULT: Final = encode(Reply(Status.LOCKED))
 _RESERVED: Final = "_replog_sql"
 _RESULT_BYTES_MAX: Final = 8 << 20
 """Sessions keep the results of commands in memory."""
+_CACHED_SQL_BYTES: Final = 1 << 20
+"""On average. A compiled statement takes many times the memory of its text."""
 _STEPS_PER_PART: Final = 250_000_000
 _UPLOAD_IDLE_MS_MAX: Final = 600_000
 _DISCARD: Final = """
@@ -105,12 +107,15 @@ def run(db: Database, statement: Statement) -> Rows:
         raise RefusedSQL(f"refused a write whose SQL contains {_RESERVED}: it is reserved; pass text as a parameter")
     if statement.keys_off != db._keys.is_off:
         db.execute(f"PRAGMA foreign_keys = {int(not statement.keys_off)}")
-    set_inputs(db, statement)
+    prepare(db, statement)
     if len(statement.bindings) == 1:
         return db.execute(statement.sql, statement.bindings[0])
     return db.executemany(statement.sql, statement.bindings)
 
 
-def set_inputs(db: Database, statement: Statement) -> None:
+def prepare(db: Database, statement: Statement) -> None:
+    # The seed decides, since the cache affects the count of steps, which all nodes must agree on.
+    if crc32(statement.seed) % _CACHED_SQL_BYTES < len(statement.sql):
+        db._internally(lambda _: db._forget_statements())
     db.set_clock(statement.unix_ms / 1000)
     db.set_seed(statement.seed)

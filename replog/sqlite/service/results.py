@@ -20,7 +20,7 @@ from typing import IO, Any, Final
 from replog.sqlite.database import Database
 from replog.sqlite.protocol import PART_BYTES, REPLIES, Action, Bindings, Reply, Status, Step, describe, encode
 from replog.sqlite.rows import Rows
-from replog.sqlite.service.commands import set_inputs, version_of
+from replog.sqlite.service.commands import prepare, version_of
 
 _SPOOLS_MAX: Final = 128
 _IDLE_SECONDS_MAX: Final = 600.0
@@ -133,7 +133,7 @@ def select(spools: Spools, step: Step, db: Database, bytes_max: int = _VALUE_BYT
         reply = spools.collect(cursor.execute(sql, bindings), keeps=not step.digest)
         return Rows()
 
-    set_inputs(db, statement)
+    prepare(db, statement)
     limit = db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, bytes_max)
     try:
         columns = db._run(run, statement.sql, statement.bindings[0]).columns

@@ -6,6 +6,7 @@ import random
 import sqlite3
 import threading
 import time
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -373,3 +374,17 @@ def test_a_quote_in_the_name_of_a_parameter_does_not_hide_a_write_in_a_read(name
     with pytest.raises(RefusedSQL):
         auto.execute(f"WITH x AS (SELECT {name}) DELETE FROM tree_node -- '\"", {name[1:]: 1})
     assert column(auto, "SELECT * FROM tree_node") == [1]
+
+
+def test_long_statements_do_not_pile_up_in_caches(tmp_path):
+    with closing(machine.SQLService()) as replica:
+        replica.open(str(tmp_path))
+        replica.set_cluster_version(8)
+        statements = [statement_of(f"SELECT {number} WHERE '{'x' * 2**20}'", [[]]) for number in range(12)]
+        command = protocol.pack(bytes(16), protocol.Write(statements))
+        tracemalloc.start()
+        try:
+            assert replica.apply_batch(1, 1, 0, [command]) == [protocol.encode(protocol.Reply(columns=("11",)))]
+            assert tracemalloc.get_traced_memory()[0] < 8 << 20
+        finally:
+            tracemalloc.stop()
