@@ -11,6 +11,7 @@ so a new one must wait for a new cluster version.
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from enum import IntEnum
 from hashlib import sha256
@@ -203,9 +204,15 @@ def describe(error: sqlite3.Error) -> str:
     return f"{type(error).__name__} {code} {name} {error}"
 
 
+ERRORS: Final[dict[str, type[sqlite3.Error]]] = {
+    each.__name__: each
+    for each in (RefusedSQL, sqlite3.InterfaceError, sqlite3.DatabaseError, *sqlite3.DatabaseError.__subclasses__())
+}
+_REMEDY_FOR_SUBCLASSES: Final = re.compile(r", (?:or|and) call Database\.(?:allow_steps|set_clock)[a-z ]*$")
+
+
 def error_of(description: str) -> sqlite3.Error:
     kind, code, name, message = description.split(" ", 3)
-    known: list[type[sqlite3.Error]] = [RefusedSQL, sqlite3.InterfaceError, *sqlite3.DatabaseError.__subclasses__()]
-    error = next((each for each in known if each.__name__ == kind), sqlite3.DatabaseError)(message)
+    error = ERRORS.get(kind, sqlite3.DatabaseError)(_REMEDY_FOR_SUBCLASSES.sub("", message))
     error.sqlite_errorcode, error.sqlite_errorname = int(code), name
     return error

@@ -56,6 +56,8 @@ def _translated(error: Exception, *, may_commit: bool = False) -> sqlite3.Error:
     kind, detail = getattr(error, "kind", type(error).__name__), getattr(error, "detail", str(error))
     if kind == protocol.SQLFailed.__name__:
         return error_of(detail)
+    if isinstance(error, errors.CommandFailed) and kind in protocol.ERRORS:  # it has aborted
+        return error_of(f"{kind} {sqlite3.SQLITE_ERROR} SQLITE_ERROR {detail}")
     if may_commit and isinstance(error, errors.OutcomeUnknown | errors.SessionExpired | errors.NodeStopped):
         return CommitUnknown(f"the transaction may have been committed: {error}")
     if isinstance(error, errors.ProposalTooLarge):

@@ -247,7 +247,7 @@ class SQLService(SQLiteStateMachine):
             raise
         except Exception:
             self._speculation.end()
-            if self._speculation.raise_limit():
+            if self._speculation.retry_exactly():
                 return Reply(Status.STALE)
             raise
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from replog.sqlite.budget import STEPS_MAX, STEPS_PER_ROW, Budget
+from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
@@ -33,9 +33,10 @@ class Speculation:
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
         self._seconds = 0.0
-        self._rows = 0
-        """In the database, when they were last counted."""
-        self._budget = Budget()
+        self._counted: dict[str, int] = {}
+        """The rows in the last version on which a write aborted. Its writes then run exactly."""
+        self._budget: Budget | None = None
+        """That of the write that is running, or has raised."""
 
     @property
     def is_costly(self) -> bool:
@@ -52,7 +53,7 @@ class Speculation:
 
     def run(self, owner: bytes, request: Speculate, cluster_version: int) -> Reply:
         """After an exception, call `end`."""
-        file, began, self._budget = self._file, time.thread_time(), Budget()
+        file, began, self._budget = self._file, time.thread_time(), None
         if request.after is None:
             self.end()
             if file._database._cluster_version != cluster_version:  # no batch has run under it
@@ -60,6 +61,8 @@ class Speculation:
             file._control("SAVEPOINT speculation")
             self._db, self._owner, self._seconds = file._database, owner, 0.0
             self._version = file.call("query", commands.version_of)
+            if self._version in self._counted:
+                self._db._catalog = None  # only an exact run measures the tables of a recursion
         elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
             return Reply(Status.STALE)
         self._serial = request.serial
@@ -67,19 +70,20 @@ class Speculation:
         self._seconds += time.thread_time() - began
         return reply
 
-    def raise_limit(self) -> bool:
-        """After `end`: whether the last write lacked steps that a command would get.
+    def retry_exactly(self) -> bool:
+        """After an exception and `end`: whether a write gets a second run, as in a command.
 
-        Raises if it has exceeded even those.
+        Raises if it has exceeded its steps.
         """
-        if self._budget.is_kept:
+        if (budget := self._budget) is None:
             return False
-        rows, self._rows = self._rows, self._file.count_rows()
-        if STEPS_PER_ROW * (self._rows - rows) < STEPS_MAX // 10:
+        rows = self._file.count_rows()
+        if budget.is_exceeded(rows):
             raise sqlite3.OperationalError(
-                "the statement exceeded its limit of SQL steps; look for an endless recursion"
+                "the statement exceeded its limit of SQL steps; look for an endless recursion, or split the statement"
             )
-        return True
+        self._counted = {self._version: rows}
+        return not budget.is_exact
 
     def _step(self, step: Step) -> Reply:
         match step.action:
@@ -96,7 +100,7 @@ class Speculation:
     def _write(self, step: Step) -> Reply:
         """A failed statement leaves nothing, even with `OR FAIL`, so the commit can omit it."""
         assert step.statement is not None
-        self._budget = Budget(STEPS_MAX + STEPS_PER_ROW * self._rows)
+        self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
         self._file._control("SAVEPOINT step")
         try:
             rows = self._file.call("command", partial(commands.run, statement=step.statement), self._budget)
@@ -107,7 +111,7 @@ class Speculation:
             reply = self._spools.collect(rows, keeps=not step.digest)
             reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid
         self._file._control("RELEASE step")
-        self._file._database._pragma = None
+        self._file._database._pragma = self._budget = None
         return reply
 
     def _roll_back(self, savepoint: str) -> None:

@@ -269,6 +269,7 @@ def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
 def test_an_endless_write_fails_alone(auto, connect, monkeypatch):
     monkeypatch.setattr(speculation.Budget, "must_stop", property(lambda self: self.is_limited and self.steps > 1e6))
     monkeypatch.setattr(speculation.Budget, "is_kept", property(lambda self: not self.must_stop))
+    monkeypatch.setattr(speculation.Budget, "is_exceeded", lambda self, _: self.is_exact)
     with connect() as db:
         db.execute(INSERT, [1])
         with pytest.raises(sqlite3.OperationalError, match="endless recursion"):
@@ -352,6 +353,18 @@ def test_a_reader_can_neither_write_nor_take_the_lock(tmp_path):
         assert not service(node)._lock.is_contended
         writer.close()
         reader.close()
+
+
+@pytest.mark.parametrize("level", [None, "DEFERRED"])
+def test_a_recursion_over_large_values_has_the_same_limit_in_a_transaction(level, auto, connect):
+    sql = """WITH RECURSIVE n(i, v) AS (SELECT 1, length(?) UNION ALL SELECT i + 1, v FROM n LIMIT ?)
+        INSERT INTO t (v) SELECT max(i) FROM n"""
+    with connect(isolation_level=level) as db:
+        db.execute(INSERT, [1])
+        db.execute(sql, [bytes(140_000), 8000])  # over half of the limit, so it needs an exact count
+        with pytest.raises(sqlite3.OperationalError, match=r"^the recursion is too long.*split the statement$"):
+            db.execute(sql, [bytes(140_000), -1])
+    assert column(auto) == [1, 8000]
 
 
 def test_a_repeated_commit_does_not_report_lost_writes_as_committed(auto, connect):
