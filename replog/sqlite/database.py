@@ -565,6 +565,9 @@ class Database:
             self._pragma = first, second
             return True
         is_drop = self._keys.is_off and self._statement.change == "DROP"
+        # A virtual table reads its storage as it opens, which not all nodes do in this statement.
+        if self._cluster_version >= VERSION_8 and first not in self._keys.children:
+            return False
         return is_drop and action == sqlite3.SQLITE_READ and not first.startswith("sqlite_")
 
     def _allows_pragma(self, name: str, value: str) -> bool:

@@ -26,6 +26,8 @@ class ForeignKeys:
         self.is_deferred = False
         """All keys are, until the command ends."""
         self.is_off = False
+        self.children: set[str] = set()
+        """While keys are off: the tables that have one, in lower case."""
         self._actions: set[tuple[int, str, str]] = set()
         """The writes of all actions, as the authorizer sees them."""
 
@@ -45,9 +47,11 @@ class ForeignKeys:
             return
         connection.execute("PRAGMA defer_foreign_keys = ON")  # cached statements are authorized again
         self._actions.clear()
+        self.children.clear()
         for table in _tables(connection):
             keys = connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
             for _, _, _, column, _, on_update, on_delete, _ in keys:
+                self.children.add(table.lower())
                 if on_delete == "CASCADE":
                     self._actions.add((sqlite3.SQLITE_DELETE, table.lower(), ""))
                 if on_delete.startswith("SET") or on_update.startswith(("SET", "CASCADE")):

@@ -401,3 +401,11 @@ def test_long_statements_do_not_pile_up_in_caches(tmp_path):
             assert tracemalloc.get_traced_memory()[0] < 8 << 20
         finally:
             tracemalloc.stop()
+
+
+@pytest.mark.parametrize("module", ["fts5", "rtree"])
+def test_a_virtual_table_can_be_dropped_after_the_schema_was_reloaded(module, auto):
+    """A rollback reloads it on the leader alone."""
+    auto.executescript(f"CREATE VIRTUAL TABLE x USING {module} (a, b, c); BEGIN; CREATE TABLE y (a); ROLLBACK")
+    auto.execute("DROP TABLE x")
+    assert column(auto, "SELECT name FROM sqlite_master WHERE name LIKE 'x%'") == []
