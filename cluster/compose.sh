@@ -76,9 +76,21 @@ continue_from() { # NODE: the only one with data
     remedy=
 }
 
+# `down --volumes` without the profile keeps these volumes, and a node of a former cluster would fence this one.
+check_new_nodes() {
+    listed=$(compose exec -T "$contact" replog member list --json)
+    for node in node4 node5; do
+        printf '%s\n' "$listed" | grep -Eq "\"(voters|learners)\":\[[^]]*\"$node\"" ||
+            offline --entrypoint test $node ! -e $data/hard_state ||
+            fail "$node is not a member, but its volume is not known to be empty; nothing was changed.
+To move the data of node4 and node5 aside, run: $0 scale 3"
+    done
+}
+
 scale() {
     find_contact || fail "no running node knows a leader; nothing was changed"
     if [ "$1" = 5 ]; then
+        check_new_nodes
         compose run --rm -T certificates
         set_members $five
     else

@@ -13,7 +13,9 @@ echo "$*" >> calls
 case "$*" in
     *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
     *"replog status") grep -q "up --detach" calls ;;
-    *"member list"*) echo '{"voters":["node1","node2","node3"]}' ;;
+    *healthcheck*) echo '{"voters":["node1","node2","node3","node4","node5"]}' ;;
+    *"member list"*) echo '{"voters":["node1","node2","node3"],"learners":["node4"]}' ;;
+    *"--entrypoint test"*) [ ! -e "data-${10}" ] ;;
 esac
 """
 
@@ -67,3 +69,14 @@ def test_a_procedure_whose_first_node_runs_is_finished_by_scaling(run):
 
     assert done.returncode == 1
     assert done.stderr.endswith("compose.sh scale 3\n")
+
+
+@pytest.mark.parametrize(("with_data", "is_member"), [("node4", True), ("node5", False)])
+def test_scaling_up_adds_no_node_that_has_data(run, tmp_path, with_data, is_member):
+    (tmp_path / "calls").write_text("up --detach\n")
+    (tmp_path / f"data-{with_data}").touch()
+
+    done, calls = run("scale 5")
+
+    assert (done.returncode == 0) == ("member set" in calls) == is_member
+    assert "reset" not in calls
