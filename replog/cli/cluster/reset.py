@@ -63,7 +63,7 @@ def _has_data(directory: str) -> bool:
     try:
         if (path / "hard_state").exists() or any(path.glob("wal/*.wal")) or any(path.glob("snapshots/*.snap")):
             return True
-        is_ours = (path / LOCK_NAME).is_file() or not any(path.iterdir())
+        is_ours = (path / LOCK_NAME).is_file() or all(each.name == "lost+found" for each in path.iterdir())
         if not is_ours:
             raise ConfigError("DIR", directory, allowed)
         return bool(parts_of(directory))

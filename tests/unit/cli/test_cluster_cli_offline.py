@@ -291,3 +291,12 @@ def test_a_directory_that_is_no_copy_needs_no_word_of_its_operator(directory: st
     assert "not a copy; nothing was changed" in replog("moved", directory, "--yes").out
 
     assert contents(directory) == before
+
+
+def test_a_new_filesystem_needs_no_reset(tmp_path, replog):
+    (tmp_path / "disk/lost+found").mkdir(parents=True)
+
+    done = replog("reset", str(tmp_path / "disk"), "--yes")
+
+    assert done.code == 0
+    assert "already empty" in done.out
