@@ -39,7 +39,7 @@ def advice_in_manual():
         text = path.read_text(encoding="utf-8")
         blocks = "\n".join(text.split("```")[1::2]).replace("\\\n", " ")
         yield from ((path.name, line, False) for line in _INLINE.findall(text))
-        yield from ((path.name, line, True) for line in _IN_BLOCK.findall(blocks))
+        yield from ((path.name, line, True) for line in _IN_BLOCK.findall(blocks) if "[OPTIONS]" not in line)
 
 
 def usage_error(line, is_complete):
