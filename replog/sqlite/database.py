@@ -493,6 +493,8 @@ class Database:
             for table, cause in self._catalog.hazards.items():
                 if table not in before.hazards:
                     self._abort(RefusedSQL(f"refused a schema in which {cause}"))
+            if before.has_virtual_tables:  # FTS4 may take its columns from another table as it opens
+                self._internally(reload_schema)
 
     def _check_command(self) -> None:
         """Raise what a commit of the command would."""

@@ -409,3 +409,10 @@ def test_a_virtual_table_can_be_dropped_after_the_schema_was_reloaded(module, au
     auto.executescript(f"CREATE VIRTUAL TABLE x USING {module} (a, b, c); BEGIN; CREATE TABLE y (a); ROLLBACK")
     auto.execute("DROP TABLE x")
     assert column(auto, "SELECT name FROM sqlite_master WHERE name LIKE 'x%'") == []
+
+
+@pytest.mark.parametrize("on_leader", ["", "BEGIN; CREATE TABLE y (a); ROLLBACK"])
+def test_the_columns_of_a_full_text_index_do_not_depend_on_when_a_node_opened_it(on_leader, auto):
+    auto.execute("CREATE VIRTUAL TABLE f USING fts4 (content=other)")
+    auto.executescript(f"DROP TABLE other; CREATE TABLE other (v, added); {on_leader}")
+    assert auto.execute("INSERT INTO f (docid, added) VALUES (1, 1)").rowcount == 1
