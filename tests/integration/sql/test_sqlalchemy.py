@@ -81,3 +81,13 @@ def test_the_compliance_suite(node, tmp_path):
     print(done.stdout, done.stderr)
     assert done.returncode == 0
     assert int(re.search(r"(\d+) passed", done.stdout)[1]) > 500
+
+
+def test_a_connection_is_usable_after_a_failed_commit(engine, auto):
+    auto.execute("CREATE TABLE child (t REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    with engine.connect() as connection:
+        connection.exec_driver_sql("INSERT INTO child VALUES (1)")
+        with pytest.raises(sa.exc.IntegrityError):
+            connection.commit()
+        connection.rollback()
+        assert connection.exec_driver_sql("SELECT * FROM child").all() == []
