@@ -204,10 +204,8 @@ def describe(error: sqlite3.Error) -> str:
     return f"{type(error).__name__} {code} {name} {error}"
 
 
-ERRORS: Final[dict[str, type[sqlite3.Error]]] = {
-    each.__name__: each
-    for each in (RefusedSQL, sqlite3.InterfaceError, sqlite3.DatabaseError, *sqlite3.DatabaseError.__subclasses__())
-}
+_KINDS: Final[list[type[sqlite3.Error]]] = [RefusedSQL, sqlite3.InterfaceError, sqlite3.DatabaseError]
+ERRORS: Final = {each.__name__: each for each in _KINDS + sqlite3.DatabaseError.__subclasses__()}
 _REMEDY_FOR_SUBCLASSES: Final = re.compile(r", (?:or|and) call Database\.(?:allow_steps|set_clock)[a-z ]*$")
 
 
