@@ -19,8 +19,13 @@ PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.i
 @pytest.mark.parametrize("name", PACKAGES)
 def test_every_public_name_is_there_and_is_the_one_that_type_checkers_see(name) -> None:
     package = importlib.import_module(name)
-    imports = [node for node in ast.walk(parse_source(inspect.getsource(package))) if isinstance(node, ast.ImportFrom)]
+    tree = parse_source(inspect.getsource(package))
+    imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
     declared = {each.asname or each.name: (node.module, each.name) for node in imports for each in node.names}
+    for statement in tree.body:
+        match statement:
+            case ast.Assign([ast.Name(alias)], ast.Name(current)):
+                declared[alias] = declared[current]
 
     for exported in package.__all__:
         module, original = declared[exported]

@@ -50,7 +50,8 @@ async def test_a_member_takes_part_whatever_the_list_says_now(dropped):
 def test_a_node_on_all_interfaces_advertises_its_address_in_the_log():
     membership = Membership(voters=("a",), members={"a": Member(address="moved:1")})
     config = NodeConfig(node_id="a", data_dir="unused", bind_address="0.0.0.0:1")
-    replica = SimpleNamespace(core=SimpleNamespace(membership=membership), relocation=SimpleNamespace(addresses={}))
+    peers = SimpleNamespace(relocation=SimpleNamespace(addresses={}))
+    replica = SimpleNamespace(core=SimpleNamespace(membership=membership), peers=peers)
 
     for listed in (OLD, {}):
         assert _advertised(ClusterConfig(initial_members=listed), replica, config) == "moved:1"
