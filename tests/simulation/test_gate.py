@@ -24,7 +24,7 @@ SEEDS_MAX = max(SEEDS, 30)
 """So many at most, until they have met what the profile is for."""
 FAULT_SECONDS = float(os.environ.get("REPLOG_SIM_STORM_SECONDS", "4"))
 FIRST_SEED = int(os.environ.get("REPLOG_SIM_FIRST_SEED", "2268"))
-LATER = {"calm": 14, "crash": 16, "membership": 2, "snapshots": 4, "lost-tails": 9, "changing-members": 4}
+LATER = {"calm": 14, "crash": 16, "membership": 2, "snapshots": 4, "lost-tails": 49, "changing-members": 4}
 """So many seeds later, the first ones draw all that a profile is for. Without this it is the same
 test, and takes longer.
 """
