@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import BinaryIO, Final
 
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.statemachine import CommandError, StateMachine
 from replog.types import Entry, Index, Term, Time
 
@@ -46,7 +46,7 @@ class CommandCounter(StateMachine):
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
         if len(body) != 8:
-            raise SnapshotDamaged(f"counter snapshot of {len(body)} bytes; expected 8")
+            raise SnapshotCorrupt(f"counter snapshot of {len(body)} bytes; expected 8")
         self.count = int.from_bytes(body, "little")
 
 

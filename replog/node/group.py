@@ -27,7 +27,7 @@ from replog.errors import (
     NotLeader,
     ReplayDiverged,
     ReplogError,
-    SnapshotDamaged,
+    SnapshotCorrupt,
     StateCorrupt,
     StateMachineFailed,
     StorageError,
@@ -137,8 +137,8 @@ class Group:
         except StateCorrupt:
             invalidate_state(storage)
             raise
-        except SnapshotDamaged as error:
-            raise SnapshotDamaged(f"{error}; {self._unreadable_state()}") from error
+        except SnapshotCorrupt as error:
+            raise SnapshotCorrupt(f"{error}; {self._unreadable_state()}") from error
         except StateMachineFailed as error:
             if error.hook != "restore":
                 raise

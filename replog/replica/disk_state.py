@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from replog.errors import CommittedEntriesLost, SnapshotDamaged, StateCorrupt, StateMachineFailed, StorageFailed
+from replog.errors import CommittedEntriesLost, SnapshotCorrupt, StateCorrupt, StateMachineFailed, StorageFailed
 from replog.replica.application import Application
 from replog.replica.application.checkpoint_record import StoredCheckpoint
 from replog.replica.apply import Applier
@@ -150,7 +150,7 @@ def _local_base(storage: Storage) -> SnapshotMeta | None:
         if not meta.is_checkpoint and meta.index + 1 >= found.first_index:
             try:
                 storage.open_snapshot(meta).close()
-            except (SnapshotDamaged, StorageFailed):
+            except (SnapshotCorrupt, StorageFailed):
                 continue
             return meta
     return None

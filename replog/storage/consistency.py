@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replog.errors import (
     CommittedEntriesLost,
-    HardStateDamaged,
+    HardStateCorrupt,
     IdentityMismatch,
     MalformedMessage,
 )
@@ -58,7 +58,7 @@ def check_terms(
     last_term = max(terms[-1][1] if terms else 0, newest.term if newest is not None else 0)
     if last_term > stored.hard_state.term:
         path = join(directory, hard_state_file.FILE_NAME)
-        raise HardStateDamaged(
+        raise HardStateCorrupt(
             f"{path}: term is {stored.hard_state.term}, older than the log and snapshots, which reach term {last_term}"
         )
     if newest is None or not terms or newest.index < terms[0][0]:

@@ -49,11 +49,11 @@ from replog.deprecated import attributes
 from replog.errors import (
     DirectoryExposed,
     DiskFull,
-    HardStateDamaged,
+    HardStateCorrupt,
     MalformedMessage,
     StorageError,
     StorageFailed,
-    WalDamaged,
+    WalCorrupt,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
 from replog.history import NO_RECORD, NO_STAMP, Stamp
@@ -206,7 +206,7 @@ class DiskStorage:
         reject it by raising. With `repair`, a corrupt log that peers can repair is split instead of
         refused (`replog.storage.corruption.salvage`), and a short last segment is regrown.
 
-        Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateDamaged`,
+        Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateCorrupt`,
         `CommittedEntriesLost`, `WalError`, `DiskFull` or `StorageFailed`.
         """
         try:
@@ -226,7 +226,7 @@ class DiskStorage:
             repairs: tuple[Repair, ...] = ()
             try:
                 opened = open_parts()
-            except HardStateDamaged as damage:
+            except HardStateCorrupt as damage:
                 repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, damage),)
                 opened = open_parts()
             return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
@@ -426,7 +426,7 @@ class DiskStorage:
     def read_frames(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
         """See `Storage.read_frames`. It also stops at a segment's end, and works after a failure.
 
-        Raises `WalDamaged`, `WalFailed`, `WalClosed`, or `WalSequenceUnknown` after a compaction.
+        Raises `WalCorrupt`, `WalFailed`, `WalClosed`, or `WalSequenceUnknown` after a compaction.
         """
         assert first <= last <= self.last_index
         found = self._log.read_frames(first, last, bytes_max)
@@ -434,7 +434,7 @@ class DiskStorage:
             return self._codec.from_wal(found)
         except MalformedMessage as error:
             path = next(info.path for info in reversed(self._log.segments()) if info.first_sequence <= first)
-            raise WalDamaged(path, 0, first, str(error)) from None
+            raise WalCorrupt(path, 0, first, str(error)) from None
 
     def trailing_index(self, size_bytes: int) -> Index:
         self._check()
@@ -491,7 +491,7 @@ class DiskStorage:
     def import_snapshot(self, path: str) -> SnapshotMeta:
         """Install an exported snapshot, as if a leader had sent it. The node must be stopped.
 
-        Raises `SnapshotDamaged`, `DiskFull`, `StorageFailed`, or `MalformedMessage` if it is not
+        Raises `SnapshotCorrupt`, `DiskFull`, `StorageFailed`, or `MalformedMessage` if it is not
         newer than the latest snapshot here.
         """
         self._check()

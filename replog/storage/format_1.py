@@ -20,7 +20,7 @@ from dataclasses import replace
 from struct import Struct
 from typing import Final
 
-from replog.errors import HardStateDamaged, MalformedMessage
+from replog.errors import HardStateCorrupt, MalformedMessage
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage.hard_state import StoredHardState
@@ -59,7 +59,7 @@ def hard_state_version(fs: FileSystem, directory: str) -> int | None:
     """The version that the hard state claims, unverified. None if it is lost or has no magic."""
     try:
         data = _read_hard_state(fs, directory) if hard_state_file.exists(fs, directory) else b""
-    except HardStateDamaged:
+    except HardStateCorrupt:
         return None
     if len(data) < _BEGINNING.size or not data.startswith(hard_state_file.MAGIC):
         return None
@@ -74,19 +74,19 @@ def _read_hard_state(fs: FileSystem, directory: str) -> bytes:
             return file.pread(_HARD_STATE_BYTES_MAX + 1, 0)
     except OSError as error:
         if is_medium_error(error):
-            raise HardStateDamaged(f"{path}: {error.strerror}") from error
+            raise HardStateCorrupt(f"{path}: {error.strerror}") from error
         raise storage_error(error, f"{path}: reading") from error
 
 
 def load_hard_state(fs: FileSystem, directory: str) -> StoredHardState:
-    """Read and verify a hard state of format 1. Raises `HardStateDamaged`, `StorageFailed`."""
+    """Read and verify a hard state of format 1. Raises `HardStateCorrupt`, `StorageFailed`."""
     data, path = _read_hard_state(fs, directory), join(directory, hard_state_file.FILE_NAME)
     if not _HARD_STATE.size + 3 + _CHECK.size <= len(data) <= _HARD_STATE_BYTES_MAX:
-        raise HardStateDamaged(f"{path}: corrupt hard state of format 1: wrong file size")
+        raise HardStateCorrupt(f"{path}: corrupt hard state of format 1: wrong file size")
     content = data[: -_CHECK.size]
     (stored,), found = _CHECK.unpack_from(data, len(content)), zlib.crc32(content)
     if found != stored:
-        raise HardStateDamaged(f"{path}: checksum is {found:#010x}, stored is {stored:#010x}")
+        raise HardStateCorrupt(f"{path}: checksum is {found:#010x}, stored is {stored:#010x}")
     _, _, zero, term, incarnation, epoch, durable, promised, index, index_term = _HARD_STATE.unpack_from(content)
     names, position = [], _HARD_STATE.size
     while position < len(content):
@@ -100,7 +100,7 @@ def load_hard_state(fs: FileSystem, directory: str) -> StoredHardState:
         or max(term, index_term) > TERM_MAX
         or max(durable, promised, index) > INDEX_MAX
     ):
-        raise HardStateDamaged(f"{path}: a field is out of range")
+        raise HardStateCorrupt(f"{path}: a field is out of range")
     vote, cluster_id, node_id = names
     return StoredHardState(
         cluster_id=cluster_id,

@@ -45,7 +45,7 @@ from typing import Final
 
 from replog import history
 from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5, check_supported
-from replog.errors import DiskFull, FormatUnknown, HardStateDamaged, MalformedMessage
+from replog.errors import DiskFull, FormatUnknown, HardStateCorrupt, MalformedMessage
 from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join, write_all
 from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.interface import Write
@@ -196,7 +196,7 @@ def _other_version(data: bytes) -> int | None:
 
 
 def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
-    """Decode the file whose file number is `number`. Raises `HardStateDamaged`, `FormatUnknown`."""
+    """Decode the file whose file number is `number`. Raises `HardStateCorrupt`, `FormatUnknown`."""
     other = _other_version(data)
     if other is not None:
         raise FormatUnknown(path, other, VERSION)
@@ -214,19 +214,19 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
 
 def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
     if len(data) < _FILE_BYTES_MIN:
-        raise HardStateDamaged(f"{path}: file is truncated ({len(data)} bytes)")
+        raise HardStateCorrupt(f"{path}: file is truncated ({len(data)} bytes)")
     if len(data) > _RECORD_BYTES_MAX:
-        raise HardStateDamaged(f"{path}: file is larger than {_RECORD_BYTES_MAX} bytes")
+        raise HardStateCorrupt(f"{path}: file is larger than {_RECORD_BYTES_MAX} bytes")
     magic, version, cluster_version, *numbers = _FIXED.unpack_from(data)
     term, incarnation, epoch, durable, promised, index, index_term, copied, stored_number, run = numbers
     if magic != MAGIC:
-        raise HardStateDamaged(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
+        raise HardStateCorrupt(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
     if version not in (_WITHOUT_CLUSTER_VERSION, VERSION):
-        raise HardStateDamaged(f"{path}: version is {version}, known: {VERSION}")
+        raise HardStateCorrupt(f"{path}: version is {version}, known: {VERSION}")
     (stored,) = _CHECK.unpack_from(data, len(data) - _CHECK.size)
     found = zlib.crc32(data[: -_CHECK.size])
     if found != stored:
-        raise HardStateDamaged(f"{path}: checksum mismatch: computed {found:#010x}, stored {stored:#010x}")
+        raise HardStateCorrupt(f"{path}: checksum mismatch: computed {found:#010x}, stored {stored:#010x}")
     if version == VERSION:
         check_supported(cluster_version, path)
     fields = _Fields(data[: -_CHECK.size], _FIXED.size)
@@ -245,9 +245,9 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         if version == VERSION and cluster_version >= VERSION_5:
             record = history.decode(fields.take(*fields.numbers(_HISTORY)), HistoryRecord)
     except MalformedMessage as error:
-        raise HardStateDamaged(f"{path}: {error}") from None
+        raise HardStateCorrupt(f"{path}: {error}") from None
     except (IndexError, struct.error):
-        raise HardStateDamaged(f"{path}: a field extends past the end of the file") from None
+        raise HardStateCorrupt(f"{path}: a field extends past the end of the file") from None
     padding = data[fields.position : -_CHECK.size]
     if (
         (any(padding) if cluster_version >= VERSION_4 else padding)
@@ -257,7 +257,7 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         or max(term, index_term, led_term) > TERM_MAX
         or max(durable, promised, index) > INDEX_MAX
     ):
-        raise HardStateDamaged(f"{path}: a field is out of range")
+        raise HardStateCorrupt(f"{path}: a field is out of range")
     return StoredHardState(
         cluster_id=cluster_id,
         node_id=node_id,
@@ -286,7 +286,7 @@ def exists(fs: FileSystem, directory: str) -> bool:
 def load(fs: FileSystem, directory: str) -> StoredHardState:
     """Read and verify the file.
 
-    Raises `HardStateDamaged` (also if missing or unreadable), `FormatUnknown` or `StorageFailed`.
+    Raises `HardStateCorrupt` (also if missing or unreadable), `FormatUnknown` or `StorageFailed`.
     """
     path = join(directory, FILE_NAME)
     try:
@@ -296,10 +296,10 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
         finally:
             file.close()
     except FileNotFoundError:
-        raise HardStateDamaged(f"{path}: missing") from None
+        raise HardStateCorrupt(f"{path}: missing") from None
     except OSError as error:
         if is_medium_error(error):
-            raise HardStateDamaged(f"{path}: {error.strerror}") from error
+            raise HardStateCorrupt(f"{path}: {error.strerror}") from error
         raise storage_error(error, f"{path}: reading") from error
 
 

@@ -212,7 +212,7 @@ class Storage(Protocol):
     def newest_snapshot(self) -> SnapshotMeta | None: ...
 
     def open_snapshot(self, meta: SnapshotMeta) -> BinaryIO:
-        """Open the verified body for reading. Raises `SnapshotDamaged`.
+        """Open the verified body for reading. Raises `SnapshotCorrupt`.
 
         The file stays readable even if the snapshot is removed.
         """

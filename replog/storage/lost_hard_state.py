@@ -27,7 +27,7 @@ from typing import Final
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import HardStateDamaged, StorageError
+from replog.errors import HardStateCorrupt, StorageError
 from replog.filesystem import FileSystem, join
 from replog.storage import applied_mark, extent, migration
 from replog.storage import hard_state as hard_state_file
@@ -52,7 +52,7 @@ def replace_hard_state(
     cluster: ClusterConfig,
     node: NodeConfig,
     draw_incarnation: Callable[[], int],
-    error: HardStateDamaged,
+    error: HardStateCorrupt,
 ) -> Repair:
     """Write a new hard state, or raise `error` again. The caller holds the directory's lock."""
     if not node.auto_readmit or migration.is_format_1(fs, directory):
@@ -94,7 +94,7 @@ def replace_hard_state(
         has_shrunk = bool(extent.shortfall(fs, directory, log, None))
         marked = Survey(fs, log, codec, former, newest, mark, has_shrunk=has_shrunk)
         if is_alone and (plans or marked.missing()):
-            raise HardStateDamaged(f"{error}, and the log in {log} is corrupt or incomplete")
+            raise HardStateCorrupt(f"{error}, and the log in {log} is corrupt or incomplete")
         is_end_readable = marked.plan.certain.index == survey.plan.certain.index <= survey.last_entry.index
         if is_alone:
             stored, term = former, term + TERMS_SKIPPED

@@ -29,8 +29,8 @@ from replog.errors import (
     CommittedEntriesLost,
     DiskFull,
     MalformedMessage,
-    SnapshotDamaged,
-    WalDamaged,
+    SnapshotCorrupt,
+    WalCorrupt,
     WalEntriesLost,
     WalMissing,
 )
@@ -182,7 +182,7 @@ def _stage(fs: FileSystem, directory: str, stored: StoredHardState, options: wal
         fs.sync_dir(parent)
 
 
-def _stage_snapshots(fs: FileSystem, directory: str) -> tuple[SnapshotMeta | None, list[SnapshotDamaged]]:
+def _stage_snapshots(fs: FileSystem, directory: str) -> tuple[SnapshotMeta | None, list[SnapshotCorrupt]]:
     """The newest intact snapshot, and what is wrong with the corrupt ones.
 
     Those stay as they are. Opening falls back to an older snapshot, and reports it.
@@ -193,11 +193,11 @@ def _stage_snapshots(fs: FileSystem, directory: str) -> tuple[SnapshotMeta | Non
         with closing(fs.open(path)) as file:
             try:
                 header = verify(file)
-            except SnapshotDamaged as error:
+            except SnapshotCorrupt as error:
                 corrupt.append(error)
                 continue
             if (header.meta.index, header.meta.term) != key:
-                corrupt.append(SnapshotDamaged(f"{path}: the header says {header.meta.index}-{header.meta.term}"))
+                corrupt.append(SnapshotCorrupt(f"{path}: the header says {header.meta.index}-{header.meta.term}"))
                 continue
             converted = format_1.convert_snapshot_header(file, header)
             head = encode_header(converted.meta, converted.body_checksum) + format_1.NO_SESSIONS
@@ -230,14 +230,14 @@ def _converted_segment(reader: wal.Reader, segment: Segment, terms: list[tuple[I
     while (index := reader.next_sequence) < segment.next_sequence:
         batch = reader.read_batch()
         if batch is None:
-            raise WalDamaged(segment.path, offset, index, "the segment changed during the migration")
+            raise WalCorrupt(segment.path, offset, index, "the segment changed during the migration")
         try:
             buffer, ends = codec.encode_frames([format_1.convert_entry(data) for data in batch.datas()])
             frames = entries.from_wal(Frames(first_sequence=index, buffer=buffer, ends=ends, codec=codec))
             extend_terms(terms, frames.terms)
             memberships_in(frames)
         except MalformedMessage as error:
-            raise WalDamaged(segment.path, offset, index, f"in the block that begins there: {error}") from None
+            raise WalCorrupt(segment.path, offset, index, f"in the block that begins there: {error}") from None
         offset += len(batch.buffer)
         yield buffer
 
@@ -249,7 +249,7 @@ def _stage_reset(fs: FileSystem, directory: str, options: wal.WalOptions) -> tup
         head = file.pread(HEADER_BYTES, 0)
     header = decode_header(head)
     if not isinstance(header, Header):
-        raise WalDamaged(path, 0, None, header[1])
+        raise WalCorrupt(path, 0, None, header[1])
     _write(fs, join(directory, segment_name(header.first_sequence) + _STAGED), [head], options.preallocation)
     return header.first_sequence, header.first_sequence - 1, ()
 

@@ -31,10 +31,10 @@ from replog.errors import (
     DirectoryLocked,
     DiskFull,
     FormatUnknown,
-    HardStateDamaged,
+    HardStateCorrupt,
     MalformedMessage,
     StorageError,
-    WalDamaged,
+    WalCorrupt,
     WalEntriesLost,
 )
 from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, disk_space, join
@@ -131,7 +131,7 @@ def open_directory(
         _create(fs, directory, cluster, node, options, draw_incarnation)
     try:
         stored = hard_state_file.load(fs, directory)
-    except (FormatUnknown, HardStateDamaged):
+    except (FormatUnknown, HardStateCorrupt):
         if not migration.migrate(fs, directory, cluster.cluster_id, node.node_id, options):
             raise
         stored = hard_state_file.load(fs, directory)
@@ -219,17 +219,17 @@ def _create(
 ) -> None:
     """Create the missing parts, which may include those of an interrupted earlier attempt.
 
-    Raises `HardStateDamaged` if there are entries or snapshots, as the hard state was then lost.
+    Raises `HardStateCorrupt` if there are entries or snapshots, as the hard state was then lost.
     """
     path, snapshots = join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)
     try:
         fs.make_dirs(snapshots)
         if any(name.endswith(".snap") for name in fs.list(snapshots)):
-            raise HardStateDamaged(
+            raise HardStateCorrupt(
                 f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are snapshots in {snapshots}"
             )
         if _is_used(fs, path):
-            raise HardStateDamaged(
+            raise HardStateCorrupt(
                 f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are entries in {path}"
             )
     except OSError as error:
@@ -350,7 +350,7 @@ def claim_copy(fs: FileSystem, directory: str) -> StoredHardState:
     """Give a copied directory the incarnation of its original.
 
     Only an operator can know that the copy is current, and that the original will never run again.
-    The caller holds the lock. Raises `HardStateDamaged`, `DiskFull` or `StorageFailed`.
+    The caller holds the lock. Raises `HardStateCorrupt`, `DiskFull` or `StorageFailed`.
     """
     stored = hard_state_file.load(fs, directory)
     stored = replace(stored, incarnation=stored.copied_from or stored.incarnation, copied_from=0, is_copy=False)
@@ -382,7 +382,7 @@ def read_log(
 ) -> tuple[tuple[tuple[Index, Term], ...], tuple[tuple[Index, Membership], ...]]:
     """Scan the log for its runs of equal term and its memberships, in bounded memory.
 
-    Raises `WalDamaged` for a misplaced entry, and `FormatUnknown` for one from a newer release.
+    Raises `WalCorrupt` for a misplaced entry, and `FormatUnknown` for one from a newer release.
     """
     terms: list[tuple[Index, Term]] = []
     memberships: list[tuple[Index, Membership]] = []
@@ -399,7 +399,7 @@ def read_log(
             except MalformedMessage as error:
                 if isinstance(error, UnknownEntryKind):
                     error.raise_if_newer(info.path)
-                raise WalDamaged(info.path, offset, index, f"in the block that begins there: {error}") from None
+                raise WalCorrupt(info.path, offset, index, f"in the block that begins there: {error}") from None
             index += len(found.ends)
             offset += len(found.buffer)
     return tuple(terms), tuple(memberships)

@@ -44,7 +44,7 @@ from replog.errors import (
     ConfigError,
     MalformedMessage,
     UnknownNode,
-    WalDamaged,
+    WalCorrupt,
     WalMissing,
 )
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
@@ -377,7 +377,7 @@ def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Surv
         except MalformedMessage as error:
             if isinstance(error, UnknownEntryKind):
                 error.raise_if_newer(path)
-            raise WalDamaged(path, 0, sequence, str(error)) from None
+            raise WalCorrupt(path, 0, sequence, str(error)) from None
         last_term = max(last_term, entry.term)
     codec = inspection.segments[-1].codec
     cluster = ClusterConfig(

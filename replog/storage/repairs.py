@@ -15,11 +15,11 @@ from msgspec import Struct
 
 from replog.errors import (
     CommittedEntriesLost,
-    HardStateDamaged,
-    SnapshotDamaged,
+    HardStateCorrupt,
+    SnapshotCorrupt,
     StorageError,
     StorageFailed,
-    WalDamaged,
+    WalCorrupt,
     WalFormatUnknown,
 )
 from replog.storage.snapshots.files import is_medium_error
@@ -121,9 +121,9 @@ def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:
     return repairs
 
 
-def snapshot_repair(error: SnapshotDamaged | StorageFailed) -> Repair:
+def snapshot_repair(error: SnapshotCorrupt | StorageFailed) -> Repair:
     """The report for a skipped snapshot."""
-    kind = RepairKind.SNAPSHOT_DAMAGED if isinstance(error, SnapshotDamaged) else RepairKind.SNAPSHOT_UNREADABLE
+    kind = RepairKind.SNAPSHOT_DAMAGED if isinstance(error, SnapshotCorrupt) else RepairKind.SNAPSHOT_UNREADABLE
     return Repair(kind.value, f"{error}. Falling back to an older snapshot or the log. Check the disk.")
 
 
@@ -147,7 +147,7 @@ def with_remedy(error: StorageError, directory: str, node_id: str) -> StorageErr
     """
     cause = error.__cause__
     is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
-    if not is_unreadable and not isinstance(error, HardStateDamaged | CommittedEntriesLost | WalDamaged):
+    if not is_unreadable and not isinstance(error, HardStateCorrupt | CommittedEntriesLost | WalCorrupt):
         return error
     here = quote(directory)
     way = (
@@ -161,7 +161,7 @@ def with_remedy(error: StorageError, directory: str, node_id: str) -> StorageErr
 
 def extended(error: StorageError, text: str) -> StorageError:
     """A copy of `error` whose message ends with `text`."""
-    if isinstance(error, WalDamaged):
+    if isinstance(error, WalCorrupt):
         return type(error)(error.segment, error.offset, error.sequence, f"{error.reason}; {text}")
     return type(error)(f"{error}; {text}")
 

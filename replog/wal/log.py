@@ -627,7 +627,7 @@ class Log:
     # -- reading --
 
     def read(self, sequence: int) -> bytes:
-        """Read and verify one entry. Raises `WalSequenceUnknown` or `WalDamaged`."""
+        """Read and verify one entry. Raises `WalSequenceUnknown` or `WalCorrupt`."""
         return self.read_range(sequence, sequence, 0)[0]
 
     def read_range(self, first: int, last: int, bytes_max: int) -> list[bytes]:
@@ -642,7 +642,7 @@ class Log:
         comes first. It may include entries that are not yet durable. Reading still works after the
         log has failed.
 
-        Raises `WalSequenceUnknown` if `first` is not in the log, `WalDamaged` on corruption, and
+        Raises `WalSequenceUnknown` if `first` is not in the log, `WalCorrupt` on corruption, and
         `WalFailed` on an I/O error.
         """
         try:

@@ -77,7 +77,7 @@ def open_log(
     `segment_bytes_max`, also by recovery. It must not use the log, and an `OSError` fails the log.
 
     Raises `WalMissing`, `WalLocked`, `WalExposed`, `DiskFull`, `WalFailed` on an I/O error, or
-    `WalDamaged` on corruption, in which case nothing was changed.
+    `WalCorrupt` on corruption, in which case nothing was changed.
     """
     options = options or WalOptions()
     policy: SyncPolicy = sync if sync is not None else GroupedSync()

@@ -20,7 +20,7 @@ from threading import Event
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from replog.errors import WalClosed, WalDamaged, WalDiscarded, WalFailed, WalMissing, WalSequenceUnknown
+from replog.errors import WalClosed, WalCorrupt, WalDiscarded, WalFailed, WalMissing, WalSequenceUnknown
 from replog.filesystem import OS_FILE_SYSTEM, File, FileSystem, join
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
@@ -50,7 +50,7 @@ class Reader:
     `follow` polls for new entries every `poll_seconds`. Entries may not be durable yet. Not
     thread-safe, except that another thread may call `close` to end a `follow`.
 
-    Raises `WalMissing`, `WalDamaged`, `WalDiscarded`, `WalFailed`, or `WalSequenceUnknown` if
+    Raises `WalMissing`, `WalCorrupt`, `WalDiscarded`, `WalFailed`, or `WalSequenceUnknown` if
     `from_sequence` is neither in the log nor its next sequence number.
     """
 
@@ -143,14 +143,14 @@ class Reader:
         file = self._reopen()
         decoded = decode_header(file.pread(HEADER_BYTES, 0))
         if not isinstance(decoded, Header) or decoded.first_sequence != first:
-            raise next(iter(self._inspect_damage()), WalDamaged(self._path, 0, first, "its header is unusable"))
+            raise next(iter(self._inspect_damage()), WalCorrupt(self._path, 0, first, "its header is unusable"))
         self._codec: Codec = codec_of(decoded.length_encoding, decoded.checksum_type, self._entry_bytes_max)
         self._first = self._sequence = first
         self._offset = HEADER_BYTES
         self._index = SparseIndex()
         self._kept = b""
 
-    def _inspect_damage(self) -> Iterator[WalDamaged]:
+    def _inspect_damage(self) -> Iterator[WalCorrupt]:
         inspection = inspect.inspect(self._fs, self._directory, WalOptions(entry_bytes_max=self._entry_bytes_max))
         return (finding.error() for finding in inspection.damage if finding.path == self._path)
 
@@ -263,7 +263,7 @@ class Reader:
         later = [first for first in self._firsts() if first > self._first]
         return bool(later) and self._sequence not in later
 
-    def _gone(self) -> WalSequenceUnknown | WalDiscarded | WalDamaged:
+    def _gone(self) -> WalSequenceUnknown | WalDiscarded | WalCorrupt:
         """The error that explains why the next entry's segment is missing."""
         firsts = self._firsts()
         if firsts and firsts[0] > self._sequence:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from threading import Lock, Thread
 from typing import Final, NamedTuple
 
-from replog.errors import WalClosed, WalEntryDamaged, WalSequenceUnknown
+from replog.errors import WalClosed, WalEntryCorrupt, WalSequenceUnknown
 from replog.filesystem import File, FileSystem, join
 from replog.wal.format import Codec, Stop
 from replog.wal.segment import BLOCK_BYTES, PREPARED_NAME, Segment, make_blank
@@ -149,7 +149,7 @@ class SegmentSet:
     def locate(self, sequence: int) -> tuple[Segment, int]:
         """The segment and file offset of an entry, or of the append position.
 
-        Raises `WalSequenceUnknown`, `WalDamaged` or `OSError`.
+        Raises `WalSequenceUnknown`, `WalCorrupt` or `OSError`.
         """
         with self._lock:
             next_sequence, end_offset = self._end()
@@ -185,7 +185,7 @@ class SegmentSet:
                 head = segment.codec.decode_length(buffer, 0, len(buffer))
                 size = head[0] + head[1] + segment.codec.check_bytes if head is not None and head[0] >= 0 else 0
                 if not size or offset + size > bound:
-                    raise WalEntryDamaged(
+                    raise WalEntryCorrupt(
                         segment.path,
                         offset,
                         segment.first_sequence + position,
@@ -220,7 +220,7 @@ class SegmentSet:
                     break
                 want = scan.needed
             if not ends:
-                raise WalEntryDamaged(segment.path, offset, first, "it no longer matches its checksum")
+                raise WalEntryCorrupt(segment.path, offset, first, "it no longer matches its checksum")
             del ends[last - first + 1 :]
             if ends[-1] > bytes_max:
                 keep = max(1, bisect_right(ends, bytes_max))

@@ -18,7 +18,7 @@ from replog.backup.create import Export, ExportBlock
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5
 from replog.config import KIB, MIB
-from replog.errors import HistoryCompacted, SnapshotDamaged, Unavailable
+from replog.errors import HistoryCompacted, SnapshotCorrupt, Unavailable
 from replog.node.backup.first_snapshot import first_snapshot
 from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
@@ -77,7 +77,7 @@ class Exporter:
         first = await self._in_turn(self._open_first) if self._blank_type and with_log and not fresh else None
         try:
             meta, checksum, body = first or await self._open_snapshot(fresh=fresh)
-        except SnapshotDamaged:  # it is corrupt, or was just pruned
+        except SnapshotCorrupt:  # it is corrupt, or was just pruned
             meta, checksum, body = await self._open_snapshot(fresh=True)
         with body:
             await gate.enter()

@@ -38,7 +38,7 @@ from replog.errors import (
     FormatUnknown,
     HistoryCompacted,
     ReplogError,
-    SnapshotDamaged,
+    SnapshotCorrupt,
 )
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.losses import Losses
@@ -439,7 +439,7 @@ class _Tenure:
             self._totals.add(
                 "uploaded_bytes", await write_archive(self._store, name, export, recipients=self._recipients)
             )
-        except SnapshotDamaged:
+        except SnapshotCorrupt:
             self._needs_fresh = True
             raise
         self._needs_fresh &= export.manifest.snapshot is None

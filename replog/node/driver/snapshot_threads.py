@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Executor
 
-from replog.errors import LocalFailure, ReplogError, SnapshotDamaged, StateCorrupt, StateMachineFailed
+from replog.errors import LocalFailure, ReplogError, SnapshotCorrupt, StateCorrupt, StateMachineFailed
 from replog.node.driver.inbox import Inbox
 from replog.replica.effects import Flush, KeepState, TakeSnapshot
 from replog.replica.replica import Replica
@@ -63,7 +63,7 @@ class SnapshotThreads:
                 error,
             )
             self._replica.state.quarantine.restore_error = error
-            if isinstance(error, SnapshotDamaged):
+            if isinstance(error, SnapshotCorrupt):
                 self._replica.state.snapshots.streams.on_suspect()
 
     async def _take_snapshot(self, effect: TakeSnapshot) -> None:
@@ -106,7 +106,7 @@ class SnapshotThreads:
         # It was verified as it arrived, but not as it is on the disk.
         for step in repairer.check_snapshot(meta) if repairer is not None else ():
             if isinstance(step, CorruptSnapshot):
-                raise SnapshotDamaged(step.reason)
+                raise SnapshotCorrupt(step.reason)
         with self._replica.storage.open_snapshot(meta) as body:
             self._replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)
         self._replica.application.checkpoint_now(meta.index, meta.term)

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from replog.cluster_version import VERSION_4
-from replog.errors import WalDamaged
+from replog.errors import WalCorrupt
 from replog.raft.core import RaftCore
 from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Persist
@@ -106,7 +106,7 @@ class Holes:
         if hole.last <= self._applier.applied_index:
             yield from self._compact(suspect, hole)
         elif not peers:
-            raise WalDamaged(hole.window.path, hole.start, hole.first, f"corruption in {named}, and no peer to ask")
+            raise WalCorrupt(hole.window.path, hole.start, hole.first, f"corruption in {named}, and no peer to ask")
         else:
             self.problem = f"cannot repair {named} of the log: {inquiry.outcome()}"
             yield from self._fetch.want(hole.last, inquiry.with_snapshot(hole.first), now_ticks)

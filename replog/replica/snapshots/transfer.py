@@ -140,7 +140,7 @@ class SnapshotStreams:
     def begin(self, install: InstallSnapshot, meta: SnapshotMeta, *, asked_tick: int | None = None) -> list[Message]:
         """Start sending `meta` to `install.target`, unless that transfer is already running.
 
-        `asked_tick` is as in `_Sending`. Raises `SnapshotDamaged` or `StorageFailed`.
+        `asked_tick` is as in `_Sending`. Raises `SnapshotCorrupt` or `StorageFailed`.
         """
         running = self._sending.get(install.target)
         if running is not None and (running.meta.index, running.meta.term) == (meta.index, meta.term):

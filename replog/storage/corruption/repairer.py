@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from replog.errors import WalDamaged
+from replog.errors import WalCorrupt
 from replog.filesystem import FileSystem
 from replog.storage import hard_state
 from replog.storage.corruption import scrub
@@ -131,7 +131,7 @@ class Repairer:
         return None if is_framed else Hole(window.first, window.first - 1, 0, 0, window)
 
     def check_truncation(self, index: Index) -> None:
-        """Raise `WalDamaged` if a corrupt length hides where the entry `index` begins."""
+        """Raise `WalCorrupt` if a corrupt length hides where the entry `index` begins."""
         window = self._log.window(index, 0)
         if window is None or window.first == index:
             return
@@ -146,7 +146,7 @@ class Repairer:
             return
         blocks = find_blocks(data, offset, index, window.codec, self._codec)
         if not blocks or (blocks[0].first, blocks[0].start) != (index, offset):
-            raise WalDamaged(window.path, window.start, index, "cannot truncate there; restart the node to repair it")
+            raise WalCorrupt(window.path, window.start, index, "cannot truncate there; restart the node to repair it")
 
     # -- writing --
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from replog.errors import FormatUnknown, HardStateDamaged, SnapshotDamaged, StorageFailed
+from replog.errors import FormatUnknown, HardStateCorrupt, SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state
 from replog.storage.snapshots.files import is_medium_error, read_header
@@ -50,7 +50,7 @@ def scrub_hard_state(fs: FileSystem, directory: str) -> Iterator[Step]:
             _drop_cache(file)
         if reason := hard_state.load(fs, directory).corruption:  # one of its two records
             yield CorruptHardState(reason)
-    except (HardStateDamaged, FormatUnknown) as error:
+    except (HardStateCorrupt, FormatUnknown) as error:
         yield CorruptHardState(str(error))
     except StorageFailed as error:
         if not isinstance(error.__cause__, OSError):
@@ -90,7 +90,7 @@ def scrub_snapshot(fs: FileSystem, store: SnapshotStore, meta: SnapshotMeta) -> 
         if checksum != header.body_checksum:
             text = f"{path}: checksum of the body is {checksum:#010x}, the header says {header.body_checksum:#010x}"
             yield CorruptSnapshot(meta, text)
-    except (SnapshotDamaged, FormatUnknown) as error:
+    except (SnapshotCorrupt, FormatUnknown) as error:
         yield CorruptSnapshot(meta, str(error))
     except OSError as error:
         yield CorruptSnapshot(meta, _reason(path, error))

@@ -9,7 +9,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
-from replog.errors import CommittedEntriesLost, HardStateDamaged, StorageError, StorageFailed, WalDamaged
+from replog.errors import CommittedEntriesLost, HardStateCorrupt, StorageError, StorageFailed, WalCorrupt
 from replog.filesystem import FileSystem, join
 from replog.storage import applied_mark, extent, hard_state
 from replog.storage.corruption import salvage
@@ -30,7 +30,7 @@ from replog.wal.segment import copy_aside, free_broken_name, parse_reset_name, s
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 OpenLog = Callable[[StoredHardState, Index | None], _T]
-"""Opens the log. Given an index, it raises `WalDamaged` or `CommittedEntriesLost` instead of
+"""Opens the log. Given an index, it raises `WalCorrupt` or `CommittedEntriesLost` instead of
 truncating an entry up to that index, or a tail that may have been acknowledged.
 """
 
@@ -72,7 +72,7 @@ class StartupRepair:
             fault = error
         if fs.exists(directory) and any(parse_reset_name(name) is not None for name in fs.list(directory)):
             finish_reset(fs, directory)
-        with suppress(HardStateDamaged):  # the attempt may have completed an installation
+        with suppress(HardStateCorrupt):  # the attempt may have completed an installation
             stored = hard_state.load(fs, self._directory)
         codec = EntryFrameCodec.of(self._cluster)
         survey = Survey(fs, directory, codec, stored, snapshot, mark, has_shrunk=bool(shortfall))
@@ -84,7 +84,7 @@ class StartupRepair:
             self._keep_ambiguous_tail(survey)
             return open_log(stored, None)
         if survey.is_only_torn:
-            with suppress(WalDamaged, CommittedEntriesLost):
+            with suppress(WalCorrupt, CommittedEntriesLost):
                 return open_log(stored, None)
             stored = hard_state.load(fs, self._directory)
         fs.make_dirs(directory)
@@ -156,7 +156,7 @@ def witnesses(
 def _is_corruption(error: StorageError) -> bool:
     cause = error.__cause__
     is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
-    return is_unreadable or isinstance(error, WalDamaged | CommittedEntriesLost)
+    return is_unreadable or isinstance(error, WalCorrupt | CommittedEntriesLost)
 
 
 def _name_missing(survey: Survey) -> str:

@@ -8,7 +8,7 @@ import zlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
-from replog.errors import DiskFull, SnapshotDamaged, StorageError, StorageFailed
+from replog.errors import DiskFull, SnapshotCorrupt, StorageError, StorageFailed
 from replog.filesystem import File, write_all
 from replog.storage.snapshots.format import HEADER_BYTES_MAX, SnapshotHeader, decode_header
 
@@ -114,11 +114,11 @@ def reader(file: File, header: SnapshotHeader) -> BinaryIO:
 
 
 def read_header(file: File) -> SnapshotHeader:
-    """Read the header and check the file's size. Raises `SnapshotDamaged` or `OSError`."""
+    """Read the header and check the file's size. Raises `SnapshotCorrupt` or `OSError`."""
     header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), file.path)
     found, expected = file.size(), header.body_offset + header.meta.size_bytes
     if found != expected:
-        raise SnapshotDamaged(f"{file.path}: {found} bytes, but header and body are {expected}")
+        raise SnapshotCorrupt(f"{file.path}: {found} bytes, but header and body are {expected}")
     return header
 
 
@@ -128,18 +128,18 @@ def checksum_of(file: File, offset: int, size_bytes: int, checksum: int = 0) -> 
     while offset < end:
         data = file.pread(min(BUFFER_BYTES, end - offset), offset)
         if not data:
-            raise SnapshotDamaged(f"{file.path}: ends at {offset}, expected {end}")
+            raise SnapshotCorrupt(f"{file.path}: ends at {offset}, expected {end}")
         checksum = zlib.crc32(data, checksum)
         offset += len(data)
     return checksum
 
 
 def verify(file: File) -> SnapshotHeader:
-    """Read and check all of a snapshot file. Raises `SnapshotDamaged`, OSError."""
+    """Read and check all of a snapshot file. Raises `SnapshotCorrupt`, OSError."""
     header = read_header(file)
     found = checksum_of(file, header.body_offset, header.meta.size_bytes)
     if found != header.body_checksum:
-        raise SnapshotDamaged(
+        raise SnapshotCorrupt(
             f"{file.path}: checksum of the body is {found:#010x}, the header says {header.body_checksum:#010x}"
         )
     return header

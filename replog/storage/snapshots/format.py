@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from replog import history
 from replog.cluster_version import VERSION_2, check_supported
 from replog.codec import decode_membership, encode_membership
-from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
+from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.types import INDEX_MAX, TERM_MAX, Index, SnapshotMeta, Term
 
 MAGIC: Final = b"RSNP"
@@ -131,28 +131,28 @@ def _is_newer(data: bytes, version: int, end: int) -> bool:
 def decode_header(data: bytes, path: str) -> SnapshotHeader:
     """Decode the header from the file's first `HEADER_BYTES_MAX` bytes.
 
-    Raises `SnapshotDamaged` or `FormatUnknown`.
+    Raises `SnapshotCorrupt` or `FormatUnknown`.
     """
     if len(data) < HEADER_BYTES_MIN:
-        raise SnapshotDamaged(f"{path}: header is truncated: {len(data)} of at least {HEADER_BYTES_MIN} bytes")
+        raise SnapshotCorrupt(f"{path}: header is truncated: {len(data)} of at least {HEADER_BYTES_MIN} bytes")
     magic, version, cluster_version, index, term, size, body_checksum, membership_bytes = _FIXED.unpack_from(data)
     if magic != MAGIC:
-        raise SnapshotDamaged(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
+        raise SnapshotCorrupt(f"{path}: magic is {magic!r}, expected {MAGIC!r}")
     end = _FIXED.size + membership_bytes
     if _is_newer(data, version, end):
         raise FormatUnknown(path, version, VERSION, "snapshot format")
     if version not in (_WITHOUT_CLUSTER_VERSION, VERSION):
-        raise SnapshotDamaged(f"{path}: version is {version}, known: {VERSION}")
+        raise SnapshotCorrupt(f"{path}: version is {version}, known: {VERSION}")
     if membership_bytes > MEMBERSHIP_BYTES_MAX or end + _CHECK.size > len(data):
-        raise SnapshotDamaged(f"{path}: a membership of {membership_bytes} bytes does not fit")
+        raise SnapshotCorrupt(f"{path}: a membership of {membership_bytes} bytes does not fit")
     (stored,) = _CHECK.unpack_from(data, end)
     found = zlib.crc32(data[:end])
     if found != stored:
-        raise SnapshotDamaged(f"{path}: checksum of the header is {found:#010x}, expected {stored:#010x}")
+        raise SnapshotCorrupt(f"{path}: checksum of the header is {found:#010x}, expected {stored:#010x}")
     zero = cluster_version if version == _WITHOUT_CLUSTER_VERSION else 0
     cluster_version = check_supported(cluster_version, path) if version == VERSION else VERSION_2
     if zero or not 1 <= index <= INDEX_MAX or term > TERM_MAX:
-        raise SnapshotDamaged(f"{path}: index {index}, term {term} or the reserved field {zero} is out of range")
+        raise SnapshotCorrupt(f"{path}: index {index}, term {term} or the reserved field {zero} is out of range")
     described, _, timeline = data[_FIXED.size : end].partition(b"\n")
     try:
         meta = SnapshotMeta(
@@ -164,5 +164,5 @@ def decode_header(data: bytes, path: str) -> SnapshotHeader:
             timeline=history.decode(timeline, history.Timeline) if timeline else None,
         )
     except MalformedMessage as error:
-        raise SnapshotDamaged(f"{path}: {error}") from None
+        raise SnapshotCorrupt(f"{path}: {error}") from None
     return SnapshotHeader(meta, body_checksum, end + _CHECK.size)

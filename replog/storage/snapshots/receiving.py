@@ -10,7 +10,7 @@ from the last sync point after rereading that prefix for its checksum.
 
 from __future__ import annotations
 
-from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
+from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import File, FileSystem, join, write_all
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
 from replog.storage.snapshots.files import SYNC_BYTES, checksum_of, is_medium_error, storage_error
@@ -63,7 +63,7 @@ class SnapshotReceiver:
         try:
             header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), path)
             arrival = self._measure(file, header)
-        except (SnapshotDamaged, FormatUnknown):  # a partial file is expendable
+        except (SnapshotCorrupt, FormatUnknown):  # a partial file is expendable
             file.close()
             return False
         except OSError as error:

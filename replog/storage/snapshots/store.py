@@ -19,7 +19,7 @@ from threading import Lock
 from typing import BinaryIO, Final, cast
 
 from replog.deprecated import attributes
-from replog.errors import SnapshotDamaged, StorageFailed
+from replog.errors import SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join, write_all
 from replog.storage.snapshots.files import (
     BUFFER_BYTES,
@@ -50,14 +50,14 @@ _IMPORT_CHUNK_BYTES: Final = 1 << 20
 class SnapshotStore:
     """The snapshots of one node. Create it with `open`.
 
-    Methods raise `SnapshotDamaged`, `DiskFull` or `StorageFailed`; none of these is permanent.
+    Methods raise `SnapshotCorrupt`, `DiskFull` or `StorageFailed`; none of these is permanent.
     """
 
     def __init__(self, fs: FileSystem, directory: str, retained: int, arrivals: SnapshotReceiver) -> None:
         """Use `open`."""
         assert retained >= 1
         self.directory: Final = directory
-        self.passed_over: list[SnapshotDamaged | StorageFailed] = []
+        self.passed_over: list[SnapshotCorrupt | StorageFailed] = []
         """The errors of skipped snapshots, which were corrupt or unreadable."""
         self.skipped_index: Index = 0
         """The highest index of a snapshot that was corrupt at the start."""
@@ -115,11 +115,11 @@ class SnapshotStore:
                 _check_name(header.meta, path, key)
             finally:
                 file.close()
-        except SnapshotDamaged as error:
+        except SnapshotCorrupt as error:
             self.skipped_index = max(self.skipped_index, key[0])
             self._fs.rename(path, path + DAMAGED_SUFFIX)
             self._fs.sync_dir(self.directory)
-            self.passed_over.append(SnapshotDamaged(f"{error}; renamed to {path}{DAMAGED_SUFFIX}"))
+            self.passed_over.append(SnapshotCorrupt(f"{error}; renamed to {path}{DAMAGED_SUFFIX}"))
             return None
         except OSError as error:
             if not is_medium_error(error):
@@ -147,7 +147,7 @@ class SnapshotStore:
         with self._lock:
             header = self._headers.get((meta.index, meta.term))
         if header is None:
-            raise SnapshotDamaged(f"{self._path((meta.index, meta.term))}: not found")
+            raise SnapshotCorrupt(f"{self._path((meta.index, meta.term))}: not found")
         return header
 
     def checksum(self, meta: SnapshotMeta) -> int:
@@ -162,7 +162,7 @@ class SnapshotStore:
         try:
             file = self._fs.open(path)
         except FileNotFoundError:
-            raise SnapshotDamaged(f"{path}: not found") from None
+            raise SnapshotCorrupt(f"{path}: not found") from None
         except OSError as error:
             raise storage_error(error, f"{path}: opening the snapshot") from error
         try:
@@ -172,7 +172,7 @@ class SnapshotStore:
         except OSError as error:
             file.close()
             raise storage_error(error, f"{path}: verifying the snapshot") from error
-        except SnapshotDamaged as error:
+        except SnapshotCorrupt as error:
             file.close()
             self.passed_over.append(error)
             raise
@@ -270,7 +270,7 @@ class SnapshotStore:
     def import_file(self, path: str) -> SnapshotMeta:
         """Stage an exported file for `install`, as if it had been received from a peer.
 
-        Raises `SnapshotDamaged`, or `MalformedMessage` if it is not newer than the latest snapshot.
+        Raises `SnapshotCorrupt`, or `MalformedMessage` if it is not newer than the latest snapshot.
         """
         try:
             file = self._fs.open(path)
@@ -353,11 +353,11 @@ def write_file(
 
 def _check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:
     if (meta.index, meta.term) != key:
-        raise SnapshotDamaged(f"{path}: the header says {meta.index}-{meta.term}")
+        raise SnapshotCorrupt(f"{path}: the header says {meta.index}-{meta.term}")
 
 
 def verify_file(fs: FileSystem, path: str) -> SnapshotHeader:
-    """Verify the snapshot file at `path`. Raises `SnapshotDamaged` or `StorageFailed`."""
+    """Verify the snapshot file at `path`. Raises `SnapshotCorrupt` or `StorageFailed`."""
     try:
         file = fs.open(path)
         try:
@@ -377,7 +377,7 @@ def newest_usable(fs: FileSystem, directory: str) -> SnapshotMeta | None:
     for key in reversed(keys):
         try:
             return verify_file(fs, join(directory, snapshot_name(*key))).meta
-        except SnapshotDamaged:
+        except SnapshotCorrupt:
             continue
         except StorageFailed as error:
             if isinstance(error.__cause__, OSError) and is_medium_error(error.__cause__):

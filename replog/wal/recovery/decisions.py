@@ -9,11 +9,11 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from replog.errors import (
-    WalDamaged,
-    WalEntryDamaged,
+    WalCorrupt,
+    WalEntryCorrupt,
     WalFormatUnknown,
-    WalHeaderDamaged,
-    WalLengthDamaged,
+    WalHeaderCorrupt,
+    WalLengthCorrupt,
     WalSegmentGap,
     WalSegmentOverlap,
     WalSegmentShort,
@@ -76,7 +76,7 @@ class Row(NamedTuple):
     place: Location
     meaning: str
     action: Action
-    error: type[WalDamaged] | None = None
+    error: type[WalCorrupt] | None = None
 
 
 _NO = Action.REFUSE
@@ -86,10 +86,10 @@ RECOVERY_TABLE: Final[tuple[Row, ...]] = (
     Row(Found.MISSING_SECTOR, Location.LAST, "torn write", Action.CUT),
     Row(Found.FILE_ENDS, Location.LAST, "torn write", Action.CUT),
     Row(Found.PREFIX, Location.LAST, "torn write", Action.CUT),
-    Row(Found.BAD_ENTRY, Location.LAST, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BYTE_CHANGED, Location.LAST, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BAD_LENGTH, Location.LAST, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LENGTH_CHANGED, Location.LAST, "damaged length", _NO, WalLengthDamaged),
+    Row(Found.BAD_ENTRY, Location.LAST, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.BYTE_CHANGED, Location.LAST, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.BAD_LENGTH, Location.LAST, "damaged length", _NO, WalLengthCorrupt),
+    Row(Found.LENGTH_CHANGED, Location.LAST, "damaged length", _NO, WalLengthCorrupt),
     Row(
         Found.LEFT_OVER,
         Location.LAST,
@@ -101,22 +101,22 @@ RECOVERY_TABLE: Final[tuple[Row, ...]] = (
     Row(Found.ZEROS, Location.SEALED, "trailing zeros in a sealed segment", _NO, WalTrailingBytes),
     Row(Found.TRAILING_BYTES, Location.SEALED, "trailing bytes in a sealed segment", _NO, WalTrailingBytes),
     Row(Found.FILE_ENDS, Location.SEALED, "short sealed segment", _NO, WalSegmentShort),
-    Row(Found.MISSING_SECTOR, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.PREFIX, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BAD_ENTRY, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BYTE_CHANGED, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.BAD_LENGTH, Location.SEALED, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LENGTH_CHANGED, Location.SEALED, "damaged length", _NO, WalLengthDamaged),
-    Row(Found.LEFT_OVER, Location.SEALED, "damaged entry", _NO, WalEntryDamaged),
-    Row(Found.HEADER_MISSING, Location.SEALED, "header missing", _NO, WalHeaderDamaged),
-    Row(Found.HEADER_MISSING, Location.ONLY, "header missing", _NO, WalHeaderDamaged),
+    Row(Found.MISSING_SECTOR, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.PREFIX, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.BAD_ENTRY, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.BYTE_CHANGED, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.BAD_LENGTH, Location.SEALED, "damaged length", _NO, WalLengthCorrupt),
+    Row(Found.LENGTH_CHANGED, Location.SEALED, "damaged length", _NO, WalLengthCorrupt),
+    Row(Found.LEFT_OVER, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Found.HEADER_MISSING, Location.SEALED, "header missing", _NO, WalHeaderCorrupt),
+    Row(Found.HEADER_MISSING, Location.ONLY, "header missing", _NO, WalHeaderCorrupt),
     Row(Found.GAP, Location.BETWEEN, "missing entries", _NO, WalSegmentGap),
     Row(Found.OVERLAP, Location.BETWEEN, "entries twice", _NO, WalSegmentOverlap),
     *(
         Row(found, place, meaning, _NO, error)
         for found, meaning, error in (
-            (Found.NAME_MISMATCH, "renamed segment", WalHeaderDamaged),
-            (Found.MAGIC_UNKNOWN, "not a segment", WalHeaderDamaged),
+            (Found.NAME_MISMATCH, "renamed segment", WalHeaderCorrupt),
+            (Found.MAGIC_UNKNOWN, "not a segment", WalHeaderCorrupt),
             (Found.VERSION_UNKNOWN, "another version", WalFormatUnknown),
             (Found.ENCODING_UNKNOWN, "another length encoding", WalFormatUnknown),
             (Found.CHECKSUM_UNKNOWN, "another checksum type", WalFormatUnknown),

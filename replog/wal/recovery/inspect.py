@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from replog.errors import WalDamaged, WalEntriesLost, WalMissing
+from replog.errors import WalCorrupt, WalEntriesLost, WalMissing
 from replog.filesystem import File, FileSystem, join
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop
 from replog.wal.format.header import HeaderFault
@@ -46,7 +46,7 @@ class Finding:
     bytes_behind: int = 0
     """The number of bytes from `offset` through the last nonzero byte."""
 
-    def error(self) -> WalDamaged:
+    def error(self) -> WalCorrupt:
         """The exception for a finding whose action is `REFUSE`."""
         assert self.row.error is not None
         return self.row.error(self.path, self.offset, self.sequence, f"{self.row.meaning}: {self.detail}")

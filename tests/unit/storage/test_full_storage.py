@@ -10,7 +10,7 @@ import pytest
 from replog import BytesSnapshot
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import DiskFull, HardStateDamaged
+from replog.errors import DiskFull, HardStateCorrupt
 from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
 from replog.storage.entry_frames import EntryFrameCodec
@@ -99,7 +99,7 @@ def test_either_record_of_a_hard_state_is_enough():
         flipped[offset] ^= 1 << offset % 8
         found = hard_state.decode(bytes(flipped), "file")
         assert (found, bool(found.corruption)) == (state, True)
-    with pytest.raises(HardStateDamaged):
+    with pytest.raises(HardStateCorrupt):
         hard_state.decode(data.replace(b"n2", b"n3"), "file")
 
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replog.errors import HardStateDamaged
+from replog.errors import HardStateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM, file_number
 from replog.storage import hard_state
 from replog.storage.hard_state import StoredHardState
@@ -72,24 +72,24 @@ def test_every_flipped_bit_and_every_cut_is_refused() -> None:
         for bit in range(8):
             damaged = bytearray(good)
             damaged[position] ^= 1 << bit
-            with pytest.raises(HardStateDamaged, match="some/path"):
+            with pytest.raises(HardStateCorrupt, match="some/path"):
                 hard_state.decode(bytes(damaged), "some/path")
-        with pytest.raises(HardStateDamaged):
+        with pytest.raises(HardStateCorrupt):
             hard_state.decode(good[:position], "some/path")
-        with pytest.raises(HardStateDamaged):
+        with pytest.raises(HardStateCorrupt):
             hard_state.decode(good[:position] + bytes(len(good) - position), "some/path")
-    with pytest.raises(HardStateDamaged):
+    with pytest.raises(HardStateCorrupt):
         hard_state.decode(good + b"x", "some/path")
 
 
 @given(st.binary(max_size=2000))
 def test_rubbish_is_refused(data: bytes) -> None:
-    with pytest.raises(HardStateDamaged):
+    with pytest.raises(HardStateCorrupt):
         hard_state.decode(data, "some/path")
 
 
 def test_a_missing_file_is_named() -> None:
-    with pytest.raises(HardStateDamaged, match="data/hard_state: missing"):
+    with pytest.raises(HardStateCorrupt, match="data/hard_state: missing"):
         hard_state.load(MemoryFileSystem(directories=["data"]), "data")
 
 

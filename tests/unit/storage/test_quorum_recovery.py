@@ -14,10 +14,10 @@ from replog.errors import (
     CommittedEntriesLost,
     ConfigError,
     DirectoryLocked,
-    HardStateDamaged,
+    HardStateCorrupt,
     ReplogError,
     UnknownNode,
-    WalDamaged,
+    WalCorrupt,
 )
 from replog.filesystem import FileSystem
 from replog.storage.data_directory import DiskStorage
@@ -148,9 +148,9 @@ def test_damage_is_refused_here_too() -> None:
     flipped = bytearray(contents[last])
     flipped[200] ^= 1
 
-    with pytest.raises(WalDamaged):
+    with pytest.raises(WalCorrupt):
         plan_lost_quorum_recovery("data", fs=MemoryFileSystem({**contents, last: bytes(flipped)}))
-    with pytest.raises(HardStateDamaged):
+    with pytest.raises(HardStateCorrupt):
         plan_lost_quorum_recovery("data", fs=MemoryFileSystem({**contents, "data/hard_state": b"x"}))
 
 
@@ -161,9 +161,9 @@ def test_the_plan_refuses_a_tail_that_the_node_refuses_and_names_the_repair() ->
     tail = b"\xff" * 40  # a stand-alone log would truncate this as the Go library's leftovers
     files = MemoryFileSystem({**contents, last.path: contents[last.path][: last.end_offset] + tail})
 
-    with pytest.raises(WalDamaged):
+    with pytest.raises(WalCorrupt):
         open_storage(files)
-    with pytest.raises(WalDamaged, match="replog wal repair"):
+    with pytest.raises(WalCorrupt, match="replog wal repair"):
         plan_lost_quorum_recovery("data", fs=files)
 
     repair(files, plan_repair(files, wal.inspect(files, "data/wal", wal.WalOptions())), wal.WalOptions())

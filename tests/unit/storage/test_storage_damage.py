@@ -16,10 +16,10 @@ from replog.config import NodeConfig
 from replog.errors import (
     CommittedEntriesLost,
     FormatUnknown,
-    HardStateDamaged,
+    HardStateCorrupt,
     StorageError,
     StorageFailed,
-    WalDamaged,
+    WalCorrupt,
 )
 from replog.storage import hard_state
 from replog.storage.data_directory import DiskStorage
@@ -49,18 +49,18 @@ def test_a_torn_hard_state_is_refused_at_every_byte() -> None:
     for position in range(len(good)):
         flipped = bytearray(good)
         flipped[position] ^= 0x10
-        refused_unchanged(HardStateDamaged, changed(files, "data/hard_state", bytes(flipped)))
-        refused_unchanged(HardStateDamaged, changed(files, "data/hard_state", good[:position]))
+        refused_unchanged(HardStateCorrupt, changed(files, "data/hard_state", bytes(flipped)))
+        refused_unchanged(HardStateCorrupt, changed(files, "data/hard_state", good[:position]))
 
 
 def test_a_missing_hard_state_beside_a_used_log_or_snapshots_is_refused() -> None:
-    message = refused_unchanged(HardStateDamaged, changed(used(), "data/hard_state", None))
+    message = refused_unchanged(HardStateCorrupt, changed(used(), "data/hard_state", None))
     assert "missing" in message
 
     files = used(snapshots=(100,))
     for path in segments(files):
         files = changed(files, path, None)
-    assert "snapshots" in refused_unchanged(HardStateDamaged, changed(files, "data/hard_state", None))
+    assert "snapshots" in refused_unchanged(HardStateCorrupt, changed(files, "data/hard_state", None))
 
 
 def test_a_hard_state_older_than_the_log_is_refused() -> None:
@@ -73,7 +73,7 @@ def test_a_hard_state_older_than_the_log_is_refused() -> None:
     script.storage.close()
     files = MemoryFileSystem(files.files(), files.directories)
 
-    assert "term is 1" in refused_unchanged(HardStateDamaged, changed(files, "data/hard_state", old))
+    assert "term is 1" in refused_unchanged(HardStateCorrupt, changed(files, "data/hard_state", old))
 
 
 def test_an_interrupted_creation_is_done_again() -> None:
@@ -154,7 +154,7 @@ def test_a_term_that_descends_from_one_segment_to_the_next_is_damage() -> None:
         log.append_frames(entry.buffer, entry.ends)
         assert log.segments()[-1].first_sequence == log.last_sequence
 
-    with pytest.raises(WalDamaged, match="has term 1, but the previous entry has term 2"):
+    with pytest.raises(WalCorrupt, match="has term 1, but the previous entry has term 2"):
         open_storage(files)
 
 
@@ -180,7 +180,7 @@ def test_a_well_framed_entry_that_does_not_belong_is_damage(entry: object, reaso
     path = segments(files)[-1]
     assert isinstance(entry, type(frames_of(1, 1)))
 
-    with pytest.raises(WalDamaged, match=reason) as caught:
+    with pytest.raises(WalCorrupt, match=reason) as caught:
         open_storage(changed(files, path, files.files()[path] + entry.buffer))
     assert caught.value.segment == path
 
@@ -333,7 +333,7 @@ def test_a_copy_written_over_the_files_in_their_place_is_noticed_once_the_node_h
         if path.name != "hard_state":
             path.write_bytes(content)
 
-    with pytest.raises((CommittedEntriesLost, WalDamaged)):
+    with pytest.raises((CommittedEntriesLost, WalCorrupt)):
         DiskStorage.open_for(CLUSTER, node)
 
 
@@ -359,7 +359,7 @@ def rot(path: Path) -> None:
 def test_after_a_repair_that_lost_entries_a_node_does_not_start_as_if_nothing_was_missing(tmp_path: Path) -> None:
     node, segments = used_node(tmp_path)
     rot(segments[-2])
-    with pytest.raises(WalDamaged):
+    with pytest.raises(WalCorrupt):
         DiskStorage.open_for(CLUSTER, node)
 
     assert run(["wal", "repair", str(segments[0].parent), "--yes"]) in (0, 1)

@@ -11,8 +11,8 @@ from replog import wal
 from replog.errors import (
     WalClosed,
     WalDiscarded,
-    WalEntryDamaged,
-    WalHeaderDamaged,
+    WalEntryCorrupt,
+    WalHeaderCorrupt,
     WalMissing,
     WalSegmentGap,
     WalSequenceUnknown,
@@ -145,12 +145,12 @@ def test_damage_is_damage_and_not_the_end() -> None:
     content = segment(0, [b"entry"] * 10)
     frame = codec().frame_size(5)
 
-    with pytest.raises(WalEntryDamaged) as caught:
+    with pytest.raises(WalEntryCorrupt) as caught:
         list(wal.Reader("log", fs=MemoryFileSystem({path(0): flipped(content, 16 + 4 * frame + 6)})))
     assert (caught.value.offset, caught.value.sequence) == (16 + 4 * frame, 4)
     with pytest.raises(WalSegmentGap):
         list(wal.Reader("log", fs=MemoryFileSystem({path(0): content, path(12): segment(12, [])})))
-    with pytest.raises(WalHeaderDamaged):
+    with pytest.raises(WalHeaderCorrupt):
         wal.Reader("log", fs=MemoryFileSystem({path(0): flipped(content, 0)}))
 
 

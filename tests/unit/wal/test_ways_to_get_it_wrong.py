@@ -13,7 +13,7 @@ from time import monotonic
 import pytest
 
 from replog import wal
-from replog.errors import WalClosed, WalEntryDamaged, WalLengthDamaged, WalLocked
+from replog.errors import WalClosed, WalEntryCorrupt, WalLengthCorrupt, WalLocked
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import LengthEncoding, WalOptions
 from tests.unit.wal.support import (
@@ -74,12 +74,12 @@ def test_3_one_flipped_bit_in_the_middle_is_not_the_end_of_the_log() -> None:
         files = {path(0): flipped(content, offset, 0x10)}
         system = MemoryFileSystem(files)
 
-        with pytest.raises((WalEntryDamaged, WalLengthDamaged)) as caught:
+        with pytest.raises((WalEntryCorrupt, WalLengthCorrupt)) as caught:
             wal.open("log", SMALL, fs=system)
 
         assert (caught.value.segment, caught.value.offset, caught.value.sequence) == (path(0), 16 + 108 * 20, 20)
         assert system.files() == files
-        with pytest.raises((WalEntryDamaged, WalLengthDamaged)):
+        with pytest.raises((WalEntryCorrupt, WalLengthCorrupt)):
             list(wal.Reader("log", fs=system))
 
 
@@ -208,9 +208,9 @@ def test_11_a_corrupt_64_bit_length_is_an_error_with_a_name(length: int) -> None
     corrupt = length.to_bytes(8, "little") + of.encode_frame(b"data")[8:]
     system = MemoryFileSystem({path(0): segment(0, [b"good"], corrupt, of=of)})
 
-    with pytest.raises(WalLengthDamaged) as caught:
+    with pytest.raises(WalLengthCorrupt) as caught:
         wal.open("log", fs=system)
-    with pytest.raises(WalLengthDamaged):
+    with pytest.raises(WalLengthCorrupt):
         list(wal.Reader("log", fs=system))
 
     assert (caught.value.offset, caught.value.sequence) == (16 + 8 + 4 + 4, 1)

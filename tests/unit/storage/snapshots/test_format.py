@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.storage.snapshots.format import (
     decode_header,
     encode_header,
@@ -38,15 +38,15 @@ def test_every_flipped_bit_and_every_cut_of_a_header_is_refused() -> None:
         for bit in range(8):
             damaged = bytearray(good)
             damaged[position] ^= 1 << bit
-            with pytest.raises(SnapshotDamaged, match="some/path"):
+            with pytest.raises(SnapshotCorrupt, match="some/path"):
                 decode_header(bytes(damaged) + bytes(500), "some/path")
-        with pytest.raises(SnapshotDamaged):
+        with pytest.raises(SnapshotCorrupt):
             decode_header(good[:position], "some/path")
 
 
 @given(st.binary(max_size=400))
 def test_rubbish_is_no_header(data: bytes) -> None:
-    with pytest.raises(SnapshotDamaged):
+    with pytest.raises(SnapshotCorrupt):
         decode_header(data, "p")
 
 

@@ -13,7 +13,7 @@ from typing import BinaryIO
 import pytest
 
 from cluster.faulty_files import Fault, FaultyFileSystem
-from replog.errors import MalformedMessage, SnapshotDamaged, StorageFailed
+from replog.errors import MalformedMessage, SnapshotCorrupt, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.storage.snapshots.format import (
     snapshot_name,
@@ -53,7 +53,7 @@ def test_an_older_snapshot_is_verified_when_it_is_opened() -> None:
     _, store = opened(files)
 
     assert [meta.index for meta in store.all()] == [10, 20]
-    with pytest.raises(SnapshotDamaged, match="checksum of the body"):
+    with pytest.raises(SnapshotCorrupt, match="checksum of the body"):
         store.open_body(older)
     assert "checksum of the body" in str(store.passed_over[0])
 
@@ -128,9 +128,9 @@ def test_a_damaged_file_is_neither_verified_nor_imported(tmp_path: Path) -> None
     other = tmp_path / "other.snap"
     other.write_bytes(content)
 
-    with pytest.raises(SnapshotDamaged, match=r"other\.snap: checksum of the body"):
+    with pytest.raises(SnapshotCorrupt, match=r"other\.snap: checksum of the body"):
         verify_file(OS_FILE_SYSTEM, str(other))
-    with pytest.raises(SnapshotDamaged):
+    with pytest.raises(SnapshotCorrupt):
         store.import_file(str(other))
     with pytest.raises(StorageFailed, match=r"absent\.snap"):
         verify_file(OS_FILE_SYSTEM, str(tmp_path / "absent.snap"))

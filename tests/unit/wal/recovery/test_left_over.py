@@ -12,7 +12,7 @@ from itertools import product
 import pytest
 
 from replog import wal
-from replog.errors import WalDamaged
+from replog.errors import WalCorrupt
 from replog.storage.offline_repair import plan_repair, repair
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
@@ -42,7 +42,7 @@ def opens(content: bytes, expected: list[bytes], options: WalOptions = SMALL) ->
     files = MemoryFileSystem({path(0): content})
     try:
         log = wal.open("log", options, sync=wal.NoSync(), fs=files)
-    except WalDamaged:
+    except WalCorrupt:
         assert files.files() == {path(0): content}
         return False
     with log:
@@ -77,7 +77,7 @@ def is_put_aside(content: bytes) -> bool:
     try:
         with wal.open("log", SMALL, sync=wal.NoSync(), fs=MemoryFileSystem({path(0): content})) as log:
             return log.recovery.kept_as is not None
-    except WalDamaged:
+    except WalCorrupt:
         return False
 
 

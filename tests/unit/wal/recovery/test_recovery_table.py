@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from replog import wal
-from replog.errors import WalDamaged, WalEntriesLost
+from replog.errors import WalCorrupt, WalEntriesLost
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding
 from replog.wal.recovery.decisions import RECOVERY_TABLE, Action, Found, Location, Row
@@ -163,7 +163,7 @@ def check_kept_and_cut(system: MemoryFileSystem, files: Files, row: Row) -> None
 
 def check_refused(system: MemoryFileSystem, files: Files, row: Row) -> None:
     assert row.error is not None
-    assert row.error is not WalDamaged
+    assert row.error is not WalCorrupt
     with pytest.raises(row.error) as caught:
         wal.open("log", SMALL, fs=system)
     assert type(caught.value) is row.error
@@ -271,7 +271,7 @@ def test_a_limit_that_was_lowered_refuses_what_is_longer_and_cuts_nothing() -> N
         files = last(ZEROS, *datas)
         system = MemoryFileSystem(files)
 
-        with pytest.raises(WalDamaged, match="over the limit"):
+        with pytest.raises(WalCorrupt, match="over the limit"):
             wal.open("log", wal.WalOptions(entry_bytes_max=699, prepare_next=False), fs=system)
 
         assert system.files() == files
@@ -281,7 +281,7 @@ def test_a_last_segment_that_was_never_born_does_not_make_a_torn_entry_before_it
     files = {path(0): segment(0, [A], FRAME_B[:-1]), path(2): bytes(64)}
     system = MemoryFileSystem(files)
 
-    with pytest.raises(WalDamaged):
+    with pytest.raises(WalCorrupt):
         wal.open("log", SMALL, fs=system)
 
     assert system.files() == files
