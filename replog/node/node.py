@@ -24,13 +24,7 @@ from replog.client.requests import Consistency
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
-from replog.errors import (
-    ConfigError,
-    DirectoryLocked,
-    NodeStopped,
-    NotLeader,
-    Unavailable,
-)
+from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
@@ -58,12 +52,7 @@ from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.storage.repairs import ScrubReport
 from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
-from replog.validation.arguments import (
-    check_bytes,
-    check_many_bytes,
-    check_seconds,
-    check_type,
-)
+from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_type
 
 _P = ParamSpec("_P")
 _ONE_NODE_PER_DIRECTORY = (

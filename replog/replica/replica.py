@@ -22,15 +22,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import (
-    LocalFailure,
-    NodeStopped,
-    NotLeader,
-    ProposalTooLarge,
-    ReplogError,
-    StateCorrupt,
-    Unavailable,
-)
+from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, StateCorrupt, Unavailable
 from replog.raft.events import Event
 from replog.raft.messages import AppendEntries, CoreMessage, Heartbeat
 from replog.replica.agenda import Agenda

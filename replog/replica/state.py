@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import (
-    ApplicationOutdated,
-)
+from replog.errors import ApplicationOutdated
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.applied_commands import AppliedCommands
@@ -20,11 +18,7 @@ from replog.replica.pending import PendingReads
 from replog.replica.quarantine import Quarantine
 from replog.replica.read_floor import ReadFloor
 from replog.replica.snapshots.policy import Snapshots
-from replog.replica.start import (
-    base_membership,
-    membership_at,
-    recall_sessions,
-)
+from replog.replica.start import base_membership, membership_at, recall_sessions
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Write
 from replog.types import INDEX_MAX, Index, SnapshotMeta

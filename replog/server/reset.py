@@ -18,7 +18,7 @@ from typing import Final
 
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.storage import replaced, state_directory
-from replog.storage.snapshots.files import storage_error
+from replog.storage.files import storage_error
 from replog.storage.staging import SNAPSHOT_DIRECTORY, STATE_FILES, WAL_DIRECTORY
 
 _KEPT_PREFIX: Final = "discarded-"

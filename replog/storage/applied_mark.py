@@ -16,14 +16,21 @@ a valid one waits for a leader. A log that ends before the mark has lost committ
 from __future__ import annotations
 
 import struct
-import zlib
 from contextlib import closing, suppress
 from typing import Final
 
 from replog.filesystem import FileSystem, join, write_all
+from replog.storage.files import (
+    CHECKSUM_BYTES,
+    has_checksum,
+    open_or_create,
+    read_file,
+    remove_file,
+    storage_errors,
+    with_checksum,
+)
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
-from replog.storage.snapshots.files import storage_error
 from replog.types import EntryId
 
 FILE_NAME: Final = "applied"
@@ -31,15 +38,13 @@ MAGIC: Final = b"RPAM"
 VERSION: Final = 1
 
 _FIELDS: Final = struct.Struct("<4sHHQQQQ")
-_CHECK_BYTES: Final = 4
 
 
 def store(fs: FileSystem, directory: str, owner: StoredHardState, mark: AppliedMark) -> None:
     """Write the mark for the current run of `owner`. Failures are ignored: it is only a hint."""
     fields = _FIELDS.pack(MAGIC, VERSION, mark.is_final, owner.incarnation, owner.run.number, *mark.entry)
-    path = join(directory, FILE_NAME)
-    with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
-        write_all(file, _with_checksum(fields), 0)
+    with suppress(OSError), closing(open_or_create(fs, join(directory, FILE_NAME))) as file:
+        write_all(file, with_checksum(fields), 0)
 
 
 def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark | None:
@@ -47,13 +52,11 @@ def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark 
 
     Raises `StorageFailed` if an outdated mark cannot be removed.
     """
-    path = join(directory, FILE_NAME)
     try:
-        with closing(fs.open(path)) as file:
-            data = file.pread(_FIELDS.size + _CHECK_BYTES, 0)
+        data = read_file(fs, join(directory, FILE_NAME), _FIELDS.size + CHECKSUM_BYTES)
     except OSError:
         return None
-    if len(data) < _FIELDS.size or data != _with_checksum(data[: _FIELDS.size]):
+    if not has_checksum(data, _FIELDS.size):
         return None
     magic, version, is_final, incarnation, run, term, index = _FIELDS.unpack_from(data)
     if (magic, version, incarnation) != (MAGIC, VERSION, owner.incarnation):
@@ -67,14 +70,5 @@ def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark 
 
 def remove(fs: FileSystem, directory: str) -> None:
     """Remove the mark durably, if there is one. Raises `StorageFailed`."""
-    path = join(directory, FILE_NAME)
-    try:
-        if fs.exists(path):
-            fs.remove(path)
-            fs.sync_dir(directory)
-    except OSError as error:
-        raise storage_error(error, f"{path}: removing") from error
-
-
-def _with_checksum(fields: bytes) -> bytes:
-    return fields + zlib.crc32(fields).to_bytes(_CHECK_BYTES, "little")
+    with storage_errors(f"{join(directory, FILE_NAME)}: removing"):
+        remove_file(fs, directory, FILE_NAME)

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from replog.errors import (
-    CommittedEntriesLost,
-    HardStateCorrupt,
-    IdentityMismatch,
-    MalformedMessage,
-)
+from replog.errors import CommittedEntriesLost, HardStateCorrupt, IdentityMismatch, MalformedMessage
 from replog.filesystem import join
 from replog.storage import hard_state as hard_state_file
 from replog.storage.hard_state import StoredHardState

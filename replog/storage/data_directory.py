@@ -62,6 +62,7 @@ from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
+from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
@@ -78,7 +79,6 @@ from replog.storage.opening import (
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.replaced import ReplacedStates
-from replog.storage.snapshots.files import storage_error
 from replog.storage.space import DirectorySpace, fitted, make_room_to_start
 from replog.storage.state_directory import StateDirectory
 from replog.storage.suspects import SuspectsFile
@@ -209,13 +209,11 @@ class DiskStorage:
         Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateCorrupt`,
         `CommittedEntriesLost`, `WalError`, `DiskFull` or `StorageFailed`.
         """
-        try:
+        with storage_errors(f"{directory}: opening the data directory"):
             fs.make_dirs(directory)
             for path in (directory, join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)):
                 if fs.exists(path) and (exposure := fs.exposure(path)):
                     raise DirectoryExposed(path, exposure)
-        except OSError as error:
-            raise storage_error(error, f"{directory}: opening the data directory") from error
         lock = lock_directory(fs, directory)
         try:
             make_room_to_start(fs, directory)

@@ -20,7 +20,6 @@ the file counts only for the run that wrote it.
 from __future__ import annotations
 
 import struct
-import zlib
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
@@ -28,8 +27,16 @@ from replog import wal
 from replog.errors import DiskFull
 from replog.filesystem import FileSystem, join, write_all
 from replog.storage.entry_frames import DATA_BYTES_MAX
+from replog.storage.files import (
+    CHECKSUM_BYTES,
+    has_checksum,
+    is_medium_error,
+    read_file,
+    remove_file,
+    storage_error,
+    with_checksum,
+)
 from replog.storage.process_runs import Run
-from replog.storage.snapshots.files import is_medium_error, storage_error
 from replog.types import Index
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES
@@ -40,7 +47,6 @@ MAGIC: Final = b"RPEX"
 VERSION: Final = 1
 
 _FIELDS: Final = struct.Struct("<4sHxxQIQQ")
-_CHECK_BYTES: Final = 4
 
 
 class Extent(NamedTuple):
@@ -55,13 +61,12 @@ class Extent(NamedTuple):
 def load(fs: FileSystem, directory: str) -> Extent | None:
     """None if the file is missing, corrupt or of another version. Raises `OSError`."""
     try:
-        with closing(fs.open(join(directory, FILE_NAME))) as file:
-            data = file.pread(_FIELDS.size + _CHECK_BYTES, 0)
+        data = read_file(fs, join(directory, FILE_NAME), _FIELDS.size + CHECKSUM_BYTES)
     except OSError as error:
         if isinstance(error, FileNotFoundError) or is_medium_error(error):
             return None
         raise
-    if len(data) < _FIELDS.size or data != _with_checksum(data[: _FIELDS.size]):
+    if not has_checksum(data, _FIELDS.size):
         return None
     magic, version, number, key, segment, size_bytes = _FIELDS.unpack_from(data)
     return Extent((number, key), segment, size_bytes) if (magic, version) == (MAGIC, VERSION) else None
@@ -69,10 +74,7 @@ def load(fs: FileSystem, directory: str) -> Extent | None:
 
 def remove(fs: FileSystem, directory: str) -> None:
     """Remove the file durably, if there is one. Raises `OSError`."""
-    path = join(directory, FILE_NAME)
-    if fs.exists(path):
-        fs.remove(path)
-        fs.sync_dir(directory)
+    remove_file(fs, directory, FILE_NAME)
 
 
 def shortfall(fs: FileSystem, directory: str, log_directory: str, last_run: Run | None) -> str:
@@ -136,7 +138,7 @@ class ExtentFile:
             fields = _FIELDS.pack(MAGIC, VERSION, *_identify(run), last.first_sequence, size_bytes)
             is_new = not fs.exists(path)
             with closing(fs.create(path) if is_new else fs.open(path, writable=True)) as file:
-                write_all(file, _with_checksum(fields), 0)
+                write_all(file, with_checksum(fields), 0)
                 file.sync()
             if is_new:
                 fs.sync_dir(self._directory)
@@ -149,7 +151,3 @@ class ExtentFile:
 
 def _identify(run: Run) -> tuple[int, int]:
     return run.number, run.keys[0] if run.keys else 0
-
-
-def _with_checksum(fields: bytes) -> bytes:
-    return fields + zlib.crc32(fields).to_bytes(_CHECK_BYTES, "little")

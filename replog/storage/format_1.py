@@ -23,8 +23,9 @@ from typing import Final
 from replog.errors import HardStateCorrupt, MalformedMessage
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state as hard_state_file
+from replog.storage.files import is_medium_error, storage_error
 from replog.storage.hard_state import StoredHardState
-from replog.storage.snapshots.files import checksum_of, is_medium_error, storage_error
+from replog.storage.snapshots.files import checksum_of
 from replog.storage.snapshots.format import SnapshotHeader
 from replog.types import INDEX_MAX, TERM_MAX, EntryKind, HardState
 

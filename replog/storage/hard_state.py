@@ -39,22 +39,21 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from replog import history
 from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5, check_supported
 from replog.errors import DiskFull, FormatUnknown, HardStateCorrupt, MalformedMessage
-from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join, write_all
+from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join
 from replog.history import NO_RECORD, HistoryRecord
+from replog.storage.files import is_medium_error, replace_file, storage_error
 from replog.storage.interface import Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
-from replog.storage.snapshots.files import is_medium_error, storage_error
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 
 FILE_NAME: Final = "hard_state"
-TEMPORARY_NAME: Final = "hard_state.tmp"
 MAGIC: Final = b"RPHS"
 VERSION: Final = 4
 _WITHOUT_CLUSTER_VERSION: Final = 3
@@ -290,11 +289,8 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
     """
     path = join(directory, FILE_NAME)
     try:
-        file = fs.open(path)
-        try:
+        with closing(fs.open(path)) as file:
             return decode(file.pread(min(file.size(), _READ_BYTES_MAX), 0), path, file_number(file))
-        finally:
-            file.close()
     except FileNotFoundError:
         raise HardStateCorrupt(f"{path}: missing") from None
     except OSError as error:
@@ -305,21 +301,8 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
 
 def store(fs: FileSystem, directory: str, state: StoredHardState) -> None:
     """Replace the file atomically and durably. Raises `DiskFull` or `StorageFailed`."""
-    path, temporary = join(directory, FILE_NAME), join(directory, TEMPORARY_NAME)
-    try:
-        if fs.exists(temporary):
-            fs.remove(temporary)
-        file = fs.create(temporary)
-        try:
-            # Store a wrong file number for an unresolved copy, so that it is still detected.
-            write_all(file, encode(state, file_number(file) ^ state.is_copy), 0)
-            file.sync()
-        finally:
-            file.close()
-        fs.rename(temporary, path)
-        fs.sync_dir(directory)
-    except OSError as error:
-        raise storage_error(error, f"{path}: writing") from error
+    # Store a wrong file number for an unresolved copy, so that it is still detected.
+    replace_file(fs, directory, FILE_NAME, lambda file: encode(state, file_number(file) ^ state.is_copy))
 
 
 def next_run(state: StoredHardState, key: int) -> StoredHardState:

@@ -10,14 +10,13 @@ See `replog.node.joining`. Releases that do not know the file ignore it.
 from __future__ import annotations
 
 import json
-import zlib
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Final
 
 from replog.errors import FormatUnknown
-from replog.filesystem import FileSystem, join, write_all
-from replog.storage.snapshots.files import storage_error
+from replog.filesystem import FileSystem, join
+from replog.storage.files import json_checksum, read_file, replace_file, storage_errors
 from replog.types import NodeId
 
 FILE_NAME: Final = "joining"
@@ -53,41 +52,27 @@ class JoinRecordFile:
 
     def store(self, record: JoinRecord) -> None:
         """Replace the file atomically and durably, or remove it. Raises `StorageError`."""
-        fs, temporary = self._fs, self._path + ".tmp"
-        content = {"version": VERSION, "record": asdict(record), "crc32": _checksum(asdict(record))}
-        try:
-            if fs.exists(temporary):
-                fs.remove(temporary)
-            if record != NO_RECORD:
-                with closing(fs.create(temporary)) as file:
-                    write_all(file, json.dumps(content).encode() + b"\n", 0)
-                    file.sync()
-                fs.rename(temporary, self._path)
-            elif fs.exists(self._path):
-                fs.remove(self._path)
-            fs.sync_dir(self._directory)
-        except OSError as error:
-            raise storage_error(error, f"{self._path}: writing") from error
+        if record != NO_RECORD:
+            content = {"version": VERSION, "record": asdict(record), "crc32": json_checksum(asdict(record))}
+            replace_file(self._fs, self._directory, FILE_NAME, lambda _: json.dumps(content).encode() + b"\n")
+            return
+        with storage_errors(f"{self._path}: writing"):
+            for path in filter(self._fs.exists, (f"{self._path}.tmp", self._path)):
+                self._fs.remove(path)
+            self._fs.sync_dir(self._directory)
 
     def load(self) -> JoinRecord:
         """Raises `StorageError`. A corrupt file counts as evidence of a cluster, which is safe."""
-        try:
+        with storage_errors(f"{self._path}: reading"):
             if not self._fs.exists(self._path):
                 return NO_RECORD
-            with closing(self._fs.open(self._path)) as file:
-                data = file.pread(_FILE_BYTES_MAX, 0)
-        except OSError as error:
-            raise storage_error(error, f"{self._path}: reading") from error
+            data = read_file(self._fs, self._path, _FILE_BYTES_MAX)
         with suppress(ValueError, LookupError, TypeError):
             content = json.loads(data)
             record = content["record"]
-            if content["crc32"] == _checksum(record):
+            if content["crc32"] == json_checksum(record):
                 if content["version"] > VERSION:
                     raise FormatUnknown(self._path, content["version"], VERSION, "join record format")
                 pledge = Pledge(**record["pledge"]) if record["pledge"] is not None else None
                 return JoinRecord(cluster_seen_at=record["cluster_seen_at"], pledge=pledge)
         return JoinRecord(cluster_seen_at=f"the corrupt file {self._path}")
-
-
-def _checksum(record: object) -> int:
-    return zlib.crc32(json.dumps(record, sort_keys=True).encode())

@@ -39,8 +39,9 @@ from replog.storage import format_1
 from replog.storage import hard_state as hard_state_file
 from replog.storage.consistency import check_ends, check_identity, check_terms, extend_terms
 from replog.storage.entry_frames import EntryFrameCodec, memberships_in
+from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
-from replog.storage.snapshots.files import BUFFER_BYTES, storage_error, verify
+from replog.storage.snapshots.files import BUFFER_BYTES, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.truncation_bound import possible_end
@@ -87,10 +88,8 @@ def migrate(fs: FileSystem, directory: str, cluster_id: str, node_id: str, optio
         if isinstance(named, DiskFull):
             named = DiskFull(f"{named}; the migration needs space for a second copy of the data; nothing was changed")
         raise named from error
-    try:
+    with storage_errors(f"{directory}: migrating from data format 1"):
         fs.rename(join(directory, _STAGED_MARKER), join(directory, _HARD_STATE))
-    except OSError as error:
-        raise storage_error(error, f"{directory}: migrating from data format 1") from error
     return resume(fs, directory)
 
 
@@ -98,13 +97,11 @@ def resume(fs: FileSystem, directory: str) -> bool:
     """Do steps 3 and 4 if step 2 is done. Returns whether it was. Raises `StorageError`."""
     if format_1.hard_state_version(fs, directory) != _MARKER_VERSION:
         return False
-    try:
+    with storage_errors(f"{directory}: finishing the migration from data format 1"):
         fs.sync_dir(directory)  # also for a process that was killed between a rename and its sync
         if fs.exists(join(directory, _OLD_HARD_STATE)):
             _retire_originals(fs, directory)
         _install_staged(fs, directory)
-    except OSError as error:
-        raise storage_error(error, f"{directory}: finishing the migration from data format 1") from error
     logger.warning("%s: migrated from data format 1; the release that wrote it can no longer open it", directory)
     return True
 
@@ -136,13 +133,11 @@ def store_hard_state(fs: FileSystem, directory: str, state: StoredHardState) -> 
     if not is_format_1(fs, directory):
         hard_state_file.store(fs, directory, state)
         return
-    path, temporary = join(directory, _HARD_STATE), join(directory, hard_state_file.TEMPORARY_NAME)
-    try:
-        _write(fs, temporary, [format_1.encode_hard_state(state)])
-        fs.rename(temporary, path)
+    path = join(directory, _HARD_STATE)
+    with storage_errors(f"{path}: writing"):
+        _write(fs, f"{path}.tmp", [format_1.encode_hard_state(state)])
+        fs.rename(f"{path}.tmp", path)
         fs.sync_dir(directory)
-    except OSError as error:
-        raise storage_error(error, f"{path}: writing") from error
 
 
 # -- step 1 --

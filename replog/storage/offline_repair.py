@@ -12,6 +12,7 @@ comes last. A crash between steps loses no bytes and adds no corruption; run the
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import asdict, dataclass, replace
 from pathlib import PurePath
 from typing import Final
@@ -192,11 +193,8 @@ def repair(fs: FileSystem, plan: RepairPlan, options: WalOptions) -> None:
             fs.rename(join(directory, step.segment), join(directory, step.kept_as))
             fs.sync_dir(directory)
     for step in cuts:
-        file = fs.open(join(directory, step.segment), writable=True)
-        try:
+        with closing(fs.open(join(directory, step.segment), writable=True)) as file:
             cut_and_zero(file, step.offset, 0)
-        finally:
-            file.close()
     if any(step.action == CREATE for step in plan.steps):
         encoding, checksum = (
             options.length_encoding or LengthEncoding.UINT32,

@@ -47,9 +47,9 @@ from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.startup import StartupRepair
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, cluster_version_in, memberships_in
 from replog.storage.extent import ExtentFile
+from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.repairs import Repair
-from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.truncation_bound import possible_end
 from replog.types import Index, Membership, NodeId, SnapshotMeta, Term
@@ -135,11 +135,9 @@ def open_directory(
         if not migration.migrate(fs, directory, cluster.cluster_id, node.node_id, options):
             raise
         stored = hard_state_file.load(fs, directory)
-    try:
+    with storage_errors(f"{directory}: syncing the directory"):
         # The previous process may have died between a rename and its sync.
         fs.sync_dir(directory)
-    except OSError as error:
-        raise storage_error(error, f"{directory}: syncing the directory") from error
     check_identity(directory, stored, cluster.cluster_id, node.node_id)
     moved = moved_addresses.load(fs, directory)
     snapshots = SnapshotStore.open(fs, join(directory, SNAPSHOT_DIRECTORY), node.snapshots_retained)
@@ -222,7 +220,7 @@ def _create(
     Raises `HardStateCorrupt` if there are entries or snapshots, as the hard state was then lost.
     """
     path, snapshots = join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)
-    try:
+    with storage_errors(f"{directory}: creating the directory"):
         fs.make_dirs(snapshots)
         if any(name.endswith(".snap") for name in fs.list(snapshots)):
             raise HardStateCorrupt(
@@ -232,8 +230,6 @@ def _create(
             raise HardStateCorrupt(
                 f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are entries in {path}"
             )
-    except OSError as error:
-        raise storage_error(error, f"{directory}: creating the directory") from error
     if wal.exists(path, fs=fs):
         wal.open(path, options, sync=wal.NoSync(), fs=fs).close()
     else:
@@ -259,10 +255,8 @@ def _record_truncation_bound(
     fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions, *, is_strict: bool
 ) -> StoredHardState:
     """Record which entries may have been acknowledged, before recovery truncates them."""
-    try:
+    with storage_errors(f"{directory}: reading the log"):
         promised = possible_end(fs, join(directory, WAL_DIRECTORY), options)
-    except OSError as error:
-        raise storage_error(error, f"{directory}: reading the log") from error
     if promised and is_strict:
         raise CommittedEntriesLost(f"{join(directory, WAL_DIRECTORY)}: the last segment has a zeroed sector")
     if promised > stored.maybe_promised:

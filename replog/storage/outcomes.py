@@ -23,6 +23,7 @@ from zlib import crc32
 import msgspec
 
 from replog.filesystem import File, FileSystem, join
+from replog.storage.files import open_or_create, read_file
 from replog.types import Index, Term, Time
 
 FILE_NAME: Final = "outcomes"
@@ -84,8 +85,7 @@ class OutcomesFile:
     def _write(self, data: bytes, offset: int) -> None:
         try:
             if self._file is None:
-                fs, path = self._fs, self._path
-                self._file = fs.open(path, writable=True) if fs.exists(path) else fs.create(path)
+                self._file = open_or_create(self._fs, self._path)
             self._file.pwrite(_HEAD.pack(VERSION, len(data), crc32(data)) + data, offset)
         except OSError:
             self.close()
@@ -101,8 +101,7 @@ class OutcomesFile:
 
     def _read(self, starts: Sequence[int]) -> Iterator[Mark]:
         try:
-            with closing(self._fs.open(self._path)) as file:
-                content = file.pread(starts[-1] + _RINGS[-1][1], 0)
+            content = read_file(self._fs, self._path, starts[-1] + _RINGS[-1][1])
         except OSError:
             return
         for start in starts:

@@ -39,14 +39,7 @@ from replog.codec import (
     encode_recovery,
 )
 from replog.config import ClusterConfig, NodeConfig, check_address, check_name
-from replog.errors import (
-    CommittedEntriesLost,
-    ConfigError,
-    MalformedMessage,
-    UnknownNode,
-    WalCorrupt,
-    WalMissing,
-)
+from replog.errors import CommittedEntriesLost, ConfigError, MalformedMessage, UnknownNode, WalCorrupt, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
 from replog.storage import applied_mark, extent, format_1, migration, moved_addresses
 from replog.storage.consistency import check_ends
@@ -54,10 +47,10 @@ from replog.storage.corruption import salvage
 from replog.storage.corruption.startup import witnesses
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
+from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import Write
 from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, lock_directory
-from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.suspects import SuspectsFile
 from replog.text.escaping import escape, quote
@@ -190,11 +183,8 @@ def plan_lost_quorum_recovery(
     Raises `DirectoryLocked` if the node is running, `UnknownNode` if it is not a member, and the
     errors of `DiskStorage.open`.
     """
-    with _locked(fs, directory):
-        try:
-            return _plan(directory, _survey(fs, directory), address)
-        except OSError as error:
-            raise storage_error(error, f"{directory}: reading the data directory") from error
+    with _locked(fs, directory), storage_errors(f"{directory}: reading the data directory"):
+        return _plan(directory, _survey(fs, directory), address)
 
 
 def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FILE_SYSTEM) -> LostQuorumRecovery:
@@ -257,10 +247,8 @@ def record_move(
         check_name("addresses", node)
         check_address(f"addresses.{node}", address)
     with _locked(fs, directory):
-        try:
+        with storage_errors(f"{directory}: reading the data directory"):
             survey = _survey(fs, directory, with_moves=False)  # a corrupt file is replaced
-        except OSError as error:
-            raise storage_error(error, f"{directory}: reading the data directory") from error
         members = survey.membership.members if survey.membership is not None else {}
         # This log may lack the entry that added or removed a node. Both at once suggest a typo.
         missing = ", ".join(sorted(members.keys() - addresses.keys()))

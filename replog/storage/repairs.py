@@ -22,7 +22,7 @@ from replog.errors import (
     WalCorrupt,
     WalFormatUnknown,
 )
-from replog.storage.snapshots.files import is_medium_error
+from replog.storage.files import is_medium_error
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, EntryFrames, Index, NodeId, SnapshotMeta

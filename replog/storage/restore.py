@@ -24,6 +24,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import groupby, pairwise
 from typing import Final
@@ -38,10 +39,10 @@ from replog.storage import hard_state as hard_state_file
 from replog.storage import quorum_recovery, staging
 from replog.storage.data_directory import DiskStorage, new_incarnation
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.files import storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import Write
 from replog.storage.opening import lock_directory, wal_options
-from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.state_directory import StateDirectory
 from replog.types import (
@@ -86,10 +87,8 @@ def check_target(cluster: ClusterConfig, node: NodeConfig, fs: FileSystem, *, fo
         )
     if node.cluster_version_max < VERSION_4:
         raise ConfigError("cluster_version_max", node.cluster_version_max, f"at least {VERSION_4} for a restore")
-    try:
+    with storage_errors(f"{node.directory}: reading the data directory"):
         has_data = staging.has_data(fs, node.directory)
-    except OSError as error:
-        raise storage_error(error, f"{node.directory}: reading the data directory") from error
     if has_data and not force:
         raise ConfigError(
             "data_dir", node.directory, "a directory without a node's data; to replace that data, pass --force"
@@ -126,7 +125,7 @@ def restore_directory(
     """
     directory = node.directory
     membership = new_membership(cluster, last, keep_revisions=keep_revisions)
-    try:
+    with storage_errors(f"{directory}: restoring"):
         fs.make_dirs(directory)
         if exposure := fs.exposure(directory):
             raise DirectoryExposed(directory, exposure)
@@ -137,18 +136,13 @@ def restore_directory(
                 _create(staged, cluster, node, last, replace(snapshot, membership=membership), body)
                 if StateDirectory(fs, directory).exists:
                     StateDirectory(staged, directory).invalidate()
-                storage = DiskStorage.open(directory, cluster, node, staged, prepare_segments=False)
-                try:
+                with closing(DiskStorage.open(directory, cluster, node, staged, prepare_segments=False)) as storage:
                     codec = EntryFrameCodec.of(cluster)
                     _append(storage, (run for frames in entries for run in _converted(frames, codec, membership)))
                     assert storage.last_index == last.index
                     _append(storage, _own_entries(node, last, membership, codec, keep_revisions=keep_revisions))
-                finally:
-                    storage.close()
         finally:
             lock.release()
-    except OSError as error:
-        raise storage_error(error, f"{directory}: restoring") from error
 
 
 def _create(
@@ -160,11 +154,8 @@ def _create(
     body: SnapshotWriter,
 ) -> None:
     """Create a directory with the snapshot and an empty log after it."""
-    store = SnapshotStore.open(fs, join(node.directory, staging.SNAPSHOT_DIRECTORY), 1)
-    try:
+    with closing(SnapshotStore.open(fs, join(node.directory, staging.SNAPSHOT_DIRECTORY), 1)) as store:
         store.write(snapshot, body)
-    finally:
-        store.close()
     options = replace(wal_options(cluster, node, prepare_next=False), first_sequence=snapshot.index + 1)
     wal.create(join(node.directory, staging.WAL_DIRECTORY), options, fs=fs)
     stored = StoredHardState(

@@ -12,11 +12,11 @@ it ignore it.
 from __future__ import annotations
 
 import struct
-import zlib
 from contextlib import closing, suppress
 from typing import Final
 
 from replog.filesystem import FileSystem, join, write_all
+from replog.storage.files import CHECKSUM_BYTES, has_checksum, open_or_create, read_file, with_checksum
 from replog.types import Index
 
 FILE_NAME: Final = "suspects"
@@ -25,7 +25,6 @@ VERSION: Final = 1
 
 _COUNT_MAX: Final = 1024
 _HEAD: Final = struct.Struct("<4sHHQ")
-_CHECK: Final = struct.Struct("<I")
 
 
 class SuspectsFile:
@@ -36,19 +35,16 @@ class SuspectsFile:
 
     def store(self, diverged_index: Index) -> None:
         """Failures are ignored: the node still acts on what it has in memory."""
-        data, fs, path = _HEAD.pack(MAGIC, VERSION, 0, diverged_index), self._fs, self._path
-        with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
-            write_all(file, data + _CHECK.pack(zlib.crc32(data)), 0)
+        with suppress(OSError), closing(open_or_create(self._fs, self._path)) as file:
+            write_all(file, with_checksum(_HEAD.pack(MAGIC, VERSION, 0, diverged_index)), 0)
             file.sync()
-            fs.sync_dir(self._directory)
+            self._fs.sync_dir(self._directory)
 
     def load(self) -> Index:
         """Where the state was found to have diverged, or 0."""
         with suppress(OSError, struct.error):
-            with closing(self._fs.open(self._path)) as file:
-                data = file.pread(_HEAD.size + 8 * _COUNT_MAX + _CHECK.size, 0)
+            data = read_file(self._fs, self._path, _HEAD.size + 8 * _COUNT_MAX + CHECKSUM_BYTES)
             magic, version, count, diverged_index = _HEAD.unpack_from(data)
-            end = _HEAD.size + 8 * count
-            if (magic, version, *_CHECK.unpack_from(data, end)) == (MAGIC, VERSION, zlib.crc32(data[:end])):
+            if (magic, version) == (MAGIC, VERSION) and has_checksum(data, _HEAD.size + 8 * count):
                 return int(diverged_index)
         return 0

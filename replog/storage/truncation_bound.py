@@ -17,6 +17,7 @@ A killed process leaves a prefix with nothing after the gap, and then nothing is
 
 from __future__ import annotations
 
+from contextlib import closing
 from itertools import pairwise
 from typing import Final
 
@@ -43,8 +44,7 @@ def possible_end(
     if not firsts:
         return 0
     path = join(wal_directory, segment_name(firsts[-1]))
-    file = fs.open(path)
-    try:
+    with closing(fs.open(path)) as file:
         segment = scan_segment(file, path, firsts[-1], options.entry_bytes_max).segment
         if segment is None:
             return 0
@@ -57,8 +57,6 @@ def possible_end(
             return 0
         unsearched = (end - start - len(rest)) // (_FRAMING_BYTES_MIN + entry_head_bytes)
         return _last_index_in(segment.codec, rest, segment.next_sequence, entry_head_bytes) + unsearched
-    finally:
-        file.close()
 
 
 def _has_hole(rest: bytes, offset: int) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from replog.deprecated import attributes
@@ -152,11 +153,8 @@ def _forget_lost_writes(fs: FileSystem, directory: str) -> None:
     segments = [name for name in names if parse_segment_name(name) is not None]
     resets = [name for name in names if parse_reset_name(name) is not None]
     for name in [*segments[-1:], *resets]:
-        file = fs.open(join(directory, name))
-        try:
+        with closing(fs.open(join(directory, name))) as file:
             file.drop_cache()
-        finally:
-            file.close()
 
 
 def lock_log(fs: FileSystem, directory: str) -> Lock:

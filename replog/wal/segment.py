@@ -22,7 +22,7 @@ import re
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from replog.errors import WalMissing
@@ -199,19 +199,12 @@ def copy_aside(
     temporary = join(directory, target + ".tmp")
     if fs.exists(temporary):
         fs.remove(temporary)
-    origin = fs.open(join(directory, source))
-    try:
-        copy = fs.create(temporary)
-        try:
-            offset = start
-            while block := origin.pread(BLOCK_BYTES if stop is None else min(BLOCK_BYTES, stop - offset), offset):
-                write_all(copy, block, offset - start)
-                offset += len(block)
-            copy.sync()
-        finally:
-            copy.close()
-    finally:
-        origin.close()
+    with closing(fs.open(join(directory, source))) as origin, closing(fs.create(temporary)) as copy:
+        offset = start
+        while block := origin.pread(BLOCK_BYTES if stop is None else min(BLOCK_BYTES, stop - offset), offset):
+            write_all(copy, block, offset - start)
+            offset += len(block)
+        copy.sync()
     fs.rename(temporary, join(directory, target))
     fs.sync_dir(directory)
 

@@ -12,8 +12,8 @@ from replog.cli.output import JSON_OPTION, Form, emit_one, say
 from replog.errors import ConfigError
 from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM
 from replog.server.reset import parts_of, reset_directory
+from replog.storage.files import storage_error
 from replog.storage.opening import lock_directory
-from replog.storage.snapshots.files import storage_error
 from replog.system.ownership import keeping_owner
 
 

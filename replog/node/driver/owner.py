@@ -13,12 +13,7 @@ from concurrent.futures import Executor
 from typing import Any, Final
 
 from replog.client.futures import set_results
-from replog.errors import (
-    Busy,
-    NodeStopped,
-    NotLeader,
-    OutcomeUnknown,
-)
+from replog.errors import Busy, NodeStopped, NotLeader, OutcomeUnknown
 from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox

@@ -14,12 +14,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from replog.config import KIB, MIB
-from replog.errors import (
-    Busy,
-    MalformedMessage,
-    PermissionDenied,
-    QueryFailed,
-)
+from replog.errors import Busy, MalformedMessage, PermissionDenied, QueryFailed
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream

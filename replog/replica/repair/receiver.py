@@ -13,9 +13,7 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, KeepState, Send, on_disk
-from replog.replica.messages import (
-    SnapshotChunk,
-)
+from replog.replica.messages import SnapshotChunk
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of

@@ -17,7 +17,7 @@ from replog.errors import MalformedMessage
 from replog.filesystem import File, FileSystem
 from replog.storage.corruption.lineage import ends_of
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, memberships_in
-from replog.storage.snapshots.files import is_medium_error
+from replog.storage.files import is_medium_error
 from replog.types import EntryId, Index, Membership
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, MAGIC, VERSION, Header, decode_header

@@ -19,6 +19,7 @@ from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.corruption.scrub import Step
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.files import storage_errors
 from replog.storage.hard_state import HardStateFile
 from replog.storage.repairs import (
     CloseSalvage,
@@ -31,7 +32,6 @@ from replog.storage.repairs import (
     RewriteHardState,
     SetAside,
 )
-from replog.storage.snapshots.files import storage_error
 from replog.storage.snapshots.store import SnapshotStore
 from replog.types import EntryFrames, Index, SnapshotMeta
 from replog.wal import Log
@@ -114,12 +114,10 @@ class Repairer:
         window = self._log.window(max(index, self._log.first_sequence), scrub.STEP_BYTES)
         if window is None:
             return None
-        try:
+        with storage_errors(f"{window.path}: verifying"):
             is_there = self._fs.exists(window.path)
             data = read_range(self._fs, window.path, window.start, window.stop) if is_there else b""
             is_framed = is_there and self._log.is_framed(window)
-        except OSError as error:
-            raise storage_error(error, f"{window.path}: verifying") from error
         expected, offset = window.first, window.start
         for block in find_blocks(data, 0, window.first, window.codec, self._codec):
             if block.first > expected:
@@ -135,10 +133,8 @@ class Repairer:
         window = self._log.window(index, 0)
         if window is None or window.first == index:
             return
-        try:
+        with storage_errors(f"{window.path}: truncating"):
             data = read_range(self._fs, window.path, window.start, window.stop)
-        except OSError as error:
-            raise storage_error(error, f"{window.path}: truncating") from error
         offset = window.codec.skip(data, window.first, index)[1]
         before = data[:offset]
         blocks = find_blocks(before, 0, window.first, window.codec, self._codec)
@@ -152,7 +148,7 @@ class Repairer:
 
     def carry_out(self, step: RepairStep) -> None:
         """Durable on return. Raises `DiskFull`, `StorageFailed` or `WalError`."""
-        try:
+        with storage_errors(f"{self._directory}: repairing"):
             match step:
                 case Patch(index, frames):
                     self._patch(index, frames)
@@ -179,8 +175,6 @@ class Repairer:
                     self._snapshots.install(meta)
                 case RewriteHardState():
                     hard_state.store(self._fs, self._directory, self._kept.state)
-        except OSError as error:
-            raise storage_error(error, f"{self._directory}: repairing") from error
         self.prune_evidence()
 
     def prune_evidence(self) -> None:

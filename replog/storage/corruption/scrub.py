@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 from replog.errors import FormatUnknown, HardStateCorrupt, SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state
-from replog.storage.snapshots.files import is_medium_error, read_header
+from replog.storage.files import is_medium_error
+from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import SnapshotStore
 from replog.types import Index, SnapshotMeta

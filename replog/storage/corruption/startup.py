@@ -17,10 +17,10 @@ from replog.storage.corruption.blocks import read_written
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.storage.files import is_medium_error
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
 from replog.storage.repairs import Repair, RepairKind, extended, name_entries
-from replog.storage.snapshots.files import is_medium_error
 from replog.storage.space import spending_reserve
 from replog.types import INDEX_MAX, Index, SnapshotMeta
 from replog.wal.options import WalOptions

@@ -41,9 +41,9 @@ from replog.storage.corruption.evidence import EXCERPT_BYTES_MAX, Evidence
 from replog.storage.corruption.lineage import Lineage
 from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
+from replog.storage.files import is_medium_error
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
-from replog.storage.snapshots.files import is_medium_error
 from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES

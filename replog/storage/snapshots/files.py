@@ -2,40 +2,23 @@
 
 from __future__ import annotations
 
-import errno
 import io
 import zlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
-from replog.errors import DiskFull, SnapshotCorrupt, StorageError, StorageFailed
+from replog.errors import SnapshotCorrupt
 from replog.filesystem import File, write_all
 from replog.storage.snapshots.format import HEADER_BYTES_MAX, SnapshotHeader, decode_header
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
-_MEDIUM_ERRORS: Final = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
-"""Media errors: an unreadable sector, or corruption that the filesystem detected (btrfs, ZFS).
-
-macOS has no EUCLEAN.
-"""
 BUFFER_BYTES: Final = 1 << 20
 SYNC_BYTES: Final = 8 << 20
 """The sync interval for a received snapshot, which keeps the final sync short."""
 _OWN_SYNC_BYTES: Final = 1 << 20
 """The same for a local snapshot. It is smaller, because log syncs queue behind these."""
-
-
-def storage_error(error: OSError, doing: str) -> StorageError:
-    """Translate an `OSError` to `DiskFull` or `StorageFailed`."""
-    full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-    return DiskFull(f"{doing}: no space left") if full else StorageFailed(f"{doing}: {error}")
-
-
-def is_medium_error(error: OSError) -> bool:
-    """Whether the error comes from the storage medium, rather than from permissions or the like."""
-    return error.errno in _MEDIUM_ERRORS
 
 
 class BodySink(io.RawIOBase):

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import File, FileSystem, join, write_all
+from replog.storage.files import is_medium_error, storage_errors
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
-from replog.storage.snapshots.files import SYNC_BYTES, checksum_of, is_medium_error, storage_error
+from replog.storage.snapshots.files import SYNC_BYTES, checksum_of
 from replog.storage.snapshots.format import (
     HEADER_BYTES_MAX,
     SnapshotHeader,
@@ -104,15 +105,13 @@ class SnapshotReceiver:
         """See `Storage.receive_chunk`. `newest` is the latest local snapshot."""
         check_chunk(meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done, newest=newest)
         doing = f"{self._directory}: receiving snapshot {meta.index}-{meta.term}"
-        try:
+        with storage_errors(doing):
             if self._arrival is None or not self._arrival.is_same(meta, body_checksum):
                 if offset:
                     return 0, False
                 self.discard()
                 self._begin(meta, body_checksum)
             return self._store(offset, data)
-        except OSError as error:
-            raise storage_error(error, doing) from error
 
     def _begin(self, meta: SnapshotMeta, body_checksum: int) -> None:
         header = encode_header(meta, body_checksum)

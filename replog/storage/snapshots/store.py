@@ -13,7 +13,7 @@ from __future__ import annotations
 import io
 import zlib
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from threading import Lock
 from typing import BinaryIO, Final, cast
@@ -21,16 +21,8 @@ from typing import BinaryIO, Final, cast
 from replog.deprecated import attributes
 from replog.errors import SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join, write_all
-from replog.storage.snapshots.files import (
-    BUFFER_BYTES,
-    SYNC_BYTES,
-    BodySink,
-    is_medium_error,
-    read_header,
-    reader,
-    storage_error,
-    verify,
-)
+from replog.storage.files import is_medium_error, storage_error, storage_errors
+from replog.storage.snapshots.files import BUFFER_BYTES, SYNC_BYTES, BodySink, read_header, reader, verify
 from replog.storage.snapshots.format import (
     DAMAGED_SUFFIX,
     SnapshotHeader,
@@ -78,7 +70,7 @@ class SnapshotStore:
         release.
         """
         store = cls(fs, directory, retained, SnapshotReceiver(fs, directory, sync_bytes=sync_bytes))
-        try:
+        with storage_errors(f"{directory}: opening the snapshots"):
             fs.make_dirs(directory)
             names = fs.list(directory)
             store._load(names)
@@ -87,8 +79,6 @@ class SnapshotStore:
                     fs.remove(join(directory, name))
             store._arrivals.resume(names, store.newest())
             fs.sync_dir(directory)  # the process may have been killed between a rename and its sync
-        except OSError as error:
-            raise storage_error(error, f"{directory}: opening the snapshots") from error
         return store
 
     def _load(self, names: list[str]) -> None:
@@ -109,12 +99,9 @@ class SnapshotStore:
         """The snapshot's header if it passes `check`, or else None. A corrupt file is renamed."""
         path = self._path(key)
         try:
-            file = self._fs.open(path)
-            try:
+            with closing(self._fs.open(path)) as file:
                 header = check(file)
                 _check_name(header.meta, path, key)
-            finally:
-                file.close()
         except SnapshotCorrupt as error:
             self.skipped_index = max(self.skipped_index, key[0])
             self._fs.rename(path, path + DAMAGED_SUFFIX)
@@ -260,10 +247,8 @@ class SnapshotStore:
             return known.meta  # a write is repeated, because its later steps found the disk full
         header = self._arrivals.take()
         assert (header.meta.index, header.meta.term) == (meta.index, meta.term)
-        try:
+        with storage_errors(f"{self._path((meta.index, meta.term))}: installing the snapshot"):
             self._publish(self._arrivals.path, header)
-        except OSError as error:
-            raise storage_error(error, f"{self._path((meta.index, meta.term))}: installing the snapshot") from error
         self._arrivals.forget()
         return header.meta
 
@@ -272,10 +257,8 @@ class SnapshotStore:
 
         Raises `SnapshotCorrupt`, or `MalformedMessage` if it is not newer than the latest snapshot.
         """
-        try:
+        with storage_errors(f"{path}: opening the snapshot"):
             file = self._fs.open(path)
-        except OSError as error:
-            raise storage_error(error, f"{path}: opening the snapshot") from error
         try:
             header = verify(file)
             meta, offset, complete = header.meta, 0, False
@@ -299,25 +282,19 @@ class SnapshotStore:
     def export(self, meta: SnapshotMeta, path: str) -> None:
         """Write a verified copy to the new file `path`. Durable on return."""
         temporary = path + ".tmp"
-        try:
+        with storage_errors(f"{path}: exporting the snapshot"):
             if self._fs.exists(path):
                 raise FileExistsError(f"the file exists: {path}")
-            with self.open_body(meta) as body:
-                target = self._fs.create(temporary)
-                try:
-                    head = encode_header(self._header(meta).meta, self.checksum(meta))
-                    write_all(target, head, 0)
-                    offset = len(head)
-                    while data := body.read(BUFFER_BYTES):
-                        write_all(target, data, offset)
-                        offset += len(data)
-                    target.sync()
-                finally:
-                    target.close()
+            with self.open_body(meta) as body, closing(self._fs.create(temporary)) as target:
+                head = encode_header(self._header(meta).meta, self.checksum(meta))
+                write_all(target, head, 0)
+                offset = len(head)
+                while data := body.read(BUFFER_BYTES):
+                    write_all(target, data, offset)
+                    offset += len(data)
+                target.sync()
             self._fs.rename(temporary, path)
             self._fs.sync_dir(path.rpartition("/")[0] or ".")
-        except OSError as error:
-            raise storage_error(error, f"{path}: exporting the snapshot") from error
 
     def close(self) -> None:
         """Close the files. An incoming transfer resumes after a restart."""
@@ -358,14 +335,8 @@ def _check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:
 
 def verify_file(fs: FileSystem, path: str) -> SnapshotHeader:
     """Verify the snapshot file at `path`. Raises `SnapshotCorrupt` or `StorageFailed`."""
-    try:
-        file = fs.open(path)
-        try:
-            return verify(file)
-        finally:
-            file.close()
-    except OSError as error:
-        raise storage_error(error, f"{path}: verifying the snapshot") from error
+    with storage_errors(f"{path}: verifying the snapshot"), closing(fs.open(path)) as file:
+        return verify(file)
 
 
 def newest_usable(fs: FileSystem, directory: str) -> SnapshotMeta | None:

@@ -255,7 +255,7 @@ LOG: tuple[Mutant, ...] = (
     Mutant(
         name="no sync of the directory after replacing the hard state",
         breaks="the rename of the hard state is not made durable",
-        edits=(Edit("replog.storage.hard_state", "store", "fs.sync_dir(directory)", "pass"),),
+        edits=(Edit("replog.storage.files", "replace_file", "fs.sync_dir(directory)", "pass"),),
         kills=(Seed(profile="crash-loop", seed=2, breaks=("S6", "S14")),),
     ),
     Mutant(

@@ -11,6 +11,7 @@ could reappear:
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 from dataclasses import dataclass, field
 
 from replog.filesystem import File, FileSystem, join
@@ -69,11 +70,8 @@ def apply(fs: FileSystem, inspection: Inspection, options: WalOptions) -> Recove
         assert cut.sequence is not None
         kept_as = free_broken_name(fs, directory, cut.sequence)
         copy_aside(fs, directory, cut.path.rpartition("/")[2], kept_as, cut.offset, cut.offset + cut.bytes_behind)
-    file = fs.open(cut.path, writable=True)
-    try:
+    with closing(fs.open(cut.path, writable=True)) as file:
         cut_and_zero(file, cut.offset, options.preallocation)
-    finally:
-        file.close()
     return Recovery(
         cut_at=cut.sequence,
         cut_segment=cut.path,

@@ -7,6 +7,7 @@ successor is named.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
@@ -97,12 +98,9 @@ def inspect(
     if not resets:  # a pending reset replaces all segments
         for first in firsts:
             path = join(directory, segment_name(first))
-            file = fs.open(path)
-            try:
+            with closing(fs.open(path)) as file:
                 scan = scan_segment(file, path, first, options.entry_bytes_max, on_bytes)
                 scans.append(scan)
-            finally:
-                file.close()
         findings += _classify_segments(fs, directory, firsts, scans, segments, options)
     return Inspection(directory=directory, segments=tuple(segments), scans=tuple(scans), findings=tuple(findings))
 
@@ -207,15 +205,12 @@ def _classify_segments(
         segments.append(scan.segment)
         next_first = firsts[at + 1] if at < last else None
         may_be_last = at == last or (is_last_unborn and at == last - 1)
-        file = fs.open(path)
-        try:
+        with closing(fs.open(path)) as file:
             findings.append(
                 _classify_segment_end(
                     file, path, scan, next_first, may_be_last=may_be_last, sole_writer=options.sole_writer
                 )
             )
-        finally:
-            file.close()
         previous = scan.segment
     return findings
 
