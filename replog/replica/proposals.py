@@ -160,7 +160,7 @@ class Proposals:
         return None
 
     def announce(self, payload: bytes) -> EntryId:
-        """Append a SYSTEM entry for `replog.replica.announcer`. Raises why nothing was appended."""
+        """Append a SYSTEM entry for the `Announcer`. Raises why nothing was appended."""
         refusal = self._append(EntryKind.SYSTEM, [payload])
         if refusal is not None:
             raise refusal

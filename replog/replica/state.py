@@ -11,11 +11,10 @@ from replog.replica.application import Application
 from replog.replica.applied_commands import AppliedCommands
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
-from replog.replica.audit.state_repair import StateRepair
+from replog.replica.audit.quarantine import Quarantine, StateRepair
 from replog.replica.effects import Effect, Persist, RestoreState
 from replog.replica.log.entries import Entries, EntriesUnreadable
 from replog.replica.pending import PendingReads
-from replog.replica.quarantine import Quarantine
 from replog.replica.read_floor import ReadFloor
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.start import base_membership, membership_at, recall_sessions

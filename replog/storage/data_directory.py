@@ -60,13 +60,13 @@ from replog.history import NO_RECORD, NO_STAMP, Stamp
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
+from replog.storage.corruption.lost_hard_state import replace_hard_state
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
-from replog.storage.lost_hard_state import replace_hard_state
 from replog.storage.opening import (
     SNAPSHOT_DIRECTORY,
     WAL_DIRECTORY,

@@ -21,7 +21,7 @@ From cluster version 5 on, `length u16 | JSON` of a `HistoryRecord` precedes the
 
 The file is replaced atomically (write `hard_state.tmp`, sync, rename, sync the directory). An
 invalid record is therefore corrupt. If no valid one is left, the node must not vote again under its
-incarnation (`replog.storage.lost_hard_state`).
+incarnation (`replog.storage.corruption.lost_hard_state`).
 
 `durable` detects the loss of the log's tail, which the log cannot detect itself. It is raised
 occasionally (at rollover, compaction and clean close), and lowered before any deliberate

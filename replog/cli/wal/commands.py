@@ -24,7 +24,7 @@ from replog.cli.wal import report as wal_report
 from replog.cli.wal import rewrite as wal_rewrite
 from replog.cli.wal.entries import Batch, Walk
 from replog.filesystem import OS_FILE_SYSTEM, join
-from replog.storage import offline_repair
+from replog.storage.corruption import offline_repair
 from replog.system.ownership import keeping_owner
 from replog.wal.opening import lock_log
 from replog.wal.options import SEQUENCE_MAX, ChecksumType, LengthEncoding, WalOptions

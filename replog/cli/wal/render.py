@@ -15,7 +15,7 @@ from replog.cli.rendering import print_table, styled
 from replog.cli.wal.entries import Batch
 from replog.cli.wal.report import CLEAN, DAMAGED, NOT_READ, LogReport, SegmentReport
 from replog.cli.wal.rewrite import Rewritten
-from replog.storage.offline_repair import CUT, RepairPlan
+from replog.storage.corruption.offline_repair import CUT, RepairPlan
 from replog.text.escaping import quote
 
 _STYLES = {CLEAN: "green", DAMAGED: "bold red", NOT_READ: "dim", "torn": "yellow"}

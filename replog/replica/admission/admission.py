@@ -32,10 +32,10 @@ from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, P
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
+from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.readmission import Readmission
 from replog.replica.admission.table import Meeting, Refusal, Relation, Rule
-from replog.replica.announcer import Announcer
 from replog.replica.claims import Claim, Sample
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable

@@ -11,8 +11,8 @@ testified to bounds on what it may have promised. That needs either of these:
 - The members that have lost nothing include one of every quorum, as one of two voters does. They
   then have every committed entry. All other members must be voters that have new directories too,
   or have resumed already.
-- The node has lost only its hard state (`replog.storage.lost_hard_state`), and every member has
-  its recorded directory or is in the same position.
+- The node has lost only its hard state (`replog.storage.corruption.lost_hard_state`), and every
+  member has its recorded directory or is in the same position.
 
 All must name the same members, so that none is overlooked. A node that has lost its log cannot tell
 whether those are the current ones. So every other node that claims it as a member has a veto,
@@ -45,8 +45,8 @@ from replog.raft.core import RaftCore
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.directories import Directories
 from replog.replica.claims import Claim, Testimony
+from replog.storage.corruption.lost_hard_state import TERMS_SKIPPED
 from replog.storage.interface import Reclaimed, Recovered
-from replog.storage.lost_hard_state import TERMS_SKIPPED
 from replog.storage.process_runs import Run
 from replog.types import INDEX_MAX, NodeId
 

@@ -12,5 +12,5 @@ It then compares them in two directions:
 - `comparison`: with its peers
 
 `auditor` chooses the indexes and acts on the verdicts. `trust` says whether the state may be used,
-by the table in `rules`.
+by the table in `rules`. `quarantine` takes a wrong state out of service, and replaces it.
 """

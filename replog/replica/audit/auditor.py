@@ -24,9 +24,9 @@ from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Verdict
 from replog.replica.audit.digester import Digester, boundary
 from replog.replica.audit.disputes import Disputes
+from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace
-from replog.replica.audit.state_repair import StateRepair
 from replog.replica.audit.trust import Trust
 from replog.replica.clock import idle_ticks
 from replog.replica.effects import Effect, Observe, Send, StateDiverged

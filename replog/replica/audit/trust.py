@@ -26,9 +26,9 @@ from replog.config import ClusterConfig
 from replog.errors import ApplicationOutdated
 from replog.raft.core import RaftCore
 from replog.replica.audit.comparison import Verdict
+from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import refusal
 from replog.replica.audit.rules import Action, Fact, Phase, decide, may_replace
-from replog.replica.audit.state_repair import StateRepair
 from replog.replica.messages import Doubt, Point, Report
 from replog.storage.outcomes import OutcomesFile
 from replog.types import Index, NodeId

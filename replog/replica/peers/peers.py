@@ -8,8 +8,8 @@ from replog.cluster_version import VERSION_4, VERSION_6, VERSION_7
 from replog.config import ClusterConfig, NodeConfig
 from replog.raft.core import RaftCore
 from replog.replica.admission.admission import Admission
+from replog.replica.admission.announcer import Announcer
 from replog.replica.agenda import Agenda
-from replog.replica.announcer import Announcer
 from replog.replica.claims import Claim
 from replog.replica.effects import Effect
 from replog.replica.log.entries import Entries

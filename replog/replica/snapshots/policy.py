@@ -13,10 +13,10 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
+from replog.replica.audit.quarantine import Quarantine
 from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter, on_disk
 from replog.replica.log.entries import Entries
 from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
-from replog.replica.quarantine import Quarantine
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 

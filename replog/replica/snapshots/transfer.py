@@ -5,7 +5,7 @@ after a disconnect. `snapshot_chunks_in_flight` bounds the sender's memory and p
 backpressure, and `snapshot_bytes_per_second` limits the rate.
 
 The leader sends snapshots on its own initiative. Any node also sends one on request to a diverged
-peer (`replog.replica.audit.state_repair`), for as long as the requests continue.
+peer (`replog.replica.audit.quarantine`), for as long as the requests continue.
 
 The cores see only the outcome: `snapshot_sent` or `snapshot_failed` on the sender, and an
 `InstallSnapshot` on the receiver once the body is verified.

@@ -7,7 +7,7 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
-from replog.replica import quarantine
+from replog.replica.audit import quarantine
 from replog.replica.repair import coordinator, donor, inquiry, rebuild
 from replog.storage import applied_mark, data_directory, extent
 from replog.storage.corruption import survey

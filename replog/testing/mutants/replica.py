@@ -229,7 +229,7 @@ READS: tuple[Mutant, ...] = (
 
 # --- Raising and recording the cluster version
 
-_ANNOUNCER: Final = "replog.replica.announcer"
+_ANNOUNCER: Final = "replog.replica.admission.announcer"
 
 VERSIONS: tuple[Mutant, ...] = (
     Mutant(

@@ -31,7 +31,7 @@ from replog.node.group import Group
 from replog.raft import RaftCore
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
-from replog.replica.announcer import Announcer
+from replog.replica.admission.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.effects import Effect, Observe, Persist, RestoreState, TakeSnapshot
 from replog.replica.inputs import Inputs

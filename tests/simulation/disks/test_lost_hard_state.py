@@ -167,7 +167,10 @@ def test_a_majority_without_its_votes_elects_no_leader():
 @pytest.mark.long
 def test_the_scenario_finds_a_salvage_that_is_not_sealed():
     edit = Edit(
-        "replog.storage.lost_hard_state", "replace_hard_state", "log, SalvagePlan(", "log, survey.plan or SalvagePlan("
+        "replog.storage.corruption.lost_hard_state",
+        "replace_hard_state",
+        "log, SalvagePlan(",
+        "log, survey.plan or SalvagePlan(",
     )
     # Otherwise the nodes disconnect as soon as their repaired logs record the old incarnations.
     without_recheck = Edit("replog.replica.peers.members", "Members.announce", "seen.get(node, number)", "number")

@@ -212,7 +212,9 @@ MUTANTS = {
     rolled_back_majority: Edit("replog.raft.rules.repair", "assume_promised", "state.promised = (term, index)", "pass"),
     third_member_wiped: _reclaim("resumption", " and not self._silent()", ""),
     third_member_without_the_end_of_its_log: _reclaim("_of_this_log", "== members[claim.node].incarnation", ""),
-    applied_entries_on_no_disk: Edit("replog.storage.lost_hard_state", "replace_hard_state", "is_end_readable and", ""),
+    applied_entries_on_no_disk: Edit(
+        "replog.storage.corruption.lost_hard_state", "replace_hard_state", "is_end_readable and", ""
+    ),
     forgotten_term: _reclaim("resumption", " + TERMS_SKIPPED", " + 1"),
 }
 

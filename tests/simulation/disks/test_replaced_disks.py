@@ -176,7 +176,7 @@ async def a_second_cluster_neither_admits_nor_leads_a_survivor():
 
 RULES = {
     a_node_without_its_vote_elects_no_leader: Edit(
-        "replog.storage.lost_hard_state",
+        "replog.storage.corruption.lost_hard_state",
         "replace_hard_state",
         "path = join(directory, hard_state_file.FILE_NAME)",
         "stored = replace(stored, incarnation=member.incarnation)\n    path = join(directory, 'hard_state')",

@@ -8,7 +8,7 @@ import pytest
 from replog import wal
 from replog.errors import CommittedEntriesLost, HardStateDamaged, WalDamaged
 from replog.raft.rules.membership import AddLearner
-from replog.storage.offline_repair import plan_repair, repair
+from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants import Edit, Mutant, planted
 from replog.testing.shell import VirtualCluster, run

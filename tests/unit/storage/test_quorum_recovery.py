@@ -20,9 +20,9 @@ from replog.errors import (
     WalCorrupt,
 )
 from replog.filesystem import FileSystem
+from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
-from replog.storage.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem

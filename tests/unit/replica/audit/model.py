@@ -17,9 +17,9 @@ from typing import NamedTuple
 from replog.config import ClusterConfig
 from replog.errors import ReplayDiverged
 from replog.replica.audit.comparison import Comparison
+from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import refusal
 from replog.replica.audit.rules import may_replace
-from replog.replica.audit.state_repair import StateRepair
 from replog.replica.audit.trust import Trust
 from replog.replica.messages import Point, Report
 from replog.types import Member, Membership

@@ -13,7 +13,7 @@ import pytest
 
 from replog import wal
 from replog.errors import WalCorrupt
-from replog.storage.offline_repair import plan_repair, repair
+from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from tests.sweeps import sweep

@@ -36,10 +36,10 @@ from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
-from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.repairs import Repair, RepairKind
 from replog.storage.snapshots.format import DAMAGED_SUFFIX
 from replog.storage.snapshots.store import newest_usable
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.types import INDEX_MAX, EntryId, HardState
 
 TERMS_SKIPPED: Final = 1_000

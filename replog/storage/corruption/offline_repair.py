@@ -20,8 +20,8 @@ from typing import Final
 from replog.errors import WalTrailingBytes
 from replog.filesystem import FileSystem, join
 from replog.storage import hard_state, migration
-from replog.storage.opening import SNAPSHOT_DIRECTORY
 from replog.storage.snapshots.store import newest_usable
+from replog.storage.staging import SNAPSHOT_DIRECTORY
 from replog.wal.format.header import HEADER_BYTES, Header
 from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
 from replog.wal.recovery.apply import cut_and_zero
