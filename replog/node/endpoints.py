@@ -15,6 +15,7 @@ from replog.errors import ConfigError, NodeStopped
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http1 import Response
 from replog.net.slots import slots_allowed
+from replog.net.streams import UNIMPLEMENTED, Refused, Stream
 from replog.node.backup.exporter import Exporter
 from replog.node.driver.owner import Owner
 from replog.node.event_log import RepairLog
@@ -39,7 +40,7 @@ from replog.replica.replica import Replica
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import STRANGER
 from replog.text.loggers import named_logger, say_left_out
-from replog.transport import WireLimits, format_1_peers
+from replog.transport import WireLimits
 from replog.transport.handshake import ReplicaHandshake
 from replog.types import NodeId
 
@@ -53,6 +54,7 @@ _PEERS_PART: Final = 8
 
 
 _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bound here
+_FORMAT_1_PEERS: Final = "/replog.raft.v1.Raft/Deliver"
 
 
 def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeConfig) -> str:
@@ -143,7 +145,7 @@ class Endpoints:
             },
             {
                 SESSION: self._client_service.converse,
-                format_1_peers.DELIVER: format_1_peers.refuse,
+                _FORMAT_1_PEERS: _refuse_format_1,
                 WATCH: self._health_service.watch,
                 **dict.fromkeys(REFLECTION, reflection.converse),
                 **(services.streaming if services is not None else {}),
@@ -361,3 +363,7 @@ class Endpoints:
             scrubs=replica.corruption.scrubs,
             is_ready=not node.not_ready_reason(),
         )
+
+
+async def _refuse_format_1(_stream: Stream) -> None:
+    raise Refused(UNIMPLEMENTED, "nodes of data format 1 cannot talk to later ones: stop all nodes and upgrade replog")

@@ -34,6 +34,7 @@ from replog.errors import (
     Unavailable,
     UnknownCall,
 )
+from replog.node.change_feed import Feed
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
@@ -41,9 +42,7 @@ from replog.node.driver.persist_thread import Persister
 from replog.node.driver.read_batches import Queries
 from replog.node.driver.ticker import Ticker
 from replog.node.event_log import Observations, RepairLog, log_events
-from replog.node.follow.feed import Feed
 from replog.node.gate import Gate
-from replog.node.loop_affinity import LoopAffinity
 from replog.node.objects import NodeObjects
 from replog.node.reproposals import Reproposer
 from replog.node.scrubber import Scrubber
@@ -611,3 +610,38 @@ class Group:
 def _random_timeouts(cluster: ClusterConfig) -> Callable[[], int]:
     chance = random.Random(secrets.randbits(64))
     return lambda: chance.randint(cluster.election_timeout_ticks_min, cluster.election_timeout_ticks_max)
+
+
+class LoopAffinity:
+    """Rejects calls from other loops, which would hang or corrupt the node's state."""
+
+    __slots__ = ("_loop", "_node_id", "is_running", "thread")
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._node_id = node_id
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """None before the start."""
+        self.is_running: Callable[[], bool] = bool
+        self.thread = 0
+        """The loop's thread id; 0 before the start, and -1 in a forked child."""
+
+    def begin(self) -> None:
+        """Bind to the running loop."""
+        self._loop, self.thread = asyncio.get_running_loop(), get_ident()
+        self.is_running = self._loop.is_running
+
+    def leave_to_parent(self) -> None:
+        """Disable the copy of the node in a forked child, which shares the parent's sockets."""
+        self.thread = -1
+
+    def check(self) -> None:
+        """Raise `RuntimeError` on another loop or in a forked child.
+
+        This avoids `get_running_loop`, which makes a system call before Python 3.12.
+        """
+        if self._loop is not None and (get_ident() != self.thread or not self.is_running()):
+            raise RuntimeError(
+                f"{self._node_id} was called from another event loop, or after a fork. Use"
+                " replog.ThreadedNode, which every loop may use, or replog.blocking.Node for threads; and start a node"
+                " in the process that uses it"
+            )

@@ -36,7 +36,7 @@ from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.service import JoinService
-from replog.node.reading import first_query, query
+from replog.node.operations import first_query, query
 from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason

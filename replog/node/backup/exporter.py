@@ -11,6 +11,7 @@ import time
 import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from io import BytesIO
 from typing import BinaryIO, Final, TypeVar
 
@@ -19,10 +20,12 @@ from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5
 from replog.config import KIB, MIB
 from replog.errors import HistoryCompacted, SnapshotCorrupt, Unavailable
-from replog.node.backup.first_snapshot import first_snapshot
 from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
 from replog.node.status import machine_name
+from replog.replica.application import Application
+from replog.replica.apply import Applier
+from replog.replica.disk_state import StoredLog
 from replog.replica.replica import Replica
 from replog.statemachine import StateMachine, internal_hooks
 from replog.types import EntryKind, Index, SnapshotMeta, Term, Time
@@ -35,6 +38,8 @@ _IDLE_BYTES_MAX: Final = 64 * KIB
 _LOADED_ENTRIES_PER_SECOND: Final = 100
 _ENTRY_BYTES_GUESS: Final = 200
 """Weighs the log against the snapshot, for the progress."""
+_FIRST_ENTRIES_MAX: Final = 64
+"""Bounds the work in the owner's turn."""
 
 
 class Exporter:
@@ -287,3 +292,30 @@ class _StoppedExporter(Exporter):
 
     async def _in_turn(self, call: Callable[[], _T]) -> _T:
         return call()
+
+
+def first_snapshot(replica: Replica, blank: StateMachine) -> tuple[SnapshotMeta, bytes] | None:
+    """The state before the cluster's first command, so that a backup can have the whole log.
+
+    None unless the log is complete. Call it in the owner's turn.
+    """
+    storage, core = replica.storage, replica.core
+    if storage.first_index != 1 or core.membership.history or not replica.applied_index:
+        return None
+    kinds = storage.read_frames(1, min(replica.applied_index, _FIRST_ENTRIES_MAX), 64 * KIB).kinds
+    index = kinds.index(EntryKind.COMMAND) if EntryKind.COMMAND in kinds else len(kinds)
+    if not index:
+        return None
+    application, body = Application.quiet(blank), BytesIO()
+    members = core.membership_at(index)  # a node that joined later may not know them
+    applier = Applier(application, StoredLog(storage), 0, members if members.voters else core.membership)
+    applier.add(1, index)
+    while applier.unapplied_entries:
+        applier.apply_some()
+    application.snapshot(index).write(body)
+    meta, version = replica.state.snapshots.describe(index), application.cluster_version
+    timeline = meta.timeline if version >= VERSION_5 else None
+    meta = replace(
+        meta, membership=applier.membership, cluster_version=version, timeline=timeline, size_bytes=body.tell()
+    )
+    return meta, body.getvalue()

@@ -10,8 +10,7 @@ from replog.net.http1 import Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
 from replog.node.status_page.feed import Feed
-from replog.node.status_page.page import PAGE
-from replog.node.status_page.view import ClusterView
+from replog.node.status_page.view import PAGE, ClusterView
 
 
 class StatusPage:

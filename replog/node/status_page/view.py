@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+from base64 import b64encode
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
+from hashlib import sha256
+from importlib.resources import files
 from typing import Final
 
 from replog.client.cluster_report import Status, report_of
 from replog.errors import ReplogError
 from replog.net.certificates import Certificates
 from replog.net.fetch import PageReader
+from replog.net.http1 import Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
-from replog.node.status_page.page import PAGE_VERSION
 
 ANSWER_SECONDS_MAX: Final = 2.0
 """After this, the member counts as unreachable."""
@@ -144,3 +148,35 @@ class _Other:
             self.answer = "the response is not JSON"
         else:
             self.answer = found if isinstance(found, dict) else "the response is not a status"
+
+
+def _load() -> Response:
+    html = files(__package__).joinpath("page.html").read_bytes()
+    return Response(
+        200,
+        html,
+        "text/html; charset=utf-8",
+        headers=(
+            ("content-security-policy", _policy(html)),
+            ("referrer-policy", "no-referrer"),
+            ("x-content-type-options", "nosniff"),
+        ),
+    )
+
+
+def _policy(html: bytes) -> str:
+    """Allow only the page's inline script and style, and connections to this node."""
+    hashes = {
+        kind: " ".join(f"'sha256-{b64encode(sha256(text).digest()).decode()}'" for text in found)
+        for kind in ("script", "style")
+        if (found := re.findall(rf"<{kind}>(.*?)</{kind}>".encode(), html, re.DOTALL))
+    }
+    return (
+        f"default-src 'none'; script-src {hashes['script']}; style-src {hashes['style']}; connect-src 'self'; "
+        "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    )
+
+
+PAGE: Final = _load()
+PAGE_VERSION: Final = sha256(PAGE.body).hexdigest()[:16]
+"""A browser that has another version reloads the page."""

@@ -21,9 +21,8 @@ from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure,
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier, Audit
-from replog.replica.audit.comparison import Comparison, Verdict
+from replog.replica.audit.comparison import Comparison, Disputes, Verdict
 from replog.replica.audit.digester import Digester, boundary
-from replog.replica.audit.disputes import Disputes
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace

@@ -19,11 +19,11 @@ A verdict overwrites a state only with a `majority`, one of whose voters `may_re
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from replog.replica.audit.rules import may_replace
 from replog.replica.messages import Doubt, Point
@@ -33,6 +33,11 @@ POINTS_KEPT: Final = 128
 """Of each node. One that lags by more is compared once it has caught up."""
 _PARTS_KEPT: Final = 65_536
 """At one index. An idle node sweeps over a large state, and adds parts with each report."""
+_SETTLING_MS: Final = 2_000
+"""The wait for the other voters, which may yet form a majority."""
+_EXPIRY_MS: Final = 3_600_000
+"""A part that is never compared again, such as a dropped table, is forgotten after this time."""
+_PARTS_MAX: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,12 +75,14 @@ class Comparison:
             for other, each in self.at(point.index).items():
                 for part in changed:
                     each.parts.pop(part, None)
-                self._known[other][point.index] = replace(each, is_digest=False)  # a missing part is no agreement
+                self._known[other][point.index] = structs.replace(
+                    each, is_digest=False
+                )  # a missing part is no agreement
         for part in list(islice(parts, max(0, len(parts) - _PARTS_KEPT))):
             del parts[part]
         parts.update(point.parts)
         is_digest = point.is_digest or (before is not None and before.is_digest)
-        kept[point.index] = replace(point, parts=parts, is_digest=is_digest)
+        kept[point.index] = structs.replace(point, parts=parts, is_digest=is_digest)
         if len(kept) > POINTS_KEPT:
             # A peer may need seconds for a digest, so these outlive the frequent points without.
             plain = [index for index, each in kept.items() if not each.is_digest]
@@ -135,3 +142,48 @@ class Comparison:
         """A fast check that no node has another value for one of these parts."""
         others = [point.parts for point in self.at(index).values() if point.parts != parts]
         return all(each.get(part, value) == value for each in others for part, value in parts.items())
+
+
+class _Dispute(NamedTuple):
+    verdict: Verdict
+    since_index: Index
+    due_tick: int
+    seen_tick: int
+
+
+class Disputes:
+    """The parts on which nodes differ without a majority. Only an operator can decide those."""
+
+    def __init__(self, tick_ms: int) -> None:
+        self.since: Index | None = None
+        """The lowest index at which a part that is still disputed was found to differ."""
+        self._tick_ms = tick_ms
+        self._open: dict[str, _Dispute] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._open) or self.since is not None
+
+    def note(self, verdict: Verdict, now_ticks: int, *, is_complete: bool) -> None:
+        """Without a majority, the part is disputed. `is_complete`: all voters have reported it."""
+        name = verdict.part.partition(" after ")[0]  # each window of results continues the last
+        known = self._open.get(name)
+        if known is not None and verdict.index < known.verdict.index:
+            return
+        parties = {*known.verdict.right, *known.verdict.wrong} if known is not None else set()
+        if verdict.has_majority or (not verdict.wrong and parties.issubset(verdict.right)):
+            self._open.pop(name, None)
+        elif verdict.wrong and (known is not None or len(self._open) < _PARTS_MAX):
+            due = now_ticks + (0 if is_complete else _SETTLING_MS // self._tick_ms)
+            since = known.since_index if known is not None else verdict.index
+            self._open[name] = _Dispute(verdict, since, min(due, known.due_tick if known else due), now_ticks)
+
+    def tick(self, now_ticks: int) -> Verdict | None:
+        """A verdict to report, if the cluster has just become disputed."""
+        expired = now_ticks - _EXPIRY_MS // self._tick_ms
+        self._open = {name: each for name, each in self._open.items() if each.seen_tick > expired}
+        due = [each for each in self._open.values() if each.due_tick <= now_ticks]
+        is_new, self.since = self.since is None, min((each.since_index for each in due), default=None)
+        if not (due and is_new):
+            return None
+        verdict = due[0].verdict
+        return replace(verdict, right=(), wrong=tuple(sorted({*verdict.right, *verdict.wrong})))

@@ -12,7 +12,7 @@ import pytest
 from cluster import browser
 from cluster.browser import Browser
 from replog.net.http1 import Request, Response
-from replog.node.status_page.page import PAGE
+from replog.node.status_page.view import PAGE
 from replog.server.local import LocalCluster
 from tests.integration.door import Door
 

@@ -10,7 +10,7 @@ from replog.kv.client import KeyValueClient
 from replog.kv.commands import Delete, Put, encode_command
 from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.store import KeyValueStore
-from replog.node.backup import first_snapshot
+from replog.node.backup import exporter
 from replog.restore import plan_restore, restore_node
 from replog.server.local_files import free_ports
 from replog.types import Entry, EntryKind
@@ -43,7 +43,7 @@ async def value_in(node):
     [(KeyValueStore, 3, 1), (DiskKeyValueStore, 1, 1), (KeyValueStore, 1, 64)],
 )
 async def test_a_deletion_can_be_undone(machine, size, entries, tmp_path, monkeypatch):
-    monkeypatch.setattr(first_snapshot, "_ENTRIES_MAX", entries)  # 1: as if a command came second
+    monkeypatch.setattr(exporter, "_FIRST_ENTRIES_MAX", entries)  # 1: as if a command came second
     async with cluster_of(tmp_path / "old", size, machine) as node:
         await node.propose(encode_command(Put(b"key", b"value")), timeout=60)
         await node.read_barrier()

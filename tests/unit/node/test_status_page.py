@@ -20,8 +20,7 @@ from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
 from replog.node.status_page import StatusPage, feed, view
 from replog.node.status_page.feed import Feed
-from replog.node.status_page.page import PAGE
-from replog.node.status_page.view import ClusterView
+from replog.node.status_page.view import PAGE, ClusterView
 from replog.types import Member, Membership
 from tests.integration.door import Door
 

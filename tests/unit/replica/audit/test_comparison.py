@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from replog.replica.audit.comparison import POINTS_KEPT, Comparison, Verdict
-from replog.replica.audit.disputes import Disputes
+from replog.replica.audit.comparison import POINTS_KEPT, Comparison, Disputes, Verdict
 from replog.replica.messages import Doubt, Point
 
 VOTERS = frozenset("abc")

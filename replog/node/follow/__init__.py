@@ -1,1 +1,0 @@
-"""The change feed, for the embedding application and for clients."""
