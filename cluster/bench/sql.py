@@ -11,7 +11,7 @@ import os
 import sqlite3
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -32,7 +32,7 @@ _IN_FLIGHT: Final = (1, 64)
 
 @asynccontextmanager
 async def _cluster(directory: Path, app: str) -> AsyncIterator[LocalCluster]:
-    with LocalCluster.create(str(directory / app), process={"app": app}) as cluster:
+    with LocalCluster.create(str(directory), process={"app": app}) as cluster:
         cluster.start_all()
         await cluster.wait_serving()
         await cluster.wait_leader()
@@ -48,9 +48,9 @@ class _Meter:
     def _clocks(self) -> tuple[float, float, float]:
         return time.monotonic(), time.process_time(), sum(map(cpu_seconds, self.pids))
 
-    def report(self, name: str, count: int) -> None:
+    def row(self, name: str, count: int) -> str:
         wall, client, nodes = ((now - then) / count for now, then in zip(self._clocks(), self._began, strict=True))
-        print(f"{name:42}{1 / wall:10,.0f}/s   CPU each: client {client * 1e6:,.0f} us, nodes {nodes * 1e6:,.0f} us")
+        return f"| {name} | {1 / wall:,.0f} | {client * 1e6:,.0f} | {nodes * 1e6:,.0f} |"
 
 
 def _in_threads(calls: Sequence[Callable[[], object]], seconds: float) -> int:
@@ -67,13 +67,13 @@ def _in_threads(calls: Sequence[Callable[[], object]], seconds: float) -> int:
         return sum(pool.map(repeat, calls))
 
 
-def _local(directory: Path, seconds: float) -> None:
+def _local(directory: Path, seconds: float) -> str:
     with closing(sqlite3.connect(directory / "local.db", isolation_level=None, check_same_thread=False)) as db:
         db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {_TABLE}")
-        _Meter().report("sqlite3 inserts, 1 in flight", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
+        return _Meter().row("Local `sqlite3` inserts", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
 
 
-async def _puts(cluster: LocalCluster, seconds: float) -> None:
+async def _puts(cluster: LocalCluster, seconds: float) -> AsyncIterator[str]:
     async def repeat(end: float) -> int:
         count = 0
         while not count or time.monotonic() < end:
@@ -86,15 +86,15 @@ async def _puts(cluster: LocalCluster, seconds: float) -> None:
         for tasks in _IN_FLIGHT:
             meter = _Meter(cluster)
             counts = await asyncio.gather(*(repeat(time.monotonic() + seconds) for _ in range(tasks)))
-            meter.report(f"key-value puts, {tasks} in flight", sum(counts))
+            yield meter.row(f"Key-value puts from tasks, {tasks} in flight", sum(counts))
 
 
-def _inserts(cluster: LocalCluster, seconds: float) -> None:
+def _inserts(cluster: LocalCluster, seconds: float) -> Iterator[str]:
     connect = partial(dbapi.connect, cluster.addresses, tls="")
     connect().executescript(_TABLE)
     for threads in _IN_FLIGHT:
         calls = [partial(connect(isolation_level=None).execute, _INSERT, [_VALUE]) for _ in range(threads)]
-        _Meter(cluster).report(f"SQL inserts, {threads} in flight", _in_threads(calls, seconds))
+        yield _Meter(cluster).row(f"SQL inserts from threads, {threads} in flight", _in_threads(calls, seconds))
     with closing(connect()) as db:
 
         def transaction(size: int) -> None:
@@ -104,41 +104,46 @@ def _inserts(cluster: LocalCluster, seconds: float) -> None:
 
         for size in (1, 100, 1000, 10_000):
             name = f"SQL inserts in transactions of {size:,}"
-            _Meter(cluster).report(name, size * _in_threads([partial(transaction, size)], seconds))
+            yield _Meter(cluster).row(name, size * _in_threads([partial(transaction, size)], seconds))
 
 
-async def _import(cluster: LocalCluster, path: Path, mib: int) -> None:
+async def _import(cluster: LocalCluster, path: Path, mib: int) -> str:
     with closing(sqlite3.connect(path)) as source, source:
         source.execute("CREATE TABLE imported (id INTEGER PRIMARY KEY, value BLOB)")
         source.executemany("INSERT INTO imported VALUES (?, randomblob(1000))", zip(range(mib * 1024)))
-    meter = _Meter(cluster)
-    before = {pid: rss_bytes(pid) for pid in meter.pids}
+    began, before = time.monotonic(), {pid: rss_bytes(pid) for pid in _Meter(cluster).pids}
     with closing(dbapi.connect(cluster.addresses, tls="")) as db:
         assert import_file(db, path) == mib * 1024
-        meter.report(f"MiB of an import of {mib:,} MiB", mib)
+    seconds = time.monotonic() - began
     for name in cluster.nodes:
         async with cluster.client_of(name) as client:
             await client.read_barrier(timeout=600)
-    print("peak memory added per node, MiB:", *((rss_bytes(pid, "VmHWM") - rss) >> 20 for pid, rss in before.items()))
+    added = max(rss_bytes(pid, "VmHWM") - rss for pid, rss in before.items())
+    return f"| {mib:,} MiB | {seconds:,.0f} s | {added >> 20} MiB |"
 
 
-async def measure(directory: Path, seconds: float, import_mib: int) -> None:
+async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) -> str:
+    """Run the benchmark in an empty directory, and return its Markdown tables. 0 skips a part."""
+    lines = []
     if seconds:
-        _local(directory, seconds)
-        async with _cluster(directory, "kv") as cluster:
-            await _puts(cluster, seconds)
-    async with _cluster(directory, "sql") as cluster:
-        if seconds:
-            _inserts(cluster, seconds)
-        if import_mib:
-            await _import(cluster, directory / "source.db", import_mib)
+        lines += ["| Workload | Per second | Client CPU each, µs | CPU of all nodes each, µs |", "|---|--:|--:|--:|"]
+        lines.append(_local(directory, seconds))
+        async with _cluster(directory / "kv", "kv") as cluster:
+            lines += [row async for row in _puts(cluster, seconds)]
+        async with _cluster(directory / "sql", "sql") as cluster:
+            await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
+    if import_mib:
+        lines += ["", "| Import | Time | Peak memory added to a node |", "|---|--:|--:|"]
+        async with _cluster(directory / "import", "sql") as cluster:
+            lines.append(await _import(cluster, directory / "source.db", import_mib))
+    return "\n".join(lines).strip()
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=4, help="of each rate; 0 skips them")
+    parser.add_argument("--seconds", type=float, default=3, help="of each rate; 0 skips them")
     parser.add_argument("--import-mib", type=int, default=1024, help="0 skips the import")
     parser.add_argument("--dir", help="for the data; default: the temporary directory")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=arguments.dir) as temporary:
-        asyncio.run(measure(Path(temporary), arguments.seconds, arguments.import_mib))
+        print(asyncio.run(tables(Path(temporary), arguments.seconds, arguments.import_mib)))
