@@ -24,7 +24,7 @@ _STALL_SECONDS: Final = 0.1
 """The retry interval while the disk is stalled."""
 
 
-class Feed:
+class ChangeFeed:
     """The change feed of one group. Use it only on the node's event loop."""
 
     def __init__(self, group: RunningGroup) -> None:

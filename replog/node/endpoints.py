@@ -23,7 +23,7 @@ from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
-from replog.node.pages import Pages
+from replog.node.pages import MonitoringPages
 from replog.node.services.admin import AdminService
 from replog.node.services.health import CHECK, WATCH, HealthService
 from replog.node.services.interfaces import MoreServices, ServedForOperators
@@ -127,7 +127,7 @@ class Endpoints:
         self._admin_service = AdminService(node, exporter.export, audit)
         self._health_service = HealthService()
         self._status_page = StatusPage(self._read, group.other_addresses, certificates)
-        self._pages = pages = Pages(
+        self._pages = pages = MonitoringPages(
             registry,
             alive=self._not_alive_reason,
             ready=node.not_ready_reason,
@@ -226,7 +226,7 @@ class Endpoints:
         if address := str(old_settings.value("http_address", config)):
             # Operators expose it as monitoring only, so it has no status page or JSON gateway.
             index = {"/": lambda: Response(200, b"/metrics\n/livez\n/readyz\n")}
-            only = Pages(
+            only = MonitoringPages(
                 self._registry, alive=self._not_alive_reason, ready=self._node.not_ready_reason, more=index, roles=roles
             )
             self.bound_http_address = await host.bind(address, _MONITORING_CONNECTIONS_MAX, only.answer, {}, None)

@@ -34,12 +34,12 @@ from replog.errors import (
     Unavailable,
     UnknownCall,
 )
-from replog.node.change_feed import Feed
+from replog.node.change_feed import ChangeFeed
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_thread import Persister
-from replog.node.driver.read_batches import Queries
+from replog.node.driver.read_batches import EmbeddedQueries
 from replog.node.driver.ticker import Ticker
 from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.gate import Gate
@@ -94,7 +94,7 @@ class Group:
         self.owner: Owner | None = None
         """Set by `connect`, and kept after the owner has stopped or failed."""
         self.inbox: Inbox | None = None
-        self.queries: Queries | None = None
+        self.queries: EmbeddedQueries | None = None
         self.scrubber: Scrubber | None = None
         self.ended = asyncio.Event()
         """The owner has stopped or failed."""
@@ -197,7 +197,7 @@ class Group:
             self._threads,
         )
         self.owner.propose_again = self.reproposer.begin
-        self.queries = Queries(self.state_machine, inbox, self.owner.gate.wait)
+        self.queries = EmbeddedQueries(self.state_machine, inbox, self.owner.gate.wait)
         if (waiters := self.query_waiters) is not None:
             waiters.joined, waiters.left = self.owner.commit_waiters.join, self.owner.commit_waiters.leave
             self.owner.after_restore = waiters.poll
@@ -546,11 +546,11 @@ class Group:
     # -- waiting for changes ----------------------------------------------------------------------
 
     @cached_property
-    def feed(self) -> Feed:
-        return Feed(self)
+    def feed(self) -> ChangeFeed:
+        return ChangeFeed(self)
 
     async def applied_page(self, since: Index, seconds: float) -> Page:
-        """See `Feed.page`."""
+        """See `ChangeFeed.page`."""
         page = await self.feed.page(since, seconds)
         return PageOfEpoch.of(page, self.started().replica.core.membership.history)
 

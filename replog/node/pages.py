@@ -20,7 +20,7 @@ Reason = Callable[[], str]
 """Returns the reason for a failed check; empty if it passes."""
 
 
-class Pages:
+class MonitoringPages:
     """Routes HTTP requests. `alive` and `ready` are evaluated for each one."""
 
     def __init__(

@@ -9,7 +9,7 @@ from replog.deprecated import attributes
 from replog.errors import Busy, MalformedMessage, NotLeader
 from replog.raft.config import CoreConfig
 from replog.raft.invariants import check as check_state
-from replog.raft.log import Log
+from replog.raft.log import RaftLog
 from replog.raft.membership_log import MembershipHistory
 from replog.raft.messages import (
     AppendEntries,
@@ -95,7 +95,7 @@ class RaftCore:
         - `is_initial_member` marks a founding member. With an empty log it may have lost its disk,
           so until `bootstrap` is called its vote counts only in a unanimous election.
         """
-        log = Log.recovered(first_index, last_index, terms, log_bytes, snapshot, applied_index)
+        log = RaftLog.recovered(first_index, last_index, terms, log_bytes, snapshot, applied_index)
         # Entries in the log supersede `membership`.
         in_log = [one for one in memberships if one[0] <= log.last_index]
         history = MembershipHistory(log.first_index - 1, membership, in_log)

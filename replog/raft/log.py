@@ -25,7 +25,7 @@ OWN_ENTRY_BYTES = 64
 """The estimated size of an entry that the core creates. The replica encodes it later."""
 
 
-class Log:
+class RaftLog:
     """The bounds of the log, and how far it is persisted, committed and applied.
 
     Invariants: runs ascend in index and in term, and::
@@ -94,7 +94,7 @@ class Log:
         log_bytes: int,
         snapshot: SnapshotMeta | None,
         applied_index: Index,
-    ) -> Log:
+    ) -> RaftLog:
         """The log as recovered from disk. It starts after the latest snapshot or overlaps it."""
         boundary_term: Term | None = 0 if first_index == 1 else None
         if snapshot is not None:

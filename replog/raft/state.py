@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from replog.raft.config import CoreConfig
 from replog.raft.events import Event, MembershipChanged, MembershipCommitted, MessageIgnored, RemovedFromMembership
 from replog.raft.freshness import Freshness
-from replog.raft.log import Log
+from replog.raft.log import RaftLog
 from replog.raft.membership_log import MembershipHistory
 from replog.raft.messages import AppendEntries, AppendEntriesReply, CoreMessage, EntryRange, InstallSnapshot
 from replog.raft.progress import Progress
@@ -114,7 +114,7 @@ class State:
         config: CoreConfig,
         draw_timeout: Callable[[], int],
         hard_state: HardState,
-        log: Log,
+        log: RaftLog,
         history: MembershipHistory,
         snapshot: SnapshotMeta | None,
         incarnation: int,

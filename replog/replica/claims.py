@@ -23,7 +23,7 @@ class Sample(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Testimony:
+class Attestation:
     """What a member without a leader tells a node whose directory is not the recorded one."""
 
     incarnation: int
@@ -89,4 +89,4 @@ class Claim:
     """The address of that member."""
     refused_run: Run | None = None
     """The receiver's run that it has refused as rolled back. That node may never dial this one."""
-    testimony: Testimony | None = None
+    testimony: Attestation | None = None

@@ -133,7 +133,7 @@ class ReplyGroup(Struct, frozen=True):
     results: list[Result]
 
 
-class Answer(Struct, frozen=True):
+class Resolve(Struct, frozen=True):
     """Resolve all waiters with `value`: a read index, or the result of a request."""
 
     waiters: Sequence[Waiter]
@@ -164,4 +164,4 @@ class Observe(Struct, frozen=True):
 
 SlowEffect = Persist | DiskWork | RestoreState | KeepState
 """The turn waits for these."""
-Effect = SlowEffect | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Answer | Fail | SetPeers | Observe
+Effect = SlowEffect | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Resolve | Fail | SetPeers | Observe

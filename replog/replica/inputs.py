@@ -11,7 +11,7 @@ from replog.replica.effects import Waiter
 from replog.replica.messages import Message
 from replog.types import EntryId, NodeId, Numbers, SnapshotMeta
 
-Group = tuple[Sequence[bytes], Waiter, Numbers | None]
+CommandGroup = tuple[Sequence[bytes], Waiter, Numbers | None]
 """Commands proposed together, their single waiter, and their sequence numbers.
 
 Without numbers they get the next ones in this node's own session. Commands that were proposed
@@ -29,7 +29,7 @@ class Inputs(Struct):
     payloads: list[bytes] = field(default_factory=list)
     """Individually proposed commands, parallel to `waiters`."""
     waiters: list[Waiter] = field(default_factory=list)
-    groups: list[Group] = field(default_factory=list)
+    groups: list[CommandGroup] = field(default_factory=list)
     reads: list[Waiter] = field(default_factory=list)
     """Linearizable reads by ReadIndex."""
     lease_reads: list[Waiter] = field(default_factory=list)

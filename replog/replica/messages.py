@@ -75,7 +75,7 @@ class Point(Struct, frozen=True, omit_defaults=True):
     """The node may have acknowledged commands after `late_from`."""
 
 
-class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class StateReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     points: tuple[Point, ...] = ()
     verified_index: _Index = 0
     """The applied index, or 0 if the state is in doubt. The sender then needs recent points."""
@@ -93,7 +93,7 @@ class Report(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AuditReport(PeerMessage, frozen=True, kw_only=True):
-    report: Report
+    report: StateReport
 
 
 class LowSpace(PeerMessage, frozen=True, kw_only=True):

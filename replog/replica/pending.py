@@ -11,8 +11,8 @@ from msgspec import Struct
 from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.ready import ReadReady
-from replog.replica.effects import Answer, Fail, Reply, ReplyGroup, Result, Waiter
-from replog.replica.inputs import Group
+from replog.replica.effects import Fail, Reply, ReplyGroup, Resolve, Result, Waiter
+from replog.replica.inputs import CommandGroup
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.types import EntryId, Index, Numbers
 
@@ -38,7 +38,7 @@ class Interrupted(OutcomeUnknown):
 
 
 class _Run(Struct):
-    """The pending entries of a `Group`: those after `after_index`, up to `last_index`."""
+    """The pending entries of a `CommandGroup`: those after `after_index`, up to `last_index`."""
 
     after_index: Index
     last_index: Index
@@ -69,7 +69,7 @@ class PendingProposals:
         """The number of pending entries."""
         return sum(run.last_index - run.after_index for run in self.runs)
 
-    def add(self, index: Index, numbers: Numbers, groups: Sequence[Group]) -> None:
+    def add(self, index: Index, numbers: Numbers, groups: Sequence[CommandGroup]) -> None:
         """`groups` were appended after `index`, with consecutive `numbers`."""
         count = 0
         for commands, waiter, _ in groups:
@@ -155,12 +155,12 @@ class PendingReads:
         self._contexts[self.next_context] = (waiters, now_ticks)
         self.next_context += 1
 
-    def confirmed(self, reads: Sequence[ReadReady], applied_index: Index = -1) -> list[Answer | Fail]:
+    def confirmed(self, reads: Sequence[ReadReady], applied_index: Index = -1) -> list[Resolve | Fail]:
         """Process the core's confirmed or failed reads.
 
         Those up to `applied_index` are resolved now, and the rest by `release`.
         """
-        effects: list[Answer | Fail] = []
+        effects: list[Resolve | Fail] = []
         for read in reads:
             pending = self._contexts.pop(read.context, None)
             if pending is None:
@@ -175,10 +175,10 @@ class PendingReads:
                 heappush(self._reads, (read.index, read.context, waiters, began))
         return effects
 
-    def _answer(self, waiters: list[Waiter], index: Index, began: int) -> Answer:
+    def _answer(self, waiters: list[Waiter], index: Index, began: int) -> Resolve:
         if self.fresh_tick is None or began > self.fresh_tick:
             self.fresh_tick = began
-        return Answer(waiters, index)
+        return Resolve(waiters, index)
 
     def add_change(self, entry_id: EntryId, waiter: Waiter) -> None:
         """`waiter` waits until the change at `entry_id` is applied."""
@@ -188,7 +188,7 @@ class PendingReads:
         """Whether a confirmed read could be answered at `applied_index`."""
         return bool(self._reads) and self._reads[0][0] <= applied_index
 
-    def release(self, applied_index: Index, core: RaftCore) -> Iterator[Answer | Fail]:
+    def release(self, applied_index: Index, core: RaftCore) -> Iterator[Resolve | Fail]:
         """Answer all whose index is applied."""
         while self._reads and self._reads[0][0] <= applied_index:
             index, _, waiters, began = heappop(self._reads)
@@ -198,7 +198,7 @@ class PendingReads:
         if self._changes:
             yield from self._release_changes(applied_index, core)
 
-    def _release_changes(self, applied_index: Index, core: RaftCore) -> Iterator[Answer | Fail]:
+    def _release_changes(self, applied_index: Index, core: RaftCore) -> Iterator[Resolve | Fail]:
         """A change is done when its own entry is applied, and not another leader's at its index."""
         pending: list[tuple[EntryId, Waiter]] = []
         for entry_id, waiter in self._changes:
@@ -214,7 +214,7 @@ class PendingReads:
                 what = f"the change at index {entry_id.index} of term {entry_id.term}"
                 yield Fail([waiter], OutcomeUnknown(f"{what}: {unknown}; check the membership before retrying"))
             elif entry_id.index <= applied_index:
-                yield Answer([waiter], entry_id)
+                yield Resolve([waiter], entry_id)
             else:
                 pending.append((entry_id, waiter))
         self._changes = pending

@@ -18,9 +18,9 @@ from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalT
 from replog.raft.core import RaftCore
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail
-from replog.replica.inputs import Group
+from replog.replica.inputs import CommandGroup
 from replog.replica.log.entries import Entries
-from replog.replica.sessions.format import Change, Operation, encode_changes
+from replog.replica.sessions.format import SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
 
@@ -57,7 +57,7 @@ class Proposals:
         self._woken: Index = 0
         """The latest entry that only advances the cluster time."""
 
-    def propose(self, groups: Sequence[Group]) -> list[Fail]:
+    def propose(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         """Append groups whose numbers follow each other, as one batch."""
         payloads, _, numbers = groups[0]
         if len(groups) > 1:
@@ -77,13 +77,13 @@ class Proposals:
             for commands, waiter, _ in groups
         ]
 
-    def propose_groups(self, groups: Sequence[Group]) -> Iterator[Fail]:
+    def propose_groups(self, groups: Sequence[CommandGroup]) -> Iterator[Fail]:
         """Append groups of commands, each with one waiter.
 
         Groups with consecutive numbers are merged into one batch, so framing, replication and
         verification have no per-group cost.
         """
-        batch: list[Group] = []
+        batch: list[CommandGroup] = []
         batch_bytes = 0
         for group in groups:
             payloads, waiter, _ = group
@@ -115,7 +115,7 @@ class Proposals:
             return MalformedMessage(f"session {session} belongs to the leader, which never issued {numbers.first}")
         if numbers.opens and self._core.is_leader and session not in sessions:
             now = self._clock.now(self._core.term)
-            change = Change(Operation.OPEN, session, numbers.drawn)
+            change = SessionChange(SessionOperation.OPEN, session, numbers.drawn)
             is_restored = bool(self._applier.membership.origin)
             refusal = sessions.refusal(session, numbers.drawn, now, is_restored=is_restored) or self._append(
                 EntryKind.SYSTEM, [encode_changes([change])]
@@ -189,7 +189,7 @@ class Proposals:
         if session and session == self._core.term:  # those of earlier terms may be retried
             self._settled[session] = (applier.pending.first_number(session) or unused) - 1
         settled, self._settled = self._settled, {}
-        changes = [Change(Operation.ACKNOWLEDGE, session, number) for session, number in settled.items()]
+        changes = [SessionChange(SessionOperation.ACKNOWLEDGE, session, number) for session, number in settled.items()]
         if changes and self._append(EntryKind.SYSTEM, [encode_changes(changes)]) is None:
             self._recording = self._core.last_index
 
@@ -221,7 +221,7 @@ class Proposals:
         return NotLeader(leader, member.address if member is not None else None)
 
 
-def _separate(groups: Sequence[Group]) -> Sequence[Group]:
+def _separate(groups: Sequence[CommandGroup]) -> Sequence[CommandGroup]:
     """One group for each caller."""
     commands, waiters, _ = groups[0]
     if type(waiters) is not list:
@@ -229,7 +229,7 @@ def _separate(groups: Sequence[Group]) -> Sequence[Group]:
     return [([command], [waiter], None) for command, waiter in zip(commands, waiters, strict=True)]
 
 
-def _follows(group: Group, following: Group) -> bool:
+def _follows(group: CommandGroup, following: CommandGroup) -> bool:
     """Whether the numbers of `following` directly follow those of `group`."""
     payloads, _, before = group
     numbers = following[2]

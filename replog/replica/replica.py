@@ -7,7 +7,7 @@ core, and then processes each `Ready`::
     write and sync                                   Persist
     send votes and acknowledgements                  Send
     apply committed entries                          Reply
-    complete reads                                   Answer
+    complete reads                                   Resolve
 
 `Replica.turn` is a generator of these effects. The driver executes each one before it requests the
 next, so no message can be sent before the sync that it depends on.
@@ -30,7 +30,7 @@ from replog.replica.application import Application
 from replog.replica.clock import grace_ms
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.disk_state import invalidate_state
-from replog.replica.effects import Answer, Effect, Fail, Fenced, MessageRejected, Observe, Persist, Send
+from replog.replica.effects import Effect, Fail, Fenced, MessageRejected, Observe, Persist, Resolve, Send
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.memory import Memory, Meter
@@ -294,7 +294,7 @@ class Replica:
             except ReplogError as error:
                 yield Fail([waiter], error)
             else:
-                yield Answer([waiter], value)
+                yield Resolve([waiter], value)
         for change, waiter in inputs.changes:
             try:
                 state.reads.add_change(change(), waiter)

@@ -7,7 +7,7 @@
 
 See `replog.replica.audit.replay`. Slots are overwritten in place, such that recent marks are dense
 and older ones ever sparser. Marks are not synced, and invalid slots count as empty: an older
-mark is still true. The first slot has `Trust.late_from` as its index, and term 1 for a copy.
+mark is still true. The first slot has `StateTrust.late_from` as its index, and term 1 for a copy.
 Releases that do not know the file ignore it.
 """
 

@@ -21,7 +21,7 @@ from replog.config import check_name
 from replog.errors import ConfigError, MalformedMessage
 from replog.raft.messages import EntryRange
 from replog.replica.claims import Claim
-from replog.replica.messages import Report
+from replog.replica.messages import StateReport
 from replog.rpc import raft_pb2 as pb
 from replog.transport.limits import WireLimits
 from replog.types import (
@@ -189,9 +189,9 @@ class Check:
             raise bad(kind, "late_from", late_from, f"at most the snapshot's index, {meta.index}")
         return data
 
-    def report(self, field: str, data: bytes) -> Report:
+    def report(self, field: str, data: bytes) -> StateReport:
         try:
-            report = msgspec.msgpack.decode(data, type=Report)
+            report = msgspec.msgpack.decode(data, type=StateReport)
         except (ValueError, RecursionError) as error:
             raise MalformedMessage(f"{self.kind}: {field}: {error}") from None
         for name in ("verified_index", "refuted_index", "wanted_index"):

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from replog.cluster_version import VERSION_2
 from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN
-from replog.replica.claims import Claim, Testimony
+from replog.replica.claims import Attestation, Claim
 from replog.rpc import raft_pb2 as pb
 from replog.storage.process_runs import Run
 from replog.types import EntryId, NodeId
@@ -70,7 +70,7 @@ def claim_in_refusal(refused: pb.Refused, node: NodeId, own: Claim) -> Claim:
     if field != "incarnation":
         return claim
     told = refused.testimony
-    testimony = Testimony(
+    testimony = Attestation(
         incarnation=told.incarnation,
         term=told.term,
         next_index=told.next_index,

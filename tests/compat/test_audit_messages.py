@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from replog.config import ClusterConfig
-from replog.replica.messages import AuditReport, Doubt, Point, Report, SnapshotChunk
+from replog.replica.messages import AuditReport, Doubt, Point, SnapshotChunk, StateReport
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_envelope
@@ -21,7 +21,7 @@ FIXTURE = ROOT / "tests/data/compat/audit-messages-6.bin"
 HEAD = {"source": "a", "target": "b", "term": 3}
 MEMBERSHIP = Membership(voters=("a",), members={"a": Member(address="h:1")})
 META = SnapshotMeta(index=9, term=2, membership=MEMBERSHIP, size_bytes=4)
-REPORT = Report(
+REPORT = StateReport(
     points=(Point(9, {"part": 1}, late_from=5, is_digest=True, doubt=Doubt.COPY, has_served=True),),
     verified_index=9,
     late_from=5,

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import replog.raft.log
-from replog.raft.log import Log
+from replog.raft.log import RaftLog
 
 
 class Model:
@@ -32,8 +32,8 @@ steps = st.lists(
 )
 
 
-def build(plan: list[tuple[str, int, int]]) -> tuple[Log, Model, int | None]:
-    log, model, boundary = Log(1, 0, (), 0, 0), Model(), 0
+def build(plan: list[tuple[str, int, int]]) -> tuple[RaftLog, Model, int | None]:
+    log, model, boundary = RaftLog(1, 0, (), 0, 0), Model(), 0
     term = 1
     for what, number, raised in plan:
         if what == "append":
@@ -122,7 +122,7 @@ def test_the_first_conflict_is_where_terms_part(plan: list[tuple[str, int, int]]
 
 
 def test_many_small_batches_cost_bounded_memory_and_keep_their_sum() -> None:
-    log = Log(1, 0, (), 0, 0)
+    log = RaftLog(1, 0, (), 0, 0)
     for _ in range(3 * replog.raft.log.EXTENTS_MAX):
         log.append(1, 1, 7)
 

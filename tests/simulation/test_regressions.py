@@ -15,7 +15,7 @@ import pytest
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.errors import WalDamaged
 from replog.raft.rules.membership import AddLearner
-from replog.replica.sessions.format import Change, Operation
+from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
 from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
@@ -59,7 +59,7 @@ def torn_writes_with_a_length_across_sectors() -> None:
 
 def session_dated_ahead_expires() -> None:
     table = Sessions(Limits(idle_ms=100, idle_ms_min=50))
-    opening = [Change(Operation.OPEN, CLIENT_SESSION_MIN, 40)]
+    opening = [SessionChange(SessionOperation.OPEN, CLIENT_SESSION_MIN, 40)]
     table.change(opening)
     table.advance(100)
     table.change(opening)

@@ -25,7 +25,6 @@ from replog.node.event_log import log_failure
 from replog.node.gate import Gate
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.effects import (
-    Answer,
     DiskWork,
     Effect,
     Fail,
@@ -35,6 +34,7 @@ from replog.replica.effects import (
     Persist,
     Reply,
     ReplyGroup,
+    Resolve,
     RestoreState,
     Send,
     SetPeers,
@@ -244,7 +244,7 @@ class Owner:
             for effect in effects or ():
                 if type(effect) is Send:
                     self._transport.send(effect.messages)
-                elif type(effect) is Answer:
+                elif type(effect) is Resolve:
                     answer(effect.waiters, effect.value)
                 else:
                     self._carry_out(effect)
@@ -298,7 +298,7 @@ class Owner:
                 (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)
             elif type(effect) is ReplyGroup:
                 answer((effect.waiter,), effect.results)
-            elif type(effect) is Answer:
+            elif type(effect) is Resolve:
                 answer(effect.waiters, effect.value)
             elif type(effect) is DiskWork:
                 if not self.persister.is_inline():
@@ -368,7 +368,7 @@ class Owner:
         for effect in self.replica.close(error):
             if isinstance(effect, Fail):
                 fail(effect.waiters, effect.error)
-        if isinstance(self._effect, (Reply, ReplyGroup, Answer)):
+        if isinstance(self._effect, (Reply, ReplyGroup, Resolve)):
             unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
             unknown.__cause__ = error
             fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)

@@ -27,7 +27,7 @@ ANSWERED_AT_ONCE_MIN: Final = 512
 _PORTION_MAX: Final = 128
 
 
-class Queries:
+class EmbeddedQueries:
     """Collects the requests of `Node.query` into batches.
 
     Invariant: the open batch, if any, is in the inbox's current list of reads.
@@ -123,7 +123,7 @@ class QueryBatch:
 
     def __init__(
         self,
-        queries: Queries,
+        queries: EmbeddedQueries,
         loop: asyncio.AbstractEventLoop,
         state_machine: Queryable,
         requests: list[bytes],
@@ -155,7 +155,9 @@ class QueryBatch:
                 future.set_exception(error)
 
 
-def _resolve(queries: Queries, futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer | Steps]) -> None:
+def _resolve(
+    queries: EmbeddedQueries, futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer | Steps]
+) -> None:
     if set(map(type, answers)) == {bytes}:
         set_results(futures, answers)  # type: ignore[misc]  # none of them is an exception
         return

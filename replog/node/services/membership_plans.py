@@ -48,7 +48,7 @@ _POLL_SECONDS: Final = 0.02
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Done:
+class PlanResult:
     """A readable summary, and the index of the resulting membership."""
 
     message: str
@@ -100,7 +100,7 @@ class MembershipPlan:
                 return [f"but {node} is not participating yet: {error}" for node, error in errors.items()]
             await asyncio.sleep(_POLL_SECONDS)
 
-    async def replace(self, outgoing: NodeId, incoming: NodeId, address: str, *, force: bool = False) -> Done:
+    async def replace(self, outgoing: NodeId, incoming: NodeId, address: str, *, force: bool = False) -> PlanResult:
         """Replace `outgoing` with `incoming`, which runs at `address` without initial members.
 
         Raises `UnknownNode`, `MembershipRefused`, `Unavailable` (it has not caught up; call again)
@@ -116,7 +116,7 @@ class MembershipPlan:
             if outgoing not in membership.nodes:
                 if incoming not in membership.nodes:
                     raise UnknownNode(outgoing, membership.nodes)
-                return Done(
+                return PlanResult(
                     message=f"{incoming} has replaced {outgoing}{'' if changed else ' already'}",
                     index=status.membership_index,
                 )
@@ -138,7 +138,7 @@ class MembershipPlan:
             await self._step([*promoted, RemoveNode(node=outgoing)], force=force)
             changed = True
 
-    async def readmit(self, node_id: NodeId, address: str = "", *, force: bool = False) -> Done:
+    async def readmit(self, node_id: NodeId, address: str = "", *, force: bool = False) -> PlanResult:
         """Readmit `node_id`, whose data directory was wiped or restored.
 
         It becomes a learner, and is then promoted as usual. What it reported before this call may
@@ -178,12 +178,12 @@ class MembershipPlan:
                 error = status.peer_errors.get(node_id)
                 await self._pause(f"{node_id} has not answered since this call began{f': {error}' if error else ''}")
             elif membership.is_voter(node_id):
-                return Done(
+                return PlanResult(
                     message=f"{node_id} is a voter, with its current data directory", index=status.membership_index
                 )
             elif member.stays_learner or not self._node.config.auto_promote:
                 await self._caught_up(node_id)
-                return Done(
+                return PlanResult(
                     message=f"{node_id} is a learner, with its current data directory", index=status.membership_index
                 )
             else:

@@ -47,7 +47,7 @@ _KEEPING_BYTES: Final = 64
 _BYTES_ALONE: Final = {bytes}
 
 
-class Proposals:
+class SessionProposals:
     """The proposals of one session. `tasks` are forwarding to the leader or encoding replies."""
 
     def __init__(self, group: ServedGroup, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter) -> None:
@@ -182,7 +182,7 @@ class _Waiter:
     __slots__ = ("_is_done", "_proposals", "oversized", "request_id", "size_bytes")
 
     def __init__(
-        self, proposals: Proposals, request_id: int, size_bytes: int, oversized: dict[int, ReplogError]
+        self, proposals: SessionProposals, request_id: int, size_bytes: int, oversized: dict[int, ReplogError]
     ) -> None:
         self._proposals = proposals
         self._is_done = False

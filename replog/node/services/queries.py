@@ -31,7 +31,7 @@ _ERROR_BYTES: Final = 8 * KIB
 """An error counts as this many bytes, because it takes as long to encode."""
 
 
-class Queries:
+class SessionQueries:
     """The queries of one session."""
 
     def __init__(self, group: ServedGroup, time: TaskBudget, until_room: Callable[[], Awaitable[bool]]) -> None:

@@ -32,7 +32,7 @@ ErrorClass = type[CommandFailed] | type[QueryFailed]
 """The error class for a result that cannot be sent."""
 
 
-class Part(NamedTuple):
+class ReplyPart(NamedTuple):
     """Results for one reply. Where `errors` names a position, its value is empty."""
 
     values: Sequence[bytes]
@@ -40,7 +40,7 @@ class Part(NamedTuple):
     size_bytes: int
 
 
-def in_parts(results: Results, result_bytes_max: int, error: ErrorClass) -> list[Part]:
+def in_parts(results: Results, result_bytes_max: int, error: ErrorClass) -> list[ReplyPart]:
     """Split `results` into parts that each fit one reply.
 
     A result larger than `result_bytes_max` is replaced by an `error`.
@@ -48,11 +48,11 @@ def in_parts(results: Results, result_bytes_max: int, error: ErrorClass) -> list
     if not set(map(type, results)) - {bytes}:  # the common case
         size = sum(map(len, results)) + len(results) * _ITEM_OVERHEAD_BYTES  # type: ignore[arg-type]  # all are bytes
         if size <= REPLIES_BYTES_TARGET:
-            return [Part(results, (), size)]  # type: ignore[arg-type]  # as above
+            return [ReplyPart(results, (), size)]  # type: ignore[arg-type]  # as above
     return [*_cut(results, result_bytes_max, error)]
 
 
-def _cut(results: Results, limit_bytes: int, error: ErrorClass) -> Iterator[Part]:
+def _cut(results: Results, limit_bytes: int, error: ErrorClass) -> Iterator[ReplyPart]:
     """Split at the target size. A larger result gets a part of its own."""
     values: list[bytes] = []
     errors: list[pb.ItemError] = []
@@ -65,13 +65,13 @@ def _cut(results: Results, limit_bytes: int, error: ErrorClass) -> Iterator[Part
         if failure is not None:
             item_bytes += failure.ByteSize() + _REPLY_OVERHEAD_BYTES
         if values and size + item_bytes > REPLIES_BYTES_TARGET:
-            yield Part(values, errors, size)
+            yield ReplyPart(values, errors, size)
             values, errors, size = [], [], 0
         if failure is not None:
             errors.append(pb.ItemError(position=len(values), failure=failure))
         values.append(value)
         size += item_bytes
-    yield Part(values, errors, size)
+    yield ReplyPart(values, errors, size)
 
 
 def _item_failure(result: object, limit: int, error: ErrorClass) -> pb.Failure:
@@ -91,7 +91,7 @@ def _item_failure(result: object, limit: int, error: ErrorClass) -> pb.Failure:
     )
 
 
-def fill_results(part: Part, more: bool, index: Index, reply: pb.Reply) -> int:
+def fill_results(part: ReplyPart, more: bool, index: Index, reply: pb.Reply) -> int:
     """`more`: another reply follows. `index`: 0 unless the client asked for it."""
     results = reply.results
     results.SetInParent()

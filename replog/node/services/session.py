@@ -23,8 +23,8 @@ from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, piec
 from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedGroup
 from replog.node.services.open_requests import OpenRequests
-from replog.node.services.proposals import Proposals
-from replog.node.services.queries import GATE_SECONDS_MAX, Queries
+from replog.node.services.proposals import SessionProposals
+from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.services.reply_writer import ReplyWriter
 from replog.node.services.request_metrics import RequestCounts
@@ -109,8 +109,8 @@ class ServedStream:
             reply_bytes_max=shared.reply_bytes_max,
             node_id=shared.node_id,
         )
-        self._proposals = Proposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
-        self._queries = Queries(shared.group, shared.query_time, self._until_bytes_free)
+        self._proposals = SessionProposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
+        self._queries = SessionQueries(shared.group, shared.query_time, self._until_bytes_free)
         self._followers = Followers(
             shared.group,
             shared.follow_age_max,

@@ -24,7 +24,7 @@ _NOTHING: Final = b""
 _STOPPING: Final = b"event: stopping\ndata:\n\n"
 
 
-class Feed:
+class SampleFeed:
     """`sample` returns one event's text on one line. `rest` is called when no watcher is left."""
 
     def __init__(self, sample: Callable[[], Awaitable[str]], rest: Callable[[], None]) -> None:

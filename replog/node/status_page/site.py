@@ -9,7 +9,7 @@ from replog.net.certificates import Certificates
 from replog.net.http1 import Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
-from replog.node.status_page.feed import Feed
+from replog.node.status_page.feed import SampleFeed
 from replog.node.status_page.view import PAGE, ClusterView
 
 
@@ -26,7 +26,7 @@ class StatusPage:
         self.refused_for_room = 0
         self._read = read
         view = ClusterView(read, other_addresses, certificates)
-        self._feed = Feed(view.sample, view.rest)
+        self._feed = SampleFeed(view.sample, view.rest)
         self.pages: Mapping[str, Callable[[], Response]] = {
             "/": lambda: PAGE,
             "/events": self._events,

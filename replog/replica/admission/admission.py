@@ -35,7 +35,7 @@ from replog.replica.admission import table
 from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.readmission import Readmission
-from replog.replica.admission.table import Meeting, Refusal, Relation, Rule
+from replog.replica.admission.table import Contact, HistoryRelation, Mismatch, Rule
 from replog.replica.claims import Claim, Sample
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable
@@ -247,13 +247,13 @@ class Admission:
         if len(self._samples) > _NODES_MAX:
             del self._samples[next(iter(self._samples))]
 
-    def decide(self, peer: Claim, *, is_dialled: bool) -> Refusal | None:
+    def decide(self, peer: Claim, *, is_dialled: bool) -> Mismatch | None:
         """Why no connection with `peer` is allowed. `is_dialled`: it answers at its address."""
-        meeting = self._meet(peer, is_dialled=is_dialled)
-        rule = self._compare(meeting)
+        contact = self._meet(peer, is_dialled=is_dialled)
+        rule = self._compare(contact)
         if rule is None:
-            meeting = self._note_directory(meeting, has_accepted=is_dialled)
-            rule = table.first_match(table.OF_DIRECTORY, meeting)
+            contact = self._note_directory(contact, has_accepted=is_dialled)
+            rule = table.first_match(table.OF_DIRECTORY, contact)
         if rule is None:
             self._refused_runs.pop(peer.node, None)
             self.directories.accepted(peer)
@@ -264,9 +264,9 @@ class Admission:
             return None
         if rule.name in table.OF_ROLLBACK and peer.run.keys:
             self._refused_runs[peer.node] = peer.run.latest
-        if rule.name == "incarnation" and is_dialled and peer.version_max >= meeting.required_version:
+        if rule.name == "incarnation" and is_dialled and peer.version_max >= contact.required_version:
             self.readmission.answered(peer.node, peer.incarnation)
-        return rule.refusal(meeting)
+        return rule.refusal(contact)
 
     def overhear(self, peer: Claim, *, is_dialled: bool) -> None:
         """Learn from a node of the same cluster id, although there will be no connection."""
@@ -274,10 +274,10 @@ class Admission:
 
     def refused_by(self, peer: Claim, field: str) -> bool:
         """Learn from being refused for `field`. Returns whether this node may have been removed."""
-        meeting = self._meet(peer, is_dialled=True)
-        if self._compare(meeting) is not None:
+        contact = self._meet(peer, is_dialled=True)
+        if self._compare(contact) is not None:
             return False
-        expected = self._note_directory(meeting, has_accepted=False).expected
+        expected = self._note_directory(contact, has_accepted=False).expected
         if field in table.OF_ROLLBACK and expected == peer.incarnation:
             self._note_rollback(peer)
         # A wiped node is refused for its incarnation too, but its own membership does not have it.
@@ -309,10 +309,10 @@ class Admission:
             self._holders.add(node)
             self.is_due = True
 
-    def _meet(self, peer: Claim, *, is_dialled: bool) -> Meeting:
+    def _meet(self, peer: Claim, *, is_dialled: bool) -> Contact:
         core, node = self._core, peer.node
         acknowledged, (term, at_hello) = self._acknowledged(node), self._hellos.get(node, (0, 0))
-        return Meeting(
+        return Contact(
             own=self.claim(node),
             peer=peer,
             is_member=node in core.membership.members,
@@ -330,28 +330,28 @@ class Admission:
     def _acknowledged(self, node: NodeId) -> Index:
         return next((each.match_index for each in self._core.status().peers if each.node == node), 0)
 
-    def _compare(self, meeting: Meeting) -> Rule | None:
+    def _compare(self, contact: Contact) -> Rule | None:
         """Apply the rules of history, and learn what the claim proves."""
-        own, peer = meeting.own, meeting.peer
+        own, peer = contact.own, contact.peer
         if peer.has_data or peer.listed_by:
             self.cluster_seen(peer.node if peer.has_data else peer.listed_by)
         is_listed = peer.is_bound and peer.records not in (0, own.incarnation) and own.version_max >= VERSION_5
         if is_listed and not (own.has_data or own.listed_by):
             self._listed_by, self.is_due = peer.node, True
 
-        rule = table.first_match(table.OF_HISTORY, meeting)
+        rule = table.first_match(table.OF_HISTORY, contact)
         self._conflicts.pop(peer.node, None)
         if rule is None:
             # A leader announces by itself the commit of an entry that this log has.
             is_news = not peer.is_leader or own.timeline.find(peer.committed) is not Presence.HELD
             known = max(own.committed, (self._witness or own).committed)
-            if is_news and meeting.relation is Relation.SAME and peer.committed > known:
+            if is_news and contact.relation is HistoryRelation.SAME and peer.committed > known:
                 self._witness, self.is_due = peer, True
             return None
         if len(self._conflicts) < _NODES_MAX and (rule.name != "fenced" or peer.fence):
-            field, found, expected = rule.refusal(meeting)
+            field, found, expected = rule.refusal(contact)
             self._conflicts[peer.node] = self._now_ticks, rule.name, f"{field}: found {found!r}, expected {expected!r}"
-        if (fence := rule.fence(meeting)) is not None:
+        if (fence := rule.fence(contact)) is not None:
             self.raise_fence(fence)
         return rule
 
@@ -361,19 +361,19 @@ class Admission:
             self.fence = fence
             self.is_due = self.must_reconnect = True
 
-    def _note_directory(self, meeting: Meeting, *, has_accepted: bool) -> Meeting:
-        peer, is_same = meeting.peer, meeting.relation is Relation.SAME
+    def _note_directory(self, contact: Contact, *, has_accepted: bool) -> Contact:
+        peer, is_same = contact.peer, contact.relation is HistoryRelation.SAME
         self.readmission.heard(peer)
-        self.is_due |= peer.testimony is not None or not meeting.own.has_data
+        self.is_due |= peer.testimony is not None or not contact.own.has_data
         if is_same and peer.records == self.incarnation and peer.refused_run == self._run.latest:
             self._note_rollback(peer)
         # A node of an earlier restore of the same backup refuses this one. Until it has accepted
         # it, a leader must not record its incarnation in place of the real member's.
-        is_credible = has_accepted or is_same or meeting.expected or not meeting.own.origin
-        if is_credible and (meeting.expected is not None or peer.recorded_at.index):
+        is_credible = has_accepted or is_same or contact.expected or not contact.own.origin
+        if is_credible and (contact.expected is not None or peer.recorded_at.index):
             self.directories.presented(peer, is_same_history=is_same)
         expected = self.directories.expected(peer.node)
-        return meeting if expected == meeting.expected else replace(meeting, expected=expected)
+        return contact if expected == contact.expected else replace(contact, expected=expected)
 
     def _accept(self, peer: Claim) -> None:
         if peer.is_bound and self._has_lost_id:

@@ -44,7 +44,7 @@ from replog.errors import MembershipRefused, NotLeader, TryLater
 from replog.raft.core import RaftCore
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.directories import Directories
-from replog.replica.claims import Claim, Testimony
+from replog.replica.claims import Attestation, Claim
 from replog.storage.corruption.lost_hard_state import TERMS_SKIPPED
 from replog.storage.interface import Reclaimed, Recovered
 from replog.storage.process_runs import Run
@@ -68,7 +68,7 @@ class _Applicant:
 
 class _Witness(NamedTuple):
     claim: Claim
-    testimony: Testimony
+    testimony: Attestation
 
 
 def _succeeds(new: Claim, old: Claim) -> bool:
@@ -161,7 +161,7 @@ class Readmission:
             return False
         return True
 
-    def testify(self, node: NodeId) -> Testimony | None:
+    def testify(self, node: NodeId) -> Attestation | None:
         """What to tell `node`, in case its directory is not the recorded one."""
         core, directories = self._core, self._directories
         if not self._is_enabled or core.leaderless_ticks < self._leaderless_ticks_min or self._is_connected(node):
@@ -172,7 +172,7 @@ class Readmission:
         is_intact = directories.expected(self._node_id) == incarnation and not core.may_have_lost_entries
         run = directories.last_run(node, directories.recorded(node))
         lost = self._incomplete | {name: each.incarnation for name, each in self._applicants.items()}
-        return Testimony(
+        return Attestation(
             incarnation=self._former if self._has_lost_hard_state else incarnation,
             term=core.term,
             next_index=max(core.last_index + 1, core.lost_index),

@@ -50,7 +50,7 @@ _CHOOSE: Final = (
 )
 
 
-class Relation(Enum):
+class HistoryRelation(Enum):
     """How the histories of two nodes relate."""
 
     NONE = "one of them has none yet"
@@ -60,7 +60,7 @@ class Relation(Enum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Meeting:
+class Contact:
     """The two claims, and what this node remembers of the peer."""
 
     own: Claim
@@ -85,19 +85,19 @@ class Meeting:
     """How far it had when this node sent the hello that the claim answers."""
 
     @cached_property
-    def relation(self) -> Relation:
+    def relation(self) -> HistoryRelation:
         own, peer = self.own, self.peer
         if own.is_blank or peer.is_blank:
-            return Relation.NONE
+            return HistoryRelation.NONE
         if own.history and peer.history and own.history.id == peer.history.id:
-            return Relation.SAME
+            return HistoryRelation.SAME
         is_foreign = (
             (own.is_bound and peer.is_bound)
             or (own.epoch, own.origin) != (peer.epoch, peer.origin)
             or (own.known and peer.known and set(own.known).isdisjoint(peer.known))
             or (own.history and peer.history and (self.is_forked or _outdates(own, peer) or _outdates(peer, own)))
         )
-        return Relation.FOREIGN if is_foreign else Relation.PRESUMED
+        return HistoryRelation.FOREIGN if is_foreign else HistoryRelation.PRESUMED
 
     @cached_property
     def is_forked(self) -> bool:
@@ -152,7 +152,7 @@ def _lacks_writes(one: Claim, other: Claim) -> bool:
     return one.timeline.find(other.written) is not Presence.HELD
 
 
-class Refusal(NamedTuple):
+class Mismatch(NamedTuple):
     """The handshake's `field` is `found`, and must be `expected`."""
 
     field: str
@@ -162,15 +162,15 @@ class Refusal(NamedTuple):
 
 class Rule(NamedTuple):
     name: str
-    applies: Callable[[Meeting], object]
-    refusal: Callable[[Meeting], Refusal]
-    fence: Callable[[Meeting], Fence | None] = lambda _meeting: None
+    applies: Callable[[Contact], object]
+    refusal: Callable[[Contact], Mismatch]
+    fence: Callable[[Contact], Fence | None] = lambda _meeting: None
 
 
 # -- histories -----------------------------------------------------------------------------------
 
 
-def _is_superseded(m: Meeting) -> bool:
+def _is_superseded(m: Contact) -> bool:
     """The peer must have a member's directory, or a copy of this history at a member's address.
 
     Or its cluster continues this history, and has had a member at this node's id and address. This
@@ -183,7 +183,7 @@ def _is_superseded(m: Meeting) -> bool:
     own, peer = m.own, m.peer
     has_origin = not peer.is_bound or peer.history == peer.timeline.history  # a lagging log lacks it
     is_recovered = (
-        m.relation is Relation.FOREIGN and peer.epoch > own.epoch and has_origin and peer.origin == own.origin
+        m.relation is HistoryRelation.FOREIGN and peer.epoch > own.epoch and has_origin and peer.origin == own.origin
     )
     line = filter(None, (peer.history, *(each for _, each in peer.timeline.histories)))
     descends = own.history is not None and any(each.parent == own.history.id for each in line)
@@ -201,7 +201,7 @@ def superseded(epoch: int, by: int) -> Fence:
     return Fence(kind="superseded", reason=reason, epoch=by)
 
 
-def _is_usurper(m: Meeting) -> bool:
+def _is_usurper(m: Contact) -> bool:
     """If each knows the other by another incarnation, two clusters merely share their names.
 
     An established cluster needs more proof, or a forgotten node of its predecessor could stop it.
@@ -209,13 +209,13 @@ def _is_usurper(m: Meeting) -> bool:
     own, peer = m.own, m.peer
     is_founder = own.history is not None and own.incarnation in own.history.founders
     is_listed = peer.fence is None and peer.records not in (0, own.incarnation)
-    is_other = m.relation is Relation.FOREIGN or (m.relation is Relation.PRESUMED and peer.is_bound)
+    is_other = m.relation is HistoryRelation.FOREIGN or (m.relation is HistoryRelation.PRESUMED and peer.is_bound)
     is_young = m.age_ms < ESTABLISHED_MS and not own.may_have_lost_entries  # the log tells the age
     is_proven = is_young or m.is_member or (peer.has_leader and peer.records_address == m.address)
     return is_other and is_founder and is_listed and own.records in (0, peer.incarnation) and is_proven
 
 
-def _usurper(m: Meeting) -> Fence:
+def _usurper(m: Contact) -> Fence:
     reason = (
         f"{m.own.node} founded history {_name(m.own)} with an empty data directory, but {m.peer.node} knows it as a "
         f"member of history {_name(m.peer)}; no data was changed. To keep this history, stop its nodes and run "
@@ -224,38 +224,38 @@ def _usurper(m: Meeting) -> Fence:
     return Fence(kind="usurper", reason=reason)
 
 
-def _difference(m: Meeting) -> Refusal:
+def _difference(m: Contact) -> Mismatch:
     own, peer = m.own, m.peer
     if peer.origin != own.origin:
-        return Refusal(ORIGIN, peer.origin or NOT_RESTORED, own.origin or NOT_RESTORED)
+        return Mismatch(ORIGIN, peer.origin or NOT_RESTORED, own.origin or NOT_RESTORED)
     if peer.epoch != own.epoch:
-        return Refusal("epoch", peer.epoch, own.epoch)
-    return Refusal("history", _name(peer), _name(own))
+        return Mismatch("epoch", peer.epoch, own.epoch)
+    return Mismatch("history", _name(peer), _name(own))
 
 
 def _name(claim: Claim) -> str:
     return claim.history.id if claim.history is not None else "(without an id)"
 
 
-def _fenced(m: Meeting) -> Refusal:
+def _fenced(m: Contact) -> Mismatch:
     node, fence = (m.peer.node, m.peer.fence) if m.peer.fence else (m.own.node, m.own.fence)
     assert fence is not None
-    return Refusal("fence", f"{node} is fenced ({fence.kind})", "none")
+    return Mismatch("fence", f"{node} is fenced ({fence.kind})", "none")
 
 
-def _is_fork(m: Meeting) -> bool:
-    return m.relation is not Relation.NONE and m.is_forked
+def _is_fork(m: Contact) -> bool:
+    return m.relation is not HistoryRelation.NONE and m.is_forked
 
 
-def _must_yield(m: Meeting) -> bool:
+def _must_yield(m: Contact) -> bool:
     """Of two branches without writes of their own, the shorter one yields."""
     is_shorter = m.own.committed.index <= m.peer.committed.index
     return _is_fork(m) and (m.lacks_writes or (is_shorter and not _lacks_writes(m.peer, m.own)))
 
 
-def _branches(m: Meeting) -> Refusal:
+def _branches(m: Contact) -> Mismatch:
     theirs, ours = m.peer.committed, m.own.committed
-    return Refusal("log", f"index {theirs.index}, term {theirs.term}", f"index {ours.index}, term {ours.term}")
+    return Mismatch("log", f"index {theirs.index}, term {theirs.term}", f"index {ours.index}, term {ours.term}")
 
 
 def fork(one: str, other: str) -> Fence:
@@ -263,7 +263,7 @@ def fork(one: str, other: str) -> Fence:
     return Fence(kind="fork", reason=reason)
 
 
-def _fork(m: Meeting) -> Fence:
+def _fork(m: Contact) -> Fence:
     own, peer = m.own, m.peer
     if _lacks_writes(peer, own):
         return fork(*(f"{each.node} (committed up to index {each.committed.index})" for each in (own, peer)))
@@ -277,10 +277,10 @@ def _fork(m: Meeting) -> Fence:
 OF_HISTORY: Final = (
     Rule("superseded", _is_superseded, _difference, lambda m: superseded(m.own.epoch, m.peer.epoch)),
     Rule("usurper", _is_usurper, _difference, _usurper),
-    Rule("foreign", lambda m: m.relation is Relation.FOREIGN, _difference),
+    Rule("foreign", lambda m: m.relation is HistoryRelation.FOREIGN, _difference),
     Rule(
         "fence_spread",
-        lambda m: m.relation is Relation.SAME and m.peer.fence and m.peer.fence.spreads,
+        lambda m: m.relation is HistoryRelation.SAME and m.peer.fence and m.peer.fence.spreads,
         _fenced,
         lambda m: m.peer.fence,
     ),
@@ -294,13 +294,13 @@ OF_HISTORY: Final = (
 # -- directories ---------------------------------------------------------------------------------
 
 
-def _version(m: Meeting) -> Refusal:
+def _version(m: Contact) -> Mismatch:
     # The remedy is in the value, because an older release prints nothing else.
     remedy = "upgrade replog on the node that lacks it, or raise its cluster_version_max"
-    return Refusal("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
+    return Mismatch("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
 
 
-def _lacks_run(m: Meeting) -> bool:
+def _lacks_run(m: Contact) -> bool:
     """A node follows a rolled-back leader if a refusal would last forever, and protect no write.
 
     That is so for the learner of a sole voter, which no leader can readmit, and for a wiped node,
@@ -309,18 +309,18 @@ def _lacks_run(m: Meeting) -> bool:
     own, peer = m.own, m.peer
     if m.last_run is None or peer.run.follows(m.last_run):
         return False
-    is_learner = m.is_sole_voter and m.relation is Relation.SAME and not _lacks_writes(peer, own)
+    is_learner = m.is_sole_voter and m.relation is HistoryRelation.SAME and not _lacks_writes(peer, own)
     is_wiped = not own.has_data and peer.records not in (0, own.incarnation)
     return not (peer.is_leader and (is_learner or is_wiped))
 
 
-def _runs(m: Meeting) -> Refusal:
+def _runs(m: Contact) -> Mismatch:
     assert m.last_run is not None
     found, last = (f"{run.number}-{run.keys[0]:08x}" if run.keys else run.number for run in (m.peer.run, m.last_run))
-    return Refusal("run", found, f"{last} or one that follows it")
+    return Mismatch("run", found, f"{last} or one that follows it")
 
 
-def _has_forgotten(m: Meeting) -> bool:
+def _has_forgotten(m: Contact) -> bool:
     """A follower in a higher term is exempt, since it may have truncated them legitimately."""
     own, peer = m.own, m.peer
     has_restarted = m.last_run is None or peer.run.number != m.last_run.number
@@ -330,23 +330,23 @@ def _has_forgotten(m: Meeting) -> bool:
     return has_restarted and m.acknowledged > 0 and (peer.term, peer.promised_index) < (own.term, m.acknowledged)
 
 
-def _differs_upto(m: Meeting, index: Index) -> bool:
+def _differs_upto(m: Contact, index: Index) -> bool:
     """A rollback can bring back a tail that was overwritten. A heartbeat would commit it."""
     theirs = m.peer.timeline
     return theirs.find(m.own.timeline.stamp(min(index, theirs.last_index))) is Presence.REPLACED
 
 
-def _acknowledgements(m: Meeting) -> Refusal:
+def _acknowledgements(m: Contact) -> Mismatch:
     found = f"index {m.peer.promised_index}, term {m.peer.term}"
-    return Refusal("acknowledged", found, f"index {m.acknowledged}, term {m.own.term}")
+    return Mismatch("acknowledged", found, f"index {m.acknowledged}, term {m.own.term}")
 
 
 OF_DIRECTORY: Final = (
-    Rule("stranger", lambda m: m.expected is None, lambda m: Refusal("source", m.peer.node, A_MEMBER)),
+    Rule("stranger", lambda m: m.expected is None, lambda m: Mismatch("source", m.peer.node, A_MEMBER)),
     Rule(
         "incarnation",
         lambda m: m.expected not in (0, m.peer.incarnation),
-        lambda m: Refusal("incarnation", m.peer.incarnation, m.expected),
+        lambda m: Mismatch("incarnation", m.peer.incarnation, m.expected),
     ),
     Rule("version", lambda m: m.peer.version_max < m.required_version, _version),
     Rule("run", _lacks_run, _runs),
@@ -357,6 +357,6 @@ OF_ROLLBACK: Final = ("run", "acknowledged")
 """The rules, and the fields of their refusals, that show a directory to have gone back in time."""
 
 
-def first_match(rules: Sequence[Rule], meeting: Meeting) -> Rule | None:
+def first_match(rules: Sequence[Rule], contact: Contact) -> Rule | None:
     """The rule that refuses the peer; None if it is accepted."""
-    return next((rule for rule in rules if rule.applies(meeting)), None)
+    return next((rule for rule in rules if rule.applies(contact)), None)

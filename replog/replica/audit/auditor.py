@@ -21,15 +21,15 @@ from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure,
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.apply import Applier, Audit
-from replog.replica.audit.comparison import Comparison, Disputes, Verdict
+from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester, boundary
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace
-from replog.replica.audit.trust import Trust
+from replog.replica.audit.trust import StateTrust
 from replog.replica.clock import idle_ticks
 from replog.replica.effects import Effect, Observe, Send, StateDiverged
-from replog.replica.messages import AuditReport, Point, Report, SnapshotChunk
+from replog.replica.messages import AuditReport, Point, SnapshotChunk, StateReport
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import Digest
 from replog.storage.interface import Recovered
@@ -105,7 +105,9 @@ class Auditor(Audit):
             repair.cancel()  # without reports it could wait forever, for peers that are outvoted too
         self._replay = Replay(application, self._recall(), applier.applied_index)
         stored_index = max(applier.applied_index, self._replay.last_index)
-        self.trust = Trust(node_id, cluster, core, repair, self._file, stored_index, may_change=application.may_change)
+        self.trust = StateTrust(
+            node_id, cluster, core, repair, self._file, stored_index, may_change=application.may_change
+        )
         self.trust.on_refuted = self._on_refuted
         self._plan()
 
@@ -383,7 +385,7 @@ class Auditor(Audit):
         comparison.add(node, point)
         if self._repair.wrong_since is not None:
             return
-        verdicts: list[Verdict] = []
+        verdicts: list[PartVerdict] = []
         # To end a doubt, the earlier points at this index must agree too.
         checked = comparison.at(point.index).values() if trust.doubt or trust.late_from else (point,)
         if not all(comparison.agree(point.index, each.parts) for each in checked):
@@ -395,7 +397,7 @@ class Auditor(Audit):
         if trust.late_from or trust.doubt:
             trust.compared(comparison.at(point.index), verdicts)
 
-    def _decide(self, verdicts: list[Verdict]) -> list[Verdict]:
+    def _decide(self, verdicts: list[PartVerdict]) -> list[PartVerdict]:
         """Act on the parts that differ at one index. Returns those that no majority has decided."""
         voters, trust = self._core.membership.all_voters, self.trust
         majority = self._comparison.majority(verdicts, voters)
@@ -424,7 +426,7 @@ class Auditor(Audit):
             trust.outvoted(index, tuple(node for node in majority.right if node in voters))
         return []
 
-    def _report(self, verdict: Verdict) -> None:
+    def _report(self, verdict: PartVerdict) -> None:
         self._repair.divergences += 1
         event = StateDiverged(index=verdict.index, right=verdict.right, wrong=verdict.wrong, part=verdict.part)
         self._events.append(event)
@@ -471,7 +473,7 @@ class Auditor(Audit):
         members = self._core.membership.nodes
         self._comparison.keep_only(members)
         report = partial(
-            Report,
+            StateReport,
             verified_index=applied_index if has_state and not is_waiting else 0,
             late_from=self.trust.reported_late_from,
             needs_digest=self._needs_digest,

@@ -41,7 +41,7 @@ _PARTS_MAX: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class PartVerdict:
     """On one part. `wrong` is empty if all agree, and `right` if the part is disputed."""
 
     index: Index
@@ -98,7 +98,7 @@ class Comparison:
     def at(self, index: Index) -> dict[NodeId, Point]:
         return {node: kept[index] for node, kept in sorted(self._known.items()) if index in kept}
 
-    def verdicts(self, index: Index, parts: Iterable[str], voters: Collection[NodeId]) -> Iterator[Verdict]:
+    def verdicts(self, index: Index, parts: Iterable[str], voters: Collection[NodeId]) -> Iterator[PartVerdict]:
         points = self.at(index)
         for part in parts:
             values = {node: point.parts[part] for node, point in points.items() if part in point.parts}
@@ -109,7 +109,7 @@ class Comparison:
             counted = [value for node, value in values.items() if node in voters and not points[node].doubt]
             majority = {value for value in counted if counted.count(value) > len(voters) // 2}
             chosen = earliest if len(earliest) == 1 else majority
-            yield Verdict(
+            yield PartVerdict(
                 index=index,
                 part=part,
                 right=tuple(node for node, value in values.items() if value in chosen),
@@ -117,11 +117,11 @@ class Comparison:
                 has_majority=bool(chosen & majority),
             )
 
-    def differences(self, index: Index, voters: Collection[NodeId]) -> list[Verdict]:
+    def differences(self, index: Index, voters: Collection[NodeId]) -> list[PartVerdict]:
         parts = {part: 0 for each in self.at(index).values() for part in each.parts}
         return [each for each in self.verdicts(index, parts, voters) if each.wrong]
 
-    def majority(self, differences: Sequence[Verdict], voters: Collection[NodeId]) -> Verdict | None:
+    def majority(self, differences: Sequence[PartVerdict], voters: Collection[NodeId]) -> PartVerdict | None:
         """The verdict on all parts that differ at one index, if it justifies a repair.
 
         One majority must be right in all of them, or no node might be left to repair the others.
@@ -135,7 +135,7 @@ class Comparison:
         votes = [points[node] for node in right if node in voters and not points[node].doubt]
         upto = max(_first_hand_upto(points[node]) for node in wrong)
         if len(votes) > len(voters) // 2 and any(may_replace(each.late_from, upto) for each in votes):
-            return Verdict(index=index, part=part, right=right, wrong=wrong, has_majority=True)
+            return PartVerdict(index=index, part=part, right=right, wrong=wrong, has_majority=True)
         return None
 
     def agree(self, index: Index, parts: Mapping[str, int]) -> bool:
@@ -145,7 +145,7 @@ class Comparison:
 
 
 class _Dispute(NamedTuple):
-    verdict: Verdict
+    verdict: PartVerdict
     since_index: Index
     due_tick: int
     seen_tick: int
@@ -163,7 +163,7 @@ class Disputes:
     def __bool__(self) -> bool:
         return bool(self._open) or self.since is not None
 
-    def note(self, verdict: Verdict, now_ticks: int, *, is_complete: bool) -> None:
+    def note(self, verdict: PartVerdict, now_ticks: int, *, is_complete: bool) -> None:
         """Without a majority, the part is disputed. `is_complete`: all voters have reported it."""
         name = verdict.part.partition(" after ")[0]  # each window of results continues the last
         known = self._open.get(name)
@@ -177,7 +177,7 @@ class Disputes:
             since = known.since_index if known is not None else verdict.index
             self._open[name] = _Dispute(verdict, since, min(due, known.due_tick if known else due), now_ticks)
 
-    def tick(self, now_ticks: int) -> Verdict | None:
+    def tick(self, now_ticks: int) -> PartVerdict | None:
         """A verdict to report, if the cluster has just become disputed."""
         expired = now_ticks - _EXPIRY_MS // self._tick_ms
         self._open = {name: each for name, each in self._open.items() if each.seen_tick > expired}

@@ -51,7 +51,7 @@ class Fact(Flag):
     """It has started with a stored state or a record, and still has it."""
 
 
-class Action(Enum):
+class TrustAction(Enum):
     WAIT = auto()
     TRUST = auto()
     RELEASE = auto()
@@ -61,20 +61,20 @@ class Action(Enum):
 
 TABLE: Final = (
     # Either its code has changed or that voter is corrupt, so neither is overwritten.
-    (Fact.CONTRADICTED | Fact.FINAL | Fact.OWN_STATE, Action.STOP),
-    (Fact.CONTRADICTED | Fact.FINAL, Action.COPY),
-    (Fact.CONTRADICTED, Action.WAIT),
-    (Fact.AGREED, Action.TRUST),
-    (Fact.COMPARED, Action.RELEASE),
-    (Fact.FINAL | Fact.LOST, Action.STOP),
-    (Fact.FINAL | Fact.SILENT, Action.RELEASE),
-    (Fact.FINAL, Action.TRUST),
-    (Fact(0), Action.WAIT),
+    (Fact.CONTRADICTED | Fact.FINAL | Fact.OWN_STATE, TrustAction.STOP),
+    (Fact.CONTRADICTED | Fact.FINAL, TrustAction.COPY),
+    (Fact.CONTRADICTED, TrustAction.WAIT),
+    (Fact.AGREED, TrustAction.TRUST),
+    (Fact.COMPARED, TrustAction.RELEASE),
+    (Fact.FINAL | Fact.LOST, TrustAction.STOP),
+    (Fact.FINAL | Fact.SILENT, TrustAction.RELEASE),
+    (Fact.FINAL, TrustAction.TRUST),
+    (Fact(0), TrustAction.WAIT),
 )
 """The first row whose facts all hold applies."""
 
 
-def decide(facts: Fact) -> Action:
+def decide(facts: Fact) -> TrustAction:
     return next(action for needed, action in TABLE if needed in facts)
 
 

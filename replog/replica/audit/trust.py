@@ -25,11 +25,11 @@ from typing import Final
 from replog.config import ClusterConfig
 from replog.errors import ApplicationOutdated
 from replog.raft.core import RaftCore
-from replog.replica.audit.comparison import Verdict
+from replog.replica.audit.comparison import PartVerdict
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import refusal
-from replog.replica.audit.rules import Action, Fact, Phase, decide, may_replace
-from replog.replica.messages import Doubt, Point, Report
+from replog.replica.audit.rules import Fact, Phase, TrustAction, decide, may_replace
+from replog.replica.messages import Doubt, Point, StateReport
 from replog.storage.outcomes import OutcomesFile
 from replog.types import Index, NodeId
 
@@ -48,7 +48,7 @@ class _Sweep:
         all_parts: Callable[[], Iterable[str]] | None,
         points: Mapping[NodeId, Point],
         agreeing: Collection[NodeId] | None,
-        verdicts: Sequence[Verdict],
+        verdicts: Sequence[PartVerdict],
     ) -> bool:
         """`agreeing` is None if too few nodes agree. Any difference restarts the sweep."""
         if verdicts:
@@ -62,7 +62,7 @@ class _Sweep:
         return self.pending.isdisjoint(all_parts())  # the others no longer exist
 
 
-class Trust:
+class StateTrust:
     def __init__(
         self,
         node_id: NodeId,
@@ -107,8 +107,8 @@ class Trust:
         self.all_parts: Callable[[], Iterable[str]] | None = None
         """As in this node's last `Digest`."""
         self._doubt_sweep, self._late_sweep = _Sweep(node_id), _Sweep(node_id)
-        self._reports: dict[NodeId, tuple[Report, int]] = {}
-        self._against: Verdict | None = None
+        self._reports: dict[NodeId, tuple[StateReport, int]] = {}
+        self._against: PartVerdict | None = None
         """The evidence for `Fact.CONTRADICTED`."""
         self._deadline = 0
         if self.late_from > stored_index:
@@ -130,7 +130,7 @@ class Trust:
         """Whether a majority of the voters is connected besides this node, not counting copies."""
         voters, reports = self._core.membership.all_voters, self.reports()
         connected = [node for node in voters - {self._node_id} if self.takes_part(node) is not None]
-        return sum(not reports.get(node, Report()).doubt for node in connected) > len(voters) // 2
+        return sum(not reports.get(node, StateReport()).doubt for node in connected) > len(voters) // 2
 
     def _enter(self, phase: Phase, late_from: Index) -> None:
         before = self.reported_late_from
@@ -150,13 +150,13 @@ class Trust:
 
     # -- events -----------------------------------------------------------------------------------
 
-    def receive(self, node: NodeId, report: Report) -> None:
+    def receive(self, node: NodeId, report: StateReport) -> None:
         replayed = self._reports[node][0].replaying_index if node in self._reports else 0
         if self.may_change and report.replaying_index > replayed and self._core.membership.is_voter(node):
             self._wait()
         self._reports[node] = report, self.now_ticks
 
-    def reports(self) -> dict[NodeId, Report]:
+    def reports(self) -> dict[NodeId, StateReport]:
         """The last one of each member, if it is recent."""
         members, since = self._core.membership.members, self.now_ticks - self._patience_ticks
         self._reports = {node: each for node, each in self._reports.items() if node in members and each[1] >= since}
@@ -203,7 +203,7 @@ class Trust:
         self._enter(Phase.RELEASED, self._snapshot_late_from if self._snapshot_late_from <= index else 0)
         self.before_copy(self.late_from)
 
-    def compared(self, points: Mapping[NodeId, Point], verdicts: Sequence[Verdict]) -> None:
+    def compared(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> None:
         """Act on the points at one index, and its undecided parts. Raises `ReplayDiverged`."""
         own = points.get(self._node_id)
         if own is None or self._repair.wrong_since:
@@ -232,18 +232,18 @@ class Trust:
             **found,
         }
         match decide(Fact(sum(fact.value for fact, holds in facts.items() if holds))):
-            case Action.TRUST:
+            case TrustAction.TRUST:
                 self._enter(Phase.TRUSTED, 0)
-            case Action.RELEASE:
+            case TrustAction.RELEASE:
                 self._enter(Phase.RELEASED, self.late_from)
-            case Action.COPY:
+            case TrustAction.COPY:
                 self.refute(*self._refusal())
-            case Action.STOP:
+            case TrustAction.STOP:
                 raise self._refusal()[0]
-            case Action.WAIT:
+            case TrustAction.WAIT:
                 pass
 
-    def _confirm(self, points: Mapping[NodeId, Point], verdicts: Sequence[Verdict]) -> None:
+    def _confirm(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> None:
         """End the doubt if `points` allow it."""
         wrong, voters = {node for each in verdicts for node in each.wrong}, self._core.membership.all_voters
         agreeing = {node for node, each in points.items() if each.is_digest} - wrong
@@ -257,7 +257,7 @@ class Trust:
             if has_majority:
                 self.on_confirmed()
 
-    def _weigh(self, points: Mapping[NodeId, Point], verdicts: Sequence[Verdict]) -> dict[Fact, bool]:
+    def _weigh(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> dict[Fact, bool]:
         own, reports = points[self._node_id], self.reports()
         awaited = self._awaited(reports)
         against = next((each for each in verdicts if each.right and self._node_id in each.wrong), None)
@@ -291,7 +291,7 @@ class Trust:
         reason = f"only {node} has a record of it, and {node} cannot reproduce its own state"
         return refusal(self.late_from, index, reason, is_certain=False), index
 
-    def _choose_donors(self, index: Index, reports: Mapping[NodeId, Report]) -> None:
+    def _choose_donors(self, index: Index, reports: Mapping[NodeId, StateReport]) -> None:
         outvoted = {node for node, each in reports.items() if each.doubt is Doubt.OUTVOTED}
         if self.error is not None:
             verified = (node for node, each in reports.items() if each.verified_index >= index and node not in outvoted)
@@ -305,19 +305,19 @@ class Trust:
             if outvoted >= voters:  # each at another index, so none is known to be better
                 self._repair.cancel()
                 return
-            healthy = sorted(node for node in voters - outvoted if not reports.get(node, Report()).wanted_index)
+            healthy = sorted(node for node in voters - outvoted if not reports.get(node, StateReport()).wanted_index)
             donors = tuple(node for node in self._repair.donors if node in healthy) or tuple(healthy)
         self._repair.diverged(index, donors)
 
-    def _lost(self, reports: Mapping[NodeId, Report]) -> dict[NodeId, Index]:
+    def _lost(self, reports: Mapping[NodeId, StateReport]) -> dict[NodeId, Index]:
         """The peers that have applied late commands of this node first, and cannot repeat that."""
         found = {node: each.refuted_index for node, each in reports.items() if each.refuted_index >= self.late_from}
         return found if self.may_change else {}
 
-    def _awaited(self, reports: Mapping[NodeId, Report]) -> set[NodeId]:
+    def _awaited(self, reports: Mapping[NodeId, StateReport]) -> set[NodeId]:
         return {node for node in self._core.membership.all_voters if self._is_awaited(node, reports.get(node))}
 
-    def _is_awaited(self, node: NodeId, report: Report | None) -> bool:
+    def _is_awaited(self, node: NodeId, report: StateReport | None) -> bool:
         if node == self._node_id:
             return False
         if report is not None:

@@ -8,7 +8,7 @@ from typing import Final
 
 from replog.raft.core import RaftCore
 from replog.replica.log.entries import Entries, EntriesUnreadable, split
-from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.salvage import Salvage
 from replog.types import EntryFrames, EntryId, Index
 
@@ -42,8 +42,8 @@ class Donor:
                 return frames, proof
         return None, proof
 
-    def _sources(self, first: Index) -> Iterator[tuple[Lineage, _Read]]:
-        yield Lineage(self._core.run_ends(first - 1)), self.read_log
+    def _sources(self, first: Index) -> Iterator[tuple[LogLineage, _Read]]:
+        yield LogLineage(self._core.run_ends(first - 1)), self.read_log
         for salvage in reversed(self._salvages):
             yield salvage.lineage, salvage.read
 

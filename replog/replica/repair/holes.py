@@ -28,7 +28,7 @@ from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.snapshots.policy import Snapshots
-from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.repairer import Hole, Repairer
 from replog.storage.interface import Storage, Write
 from replog.storage.repairs import DropThrough, Patch, RepairKind, name_entries
@@ -89,7 +89,7 @@ class Holes:
             self._open = (hole.first, self._new_inquiry())
             self._report(RepairKind.LOG_CORRUPT, f"{hole.window.path}: corruption in {named}. Check the disk.")
             yield Persist(Write(record_durable_index=True))  # a restart must not take it for a torn write
-        inquiry, lineage = self._open[1], Lineage(self._core.run_ends(hole.first))
+        inquiry, lineage = self._open[1], LogLineage(self._core.run_ends(hole.first))
         offers = [("this node", self._donor.find(hole.first, hole.last, lineage.entries())[0])]
         offers += [(reply.source, inquiry.accept(reply, hole.first, lineage)) for reply in replies]
         for source, frames in offers:

@@ -9,7 +9,7 @@ from replog.errors import MalformedMessage
 from replog.raft.core import RaftCore
 from replog.replica.effects import Send
 from replog.replica.messages import RepairReply, RepairRequest
-from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.lineage import LogLineage
 from replog.storage.interface import FrameCodec
 from replog.types import EntryFrames, Index, NodeId
 
@@ -45,7 +45,7 @@ class Inquiry:
     def peers(self) -> list[NodeId]:
         return sorted({*self._core.peers, *self.callers})
 
-    def ask(self, first: Index, last: Index, lineage: Lineage, now_ticks: int) -> Iterator[Send]:
+    def ask(self, first: Index, last: Index, lineage: LogLineage, now_ticks: int) -> Iterator[Send]:
         """Ask the next peer for the entries `first` to `last` of `lineage`, if that is due."""
         peers = self.peers
         if now_ticks < self._next_tick or not peers:
@@ -65,7 +65,7 @@ class Inquiry:
         )
         yield Send([request])
 
-    def accept(self, reply: RepairReply, first: Index, lineage: Lineage) -> EntryFrames | None:
+    def accept(self, reply: RepairReply, first: Index, lineage: LogLineage) -> EntryFrames | None:
         """The entries from `first` on that `reply` proves to be of `lineage`, which learns from it.
 
         A reply without any is recorded in `refusals`.

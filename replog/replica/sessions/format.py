@@ -23,7 +23,7 @@ from replog.replica.sessions.session import Result, Session, size_of
 from replog.types import CommandError, Term, Time
 
 
-class Operation(IntEnum):
+class SessionOperation(IntEnum):
     """An operation on one session in a SYSTEM entry."""
 
     OPEN = SystemEntry.OPEN_SESSION.value
@@ -32,10 +32,10 @@ class Operation(IntEnum):
     """The client has received all results up to sequence number `value`."""
 
 
-class Change(NamedTuple):
+class SessionChange(NamedTuple):
     """One operation of an entry. An entry without any only advances the cluster time."""
 
-    operation: Operation
+    operation: SessionOperation
     session: int
     value: int = 0
 
@@ -45,15 +45,18 @@ VERSIONS: Final = bytes((SystemEntry.COMMANDS,))
 _CHANGE: Final = struct.Struct("<BQQ")
 
 
-def encode_changes(changes: Iterable[Change]) -> bytes:
+def encode_changes(changes: Iterable[SessionChange]) -> bytes:
     """The payload of an entry of the kind SYSTEM."""
     return b"".join([_CHANGE.pack(*change) for change in changes])
 
 
-def decode_changes(payload: bytes) -> list[Change]:
+def decode_changes(payload: bytes) -> list[SessionChange]:
     """Raises `MalformedMessage`."""
     try:
-        return [Change(Operation(kind), session, value) for kind, session, value in _CHANGE.iter_unpack(payload)]
+        return [
+            SessionChange(SessionOperation(kind), session, value)
+            for kind, session, value in _CHANGE.iter_unpack(payload)
+        ]
     except (struct.error, ValueError) as error:
         raise MalformedMessage(f"session entry of {len(payload)} bytes: {error}") from None
 

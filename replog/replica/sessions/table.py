@@ -28,7 +28,7 @@ from operator import itemgetter
 from typing import BinaryIO, Final, NamedTuple
 
 from replog.errors import Busy, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
-from replog.replica.sessions.format import Change, Operation, Table, read_table
+from replog.replica.sessions.format import SessionChange, SessionOperation, Table, read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.session import Result, Session, size_of
 from replog.replica.sessions.tally import Tally
@@ -267,10 +267,10 @@ class Sessions:
                 changed.results = []
                 self._count(changed, -held.result_count, -held.result_bytes)
 
-    def change(self, changes: Iterable[Change]) -> None:
+    def change(self, changes: Iterable[SessionChange]) -> None:
         """Apply the session operations of a SYSTEM entry."""
         for operation, session, value in changes:
-            if operation is Operation.OPEN:
+            if operation is SessionOperation.OPEN:
                 if session not in self._sessions:
                     self._open(session, value)
             elif session in self._sessions:

@@ -14,7 +14,7 @@ from replog.raft.messages import InstallSnapshot
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine
-from replog.replica.effects import Answer, Effect, Fail, Flush, Send, TakeSnapshot, Waiter, on_disk
+from replog.replica.effects import Effect, Fail, Flush, Resolve, Send, TakeSnapshot, Waiter, on_disk
 from replog.replica.log.entries import Entries
 from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
@@ -390,7 +390,7 @@ class Snapshots:
             yield Fail(waiters, error)
             return
         if waiters:
-            yield Answer(waiters, [self.meta])
+            yield Resolve(waiters, [self.meta])
 
     # -- sending ----------------------------------------------------------------------------------
 

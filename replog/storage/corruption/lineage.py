@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from replog.types import EntryFrames, EntryId, Index, Term
 
 
-class Lineage:
+class LogLineage:
     """The last known entry of each term in one log."""
 
     __slots__ = ("_last",)

@@ -42,7 +42,7 @@ CREATE: Final = "create"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
+class OfflineStep:
     """One change of one file."""
 
     action: str
@@ -63,7 +63,7 @@ class RepairPlan:
     """All that a repair would do, or has done."""
 
     directory: str
-    steps: tuple[Step, ...]
+    steps: tuple[OfflineStep, ...]
     first_sequence: int
     next_sequence: int
     """The log ends before it once it is repaired."""
@@ -112,7 +112,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
         kept_as = free_broken_name(fs, directory, first)
         cut_bytes = scan.size_bytes - end.offset
         steps.append(
-            Step(
+            OfflineStep(
                 action=CUT,
                 segment=segment_name(first),
                 offset=end.offset,
@@ -131,7 +131,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
         reached = firsts[0]
         reason = "no segment is left, and the log continues at this sequence number"
         steps.append(
-            Step(
+            OfflineStep(
                 action=CREATE, segment=segment_name(reached), offset=0, bytes=0, entries=0, kept_as=None, reason=reason
             )
         )
@@ -230,7 +230,7 @@ def settings_of(inspection: Inspection, options: WalOptions) -> WalOptions:
     )
 
 
-def _set_aside(fs: FileSystem, inspection: Inspection, firsts: list[int], start: int, reason: str) -> list[Step]:
+def _set_aside(fs: FileSystem, inspection: Inspection, firsts: list[int], start: int, reason: str) -> list[OfflineStep]:
     steps = []
     for at in range(start, len(firsts)):
         name = segment_name(firsts[at])
@@ -239,7 +239,7 @@ def _set_aside(fs: FileSystem, inspection: Inspection, firsts: list[int], start:
         why = reason if at == start else f"it is behind {segment_name(firsts[start])}"
         kept_as = free_broken_name(fs, inspection.directory, firsts[at])
         steps.append(
-            Step(
+            OfflineStep(
                 action=SET_ASIDE,
                 segment=name,
                 offset=0,

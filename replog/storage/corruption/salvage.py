@@ -35,7 +35,7 @@ from typing import Final, NamedTuple
 from replog.errors import MalformedMessage
 from replog.filesystem import FileSystem, disk_space, join, write_all
 from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, read_range, read_written, scan_file
-from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.lineage import LogLineage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryFrames, EntryId, Index
 from replog.wal.format.header import HEADER_BYTES, Header
@@ -94,7 +94,7 @@ class Salvage:
         self.number = number
         self.plan = plan
         self.is_closed = is_closed
-        self.lineage = Lineage([plan.base, plan.applied])
+        self.lineage = LogLineage([plan.base, plan.applied])
         self._fs = fs
         self._directory = directory
         self._codec = codec

@@ -38,7 +38,7 @@ from replog.storage.corruption.blocks import (
     scan_file,
 )
 from replog.storage.corruption.evidence import EXCERPT_BYTES_MAX, Evidence
-from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.files import is_medium_error
@@ -85,10 +85,10 @@ class Survey:
             if (first := parse_segment_name(name)) is not None
         ]
         self._blocks = [block for file in self._files for block in file.blocks]
-        self._known = Lineage(end for block in self._blocks for end in block.ends)
+        self._known = LogLineage(end for block in self._blocks for end in block.ends)
         self._origin = EntryId(snapshot.term, snapshot.index) if snapshot is not None else EntryId(0, 0)
         # A mark from before a quorum recovery may be of entries that were then given up.
-        is_current = mark is not None and Lineage([self._origin, *self._known.entries()]).allows(mark.entry)
+        is_current = mark is not None and LogLineage([self._origin, *self._known.entries()]).allows(mark.entry)
         self._mark = mark if is_current else None
         self._has_shrunk = has_shrunk and not (self._mark is not None and self._mark.is_final)
         self.plan = self._split(*self._ends())

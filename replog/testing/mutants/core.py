@@ -256,7 +256,7 @@ CORE: tuple[Mutant, ...] = (
         edits=(
             Edit(
                 "replog.raft.log",
-                "Log.is_up_to_date",
+                "RaftLog.is_up_to_date",
                 "return last_term > self.last_term or (last_term == self.last_term and last_index >= self.last_index)",
                 "return True",
             ),
@@ -269,7 +269,7 @@ CORE: tuple[Mutant, ...] = (
         edits=(
             Edit(
                 "replog.raft.log",
-                "Log.is_up_to_date",
+                "RaftLog.is_up_to_date",
                 "return last_term > self.last_term or (last_term == self.last_term and last_index >= self.last_index)",
                 "return last_index >= self.last_index",
             ),

@@ -7,7 +7,7 @@ from typing import Final
 
 from replog.node.driver.owner import Owner
 from replog.replica.replica import Replica
-from replog.replica.sessions.format import Change, Operation
+from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Edit, Mutant
@@ -121,7 +121,7 @@ _TABLE, _CLOCK = "replog.replica.sessions.table", "replog.replica.clock"
 def one_batch_has_a_command_twice() -> None:
     """A client has sent its command 1 again, and a node finds both in one piece of its log."""
     sessions = Sessions()
-    sessions.change([Change(Operation.OPEN, CLIENT_SESSION_MIN)])
+    sessions.change([SessionChange(SessionOperation.OPEN, CLIENT_SESSION_MIN)])
     both = (Origin(1, 0, CLIENT_SESSION_MIN, 0), Origin(2, 0, CLIENT_SESSION_MIN, 1))
     new_upto = sessions.new_upto(both, 1, 2)
     assert new_upto == 1, f"S13: the entries 1 to {new_upto} count as new, and both are command 1"

@@ -13,7 +13,7 @@ from prometheus_client.registry import Collector
 
 from replog.errors import PortTaken
 from replog.net import http1, listener
-from replog.node.pages import Pages
+from replog.node.pages import MonitoringPages
 from tests.integration.door import Door
 
 
@@ -35,7 +35,7 @@ class Site:
         self.not_alive = ""
         self.not_ready = ""
         self.registry = CollectorRegistry()
-        pages = Pages(self.registry, alive=lambda: self.not_alive, ready=lambda: self.not_ready)
+        pages = MonitoringPages(self.registry, alive=lambda: self.not_alive, ready=lambda: self.not_ready)
         self.door = Door(handle=pages.answer)
         self.port = 0
 

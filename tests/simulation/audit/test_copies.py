@@ -347,15 +347,15 @@ _TRUST = "replog.replica.audit.trust"
 @pytest.mark.parametrize(
     ("scenario", "edit"),
     [
-        (a_node_joins_after_an_upgrade, Edit(_TRUST, "Trust._act", "self._has_own_state", "True")),
+        (a_node_joins_after_an_upgrade, Edit(_TRUST, "StateTrust._act", "self._has_own_state", "True")),
         (
             a_third_node_copies_one_side_of_a_dispute,
-            Edit(_TRUST, "Trust.before_copy", "late_from, True", "late_from, False"),
+            Edit(_TRUST, "StateTrust.before_copy", "late_from, True", "late_from, False"),
         ),
-        (late_nodes_lose_power, Edit(_TRUST, "Trust._enter", "syncs=bool(late_from)", "syncs=False")),
+        (late_nodes_lose_power, Edit(_TRUST, "StateTrust._enter", "syncs=bool(late_from)", "syncs=False")),
         (
             the_peers_of_an_outvoted_node_get_new_code,
-            Edit(_TRUST, "Trust._choose_donors", "each.doubt is Doubt.OUTVOTED", "each.wanted_index"),
+            Edit(_TRUST, "StateTrust._choose_donors", "each.doubt is Doubt.OUTVOTED", "each.wanted_index"),
         ),
     ],
 )

@@ -330,7 +330,7 @@ _AUDIT = "replog.replica.audit"
         ),
         (
             only_the_leader_has_applied_it,
-            Edit(f"{_AUDIT}.trust", "Trust._lost", "each.refuted_index >= self.late_from", "False"),
+            Edit(f"{_AUDIT}.trust", "StateTrust._lost", "each.refuted_index >= self.late_from", "False"),
         ),
         (
             lambda: only_the_leader_has_applied_it(is_clean=True),
@@ -343,7 +343,7 @@ _AUDIT = "replog.replica.audit"
         ),
         (
             the_leader_returns_after_the_others_have_continued,
-            Edit(f"{_AUDIT}.trust", "Trust._store", "self._file is not None", "False"),
+            Edit(f"{_AUDIT}.trust", "StateTrust._store", "self._file is not None", "False"),
         ),
         (
             never_serves_the_new_meaning,

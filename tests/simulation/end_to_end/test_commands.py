@@ -10,7 +10,7 @@ import pytest
 from replog.client.call import Call
 from replog.client.sessions import NumberedBatch
 from replog.net.frames import FramedConnection
-from replog.node.driver.read_batches import Queries, QueryBatch
+from replog.node.driver.read_batches import EmbeddedQueries, QueryBatch
 from replog.replica.sessions.ranges import Ranges
 from tests.simulation.end_to_end.commands import run_commands
 from tests.simulation.end_to_end.ledger import Broken
@@ -48,7 +48,7 @@ def run_seeds(first_seed: int, count: int) -> None:
         run_commands(seed)
 
 
-def answer_at_once(self: Queries, request: bytes) -> asyncio.Future[bytes]:
+def answer_at_once(self: EmbeddedQueries, request: bytes) -> asyncio.Future[bytes]:
     batch = QueryBatch(self, asyncio.get_running_loop(), self._state_machine, [request], [self._create_future()])
     batch.set_result(0)
     return batch._futures[0]
@@ -62,7 +62,7 @@ PLANTED: dict[str, tuple[object, str, object, str, int]] = {
         "and again at",
         6,
     ),
-    "reads are answered without asking the others": (Queries, "ask", answer_at_once, "no order explains", 1),
+    "reads are answered without asking the others": (EmbeddedQueries, "ask", answer_at_once, "no order explains", 1),
     "a call's deadline is forgotten": (Call, "time_is_up", lambda _: None, "had not ended after", 0),
     "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 1),
     "nobody looks for silence": (FramedConnection, "_schedule_check", lambda _: None, "after the faults", 5),

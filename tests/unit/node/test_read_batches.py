@@ -9,7 +9,7 @@ import pytest
 
 from replog.errors import QueryFailed, Unavailable
 from replog.node.driver.inbox import Inbox
-from replog.node.driver.read_batches import ANSWERED_AT_ONCE_MIN, Queries, QueryBatch
+from replog.node.driver.read_batches import ANSWERED_AT_ONCE_MIN, EmbeddedQueries, QueryBatch
 from replog.statemachine import StateMachine
 from tests.unit.replica.harness import Register
 
@@ -40,9 +40,9 @@ class Broken(Register):
         return [b""]
 
 
-def make_queries(machine: StateMachine) -> tuple[Queries, Inbox]:
+def make_queries(machine: StateMachine) -> tuple[EmbeddedQueries, Inbox]:
     inbox = Inbox(proposals_max=100, turn_bytes_max=1000)
-    return Queries(machine, inbox, lambda: asyncio.sleep(0)), inbox
+    return EmbeddedQueries(machine, inbox, lambda: asyncio.sleep(0)), inbox
 
 
 def take(inbox: Inbox) -> QueryBatch:

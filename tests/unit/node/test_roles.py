@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from replog.net.http1 import Request
-from replog.node.pages import Pages
+from replog.node.pages import MonitoringPages
 from replog.node.services.admin import AdminService
 from replog.node.services.reflection import REFLECTION
 from replog.node.services.roles import NEEDS, Roles, in_session, is_here
@@ -111,7 +111,7 @@ def test_who_is_on_this_machine(peer: str, headers: dict[str, str], here: bool) 
 
 @pytest.mark.parametrize(("caller", "said"), [("stranger", b"no\n"), ("reader", b"no word from n2\n")])
 def test_why_a_node_is_not_ready_is_not_for_strangers(caller: str, said: bytes) -> None:
-    pages = Pages(CollectorRegistry(), alive=lambda: "", ready=lambda: "no word from n2")
+    pages = MonitoringPages(CollectorRegistry(), alive=lambda: "", ready=lambda: "no word from n2")
     request = Request(method="GET", path="/readyz", peer="10.0.0.1:5000", caller=CALLERS[caller])
 
     answer = asyncio.run(pages.answer(request))

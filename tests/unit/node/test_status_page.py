@@ -19,7 +19,7 @@ from replog.net.http1 import Request, Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
 from replog.node.status_page import StatusPage, feed, view
-from replog.node.status_page.feed import Feed
+from replog.node.status_page.feed import SampleFeed
 from replog.node.status_page.view import PAGE, ClusterView
 from replog.types import Member, Membership
 from tests.integration.door import Door
@@ -36,7 +36,7 @@ class Samples:
 
     def __init__(self) -> None:
         self.made = self.rests = 0
-        self.feed = Feed(self._make, self._rest)
+        self.feed = SampleFeed(self._make, self._rest)
 
     async def _make(self) -> str:
         self.made += 1

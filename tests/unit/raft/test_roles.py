@@ -10,7 +10,7 @@ import pytest
 
 from replog.raft import AddLearner, CoreConfig, RaftCore, RemoveNode
 from replog.raft.events import RoleChanged
-from replog.raft.log import Log
+from replog.raft.log import RaftLog
 from replog.raft.membership_log import MembershipHistory
 from replog.raft.messages import InstallSnapshot, TimeoutNow
 from replog.raft.rules.roles import (
@@ -218,7 +218,7 @@ def test_what_is_not_in_the_table_cannot_happen() -> None:
         CoreConfig(node_id="1"),
         draw_timeout=lambda: TIMEOUT,
         hard_state=HardState(),
-        log=Log(1, 0, (), 0, 0),
+        log=RaftLog(1, 0, (), 0, 0),
         history=MembershipHistory(0, members("123"), []),
         snapshot=None,
         incarnation=0,

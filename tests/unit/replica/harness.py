@@ -11,13 +11,13 @@ from typing import BinaryIO
 from replog.config import ClusterConfig, NodeConfig
 from replog.replica.application import Application, Failures
 from replog.replica.effects import (
-    Answer,
     DiskWork,
     Effect,
     Fail,
     Persist,
     Reply,
     ReplyGroup,
+    Resolve,
     RestoreState,
     Send,
     TakeSnapshot,
@@ -119,7 +119,7 @@ class LocalNode:
                         self.answers.update(zip(waiters, results, strict=True))
                     case ReplyGroup(waiter, group):
                         self.answers[waiter] = group
-                    case Answer(waiters, value):
+                    case Resolve(waiters, value):
                         self.answers.update(dict.fromkeys(waiters, value))
                     case Fail(waiters, error):
                         self.failures.update(dict.fromkeys(waiters, error))

@@ -3,7 +3,7 @@
 import pytest
 
 from replog.storage.corruption.blocks import find_blocks
-from replog.storage.corruption.lineage import Lineage
+from replog.storage.corruption.lineage import LogLineage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryId, EntryKind
 from replog.wal.format import Codec, Stop
@@ -54,7 +54,7 @@ def test_a_valid_frame_in_the_wrong_place_is_corrupt():
 
 
 def test_two_logs_are_equal_up_to_the_lower_entry_of_their_last_common_term():
-    ours = Lineage([EntryId(1, 2), EntryId(3, 5)])
+    ours = LogLineage([EntryId(1, 2), EntryId(3, 5)])
 
     assert ours.shared_with([EntryId(1, 3), EntryId(2, 4), EntryId(3, 6), EntryId(4, 7)]) == (3, 5)
     assert ours.shared_with([EntryId(1, 3), EntryId(2, 9)]) == (1, 2)

@@ -33,10 +33,10 @@ from replog.replica.messages import (
     LowSpace,
     Message,
     Point,
-    Report,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
+    StateReport,
 )
 from replog.rpc import raft_pb2 as pb
 from replog.storage.entry_frames import EntryFrameCodec
@@ -101,7 +101,7 @@ MESSAGES: list[Message] = [
     SnapshotChunk(**HEAD, meta=META, offset=0, data=b"x" * 100, checksum=5, body_checksum=1, done=True, requested=True),
     SnapshotChunk(**HEAD, meta=META, offset=0, data=b"x" * 100, checksum=5, body_checksum=1, done=True, late_from=1),
     SnapshotRequest(**HEAD, snapshot_index=10),
-    AuditReport(**HEAD, report=Report(points=(Point(7, {"part": 1}, 5, is_digest=True),), wanted_index=3)),
+    AuditReport(**HEAD, report=StateReport(points=(Point(7, {"part": 1}, 5, is_digest=True),), wanted_index=3)),
     LowSpace(**HEAD),
     VoteReply(**HEAD, granted=False, conditional=True),
     PreVoteReply(**HEAD, granted=False, conditional=True),
@@ -290,7 +290,7 @@ BROKEN: dict[str, tuple[bytes, str]] = {
     "offset 2^63": (wire(term=2, snapshot_chunk_reply=pb.SnapshotChunkReply(next_offset=2**63)), "next_offset: found"),
     "truncated report": (wire(term=2, state_digest=pb.StateDigest(report=b"\x81")), "state_digest: report"),
     "negative point": (
-        wire(term=2, state_digest=pb.StateDigest(report=msgspec.msgpack.encode(Report(points=(Point(-1, {}),))))),
+        wire(term=2, state_digest=pb.StateDigest(report=msgspec.msgpack.encode(StateReport(points=(Point(-1, {}),))))),
         "state_digest: report",
     ),
     "request beyond 2^63": (

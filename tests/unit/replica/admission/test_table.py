@@ -6,7 +6,7 @@ import pytest
 
 from replog.history import Fence, History, Stamp, Timeline
 from replog.replica.admission import table
-from replog.replica.admission.table import ESTABLISHED_MS, OF_DIRECTORY, OF_HISTORY, Meeting, first_match
+from replog.replica.admission.table import ESTABLISHED_MS, OF_DIRECTORY, OF_HISTORY, Contact, first_match
 from replog.replica.claims import Claim, Sample
 from replog.storage.process_runs import Run
 from replog.testing.mutants.planting import Edit, Mutant, planted
@@ -28,7 +28,7 @@ def node(name, **fields):
 
 
 def meeting(own=None, peer=None, **context):
-    return Meeting(own=node("a", **own or {}), peer=node("b", **peer or {}), **{"expected": 2, **context})
+    return Contact(own=node("a", **own or {}), peer=node("b", **peer or {}), **{"expected": 2, **context})
 
 
 def of_epoch_1(history):
@@ -168,7 +168,7 @@ def test_the_first_row_that_applies(case):
     ("case", "function", "condition"),
     [
         ("one that does not lead", "_lacks_run", "peer.is_leader and "),
-        ("one without an id", "_lacks_run", " and m.relation is Relation.SAME"),
+        ("one without an id", "_lacks_run", " and m.relation is HistoryRelation.SAME"),
         ("one that lacks a write", "_lacks_run", " and not _lacks_writes(peer, own)"),
         ("an earlier run of another leader", "_lacks_run", "m.is_sole_voter and "),
         ("the same, for a replaced node with data", "_lacks_run", "not own.has_data and "),

@@ -1,4 +1,4 @@
-"""Every bounded history of three voters, on the real `Trust`, `Comparison` and `StateRepair`.
+"""Every bounded history of three voters, on the real `StateTrust`, `Comparison` and `StateRepair`.
 
 A state is the outcome of each command, which is the code that has applied it. In one *run*, two or
 three nodes start with the same code, catch up by log or snapshot, and exchange reports until they
@@ -20,8 +20,8 @@ from replog.replica.audit.comparison import Comparison
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import refusal
 from replog.replica.audit.rules import may_replace
-from replog.replica.audit.trust import Trust
-from replog.replica.messages import Point, Report
+from replog.replica.audit.trust import StateTrust
+from replog.replica.messages import Point, StateReport
 from replog.types import Member, Membership
 
 NAMES = ("a", "b", "c")
@@ -51,7 +51,7 @@ class Process:
         self.name, self.disk, self.code, self.state, self.is_up = name, disk, code, disk.state, True
         self.comparison = Comparison()
         self.repair = StateRepair(name, _CORE, self, disk.snapshot_index)
-        self.trust = Trust(name, _CONFIG, _CORE, self.repair, self, len(disk.state), may_change=True)
+        self.trust = StateTrust(name, _CONFIG, _CORE, self.repair, self, len(disk.state), may_change=True)
         if set(disk.state[disk.snapshot_index :]) - {code}:
             self.trust.refuted_index = len(disk.state)
             self.trust.refute(refusal(1, 1, "it differs"), len(disk.state))
@@ -82,7 +82,7 @@ class Process:
         return Point(len(self.state), {"state": self.state}, trust.late_from, True, trust.doubt, trust.phase.has_served)
 
     def report(self):
-        return Report(
+        return StateReport(
             points=() if self.repair.wrong_since else (self.point(),),
             verified_index=len(self.state) * self.serves,
             late_from=self.trust.late_from,

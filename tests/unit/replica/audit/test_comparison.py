@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from replog.replica.audit.comparison import POINTS_KEPT, Comparison, Disputes, Verdict
+from replog.replica.audit.comparison import POINTS_KEPT, Comparison, Disputes, PartVerdict
 from replog.replica.messages import Doubt, Point
 
 VOTERS = frozenset("abc")
@@ -89,7 +89,7 @@ def test_a_state_in_doubt_has_no_vote(points, expected):
 
 
 def test_a_dispute_ends_when_its_parties_agree_even_without_a_majority():
-    disputes, disputed = Disputes(10), Verdict(index=9, part="part", right=(), wrong=("a", "b"), has_majority=False)
+    disputes, disputed = Disputes(10), PartVerdict(index=9, part="part", right=(), wrong=("a", "b"), has_majority=False)
     disputes.note(disputed, 0, is_complete=True)
     disputes.note(replace(disputed, right=("a",), wrong=()), 1, is_complete=True)
     assert disputes.tick(1) is not None

@@ -4,7 +4,7 @@ import pytest
 
 from replog.errors import ReplayDiverged
 from replog.replica.audit.rules import TABLE
-from replog.replica.messages import Point, Report
+from replog.replica.messages import Point, StateReport
 from tests.unit.replica.audit.model import Disk, Process
 
 SAME, OTHER = ("old", "old"), ("old", "new")
@@ -14,9 +14,9 @@ ROWS = {
     "contradicted, while a voter may still report": (Disk(), [(OTHER, 0)], False, "HELD"),
     "a first-hand voter agrees": (Disk(), [(SAME, 0)], False, "TRUSTED"),
     "all have compared, and none decides": (Disk(), [(OTHER, 0), (("x", "y"), 0)], False, "RELEASED"),
-    "the only record is refuted": (Disk(), [Report(refuted_index=2, wanted_index=2)], True, "may not replay"),
+    "the only record is refuted": (Disk(), [StateReport(refuted_index=2, wanted_index=2)], True, "may not replay"),
     "a voter stays silent": (Disk(), [(SAME, 2)], True, "RELEASED"),
-    "no voter is left to wait for": (Disk(), [Report(wanted_index=2)] * 2, False, "TRUSTED"),
+    "no voter is left to wait for": (Disk(), [StateReport(wanted_index=2)] * 2, False, "TRUSTED"),
     "a late voter agrees": (Disk(), [(SAME, 2)], False, "HELD"),
 }
 
@@ -30,7 +30,7 @@ def test_what_a_late_node_does(disk, peers, is_overdue, expected):
     node.trust.now_ticks = 10**6 * is_overdue
     try:
         for name, peer in zip("bc", peers, strict=False):
-            if isinstance(peer, Report):
+            if isinstance(peer, StateReport):
                 node.trust.receive(name, peer)
             else:
                 node.compare(name, Point(2, {"state": peer[0]}, late_from=peer[1], is_digest=True))

@@ -10,7 +10,7 @@ import pytest
 
 from replog.errors import Busy, MalformedMessage, OutcomeUnknown, SessionExpired, Unavailable
 from replog.replica.pending import Interrupted
-from replog.replica.sessions.format import Change, Operation
+from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, SESSION_MS_MAX, Limits, Sessions
 from replog.types import Numbers, Origin, Refusal
 from tests.unit.replica.harness import LocalCluster
@@ -20,7 +20,7 @@ CLIENT = CLIENT_SESSION_MIN + 7
 
 def opened(limits: Limits, *names: int) -> Sessions:
     sessions = Sessions(limits)
-    sessions.change([Change(Operation.OPEN, name) for name in names])
+    sessions.change([SessionChange(SessionOperation.OPEN, name) for name in names])
     return sessions
 
 
@@ -113,7 +113,9 @@ def test_what_a_snapshot_holds_does_not_change_while_it_is_written() -> None:
     frozen.write(expected)
 
     add(sessions, CLIENT, 3, b"3")
-    sessions.change([Change(Operation.ACKNOWLEDGE, CLIENT, 1), Change(Operation.OPEN, CLIENT + 2)])
+    sessions.change(
+        [SessionChange(SessionOperation.ACKNOWLEDGE, CLIENT, 1), SessionChange(SessionOperation.OPEN, CLIENT + 2)]
+    )
     sessions.advance(SESSION_MS_MAX)
 
     written = io.BytesIO()
@@ -239,11 +241,11 @@ def test_clients_open_no_session_with_the_name_of_a_term(name: int) -> None:
 def test_a_session_that_was_drawn_ahead_of_time_does_not_begin_twice() -> None:
     """A leader that was cut off may have named a time to come."""
     sessions = Sessions(Limits(idle_ms=100, idle_ms_min=50))
-    sessions.change([Change(Operation.OPEN, CLIENT, 40)])
+    sessions.change([SessionChange(SessionOperation.OPEN, CLIENT, 40)])
     add(sessions, CLIENT, 1, b"once")
     sessions.advance(100)
 
-    sessions.change([Change(Operation.OPEN, CLIENT, 40)])
+    sessions.change([SessionChange(SessionOperation.OPEN, CLIENT, 40)])
 
     assert CLIENT not in sessions
     assert isinstance(sessions.refusal(CLIENT, 40, 100), SessionExpired)

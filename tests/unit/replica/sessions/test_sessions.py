@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.errors import MalformedMessage, OutcomeUnknown, SessionExpired
-from replog.replica.sessions.format import Change, Operation
+from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, SESSION_MS_MAX, Limits, Sessions
 from replog.types import Entry, Numbers, Origin, Refusal, Term, Time
 from tests.unit.replica.harness import LocalCluster, Register
@@ -240,7 +240,7 @@ def test_a_state_machine_is_woken_on_every_node_although_nobody_writes() -> None
 
 def test_a_session_ends_when_it_was_idle_for_long_and_not_earlier() -> None:
     sessions = Sessions()
-    sessions.change([Change(Operation.OPEN, CLIENT), Change(Operation.OPEN, CLIENT + 1)])
+    sessions.change([SessionChange(SessionOperation.OPEN, CLIENT), SessionChange(SessionOperation.OPEN, CLIENT + 1)])
     sessions.advance(SESSION_MS_MAX - 1)
     sessions.applied((Origin(1, SESSION_MS_MAX - 1, CLIENT, 0),), 1, [b"x"], 1)
 
@@ -252,12 +252,12 @@ def test_a_session_ends_when_it_was_idle_for_long_and_not_earlier() -> None:
 
 def test_results_go_when_their_client_has_them() -> None:
     sessions = Sessions()
-    sessions.change([Change(Operation.OPEN, CLIENT)])
+    sessions.change([SessionChange(SessionOperation.OPEN, CLIENT)])
     origin = (Origin(1, 0, CLIENT, 0),)
     sessions.applied(origin, 1, [b"1", b"2"], 2)
     sessions.applied(origin, 3, [b"3"], 1)
 
-    sessions.change([Change(Operation.ACKNOWLEDGE, CLIENT, 2)])
+    sessions.change([SessionChange(SessionOperation.ACKNOWLEDGE, CLIENT, 2)])
 
     gone = sessions.first_result(CLIENT, 1)
     assert isinstance(gone, Refusal)
@@ -273,7 +273,7 @@ def test_each_number_is_applied_at_most_once_in_any_order_of_arrival(seed: int) 
     chance = random.Random(seed)
     sessions, applied = Sessions(), set[tuple[int, int]]()
     names = [CLIENT + number for number in range(3)]
-    sessions.change([Change(Operation.OPEN, name) for name in names])
+    sessions.change([SessionChange(SessionOperation.OPEN, name) for name in names])
     index = 1
     for _ in range(60):
         runs = []
@@ -313,12 +313,12 @@ def test_each_number_is_applied_at_most_once_in_any_order_of_arrival(seed: int) 
 def test_what_is_kept_does_not_depend_on_how_the_commands_were_cut_into_batches() -> None:
     whole, cut = Sessions(), Sessions()
     for sessions, batches in ((whole, [[b"1", b"2", b"3"]]), (cut, [[b"1"], [b"2", b"3"]])):
-        sessions.change([Change(Operation.OPEN, CLIENT)])
+        sessions.change([SessionChange(SessionOperation.OPEN, CLIENT)])
         first = 1
         for batch in batches:
             sessions.applied((Origin(1, 0, CLIENT, 0),), first, batch, len(batch))
             first += len(batch)
-        sessions.change([Change(Operation.ACKNOWLEDGE, CLIENT, 2)])
+        sessions.change([SessionChange(SessionOperation.ACKNOWLEDGE, CLIENT, 2)])
 
     assert whole.result_count == cut.result_count == 1
     assert whole.first_result(CLIENT, 3) == cut.first_result(CLIENT, 3) == b"3"
@@ -326,7 +326,7 @@ def test_what_is_kept_does_not_depend_on_how_the_commands_were_cut_into_batches(
 
 def test_sessions_that_end_early_in_a_snapshot_are_refused() -> None:
     sessions = Sessions()
-    sessions.change([Change(Operation.OPEN, CLIENT)])
+    sessions.change([SessionChange(SessionOperation.OPEN, CLIENT)])
     body = io.BytesIO()
     sessions.freeze().write(body)
 

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig
-from replog.replica.effects import Answer, Persist, Reply
+from replog.replica.effects import Persist, Reply, Resolve
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.entry_frames import EntryFrameCodec
@@ -47,7 +47,7 @@ class LoneNode:
                     await self._in_thread(self.replica.storage.persist, write)
                 case Reply(_, replies):
                     results += replies
-                case Answer():
+                case Resolve():
                     raise AssertionError("nobody asked")
         return results
 
