@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 _T = TypeVar("_T")
+_Class = TypeVar("_Class", bound=type[Any])
 _INTERMEDIARIES: Final = frozenset({"replog", "dataclasses", "importlib", "abc", "copy", "pkgutil"})
 """Packages whose frames lie between the application's line and the warning."""
 
@@ -115,8 +116,20 @@ def accept_keywords(
         return function(*args, **kwargs)
 
     parameters = inspect.signature(function).parameters
-    declare_keywords(accepting, {old: parameters[new].default for old, new in renamed.items()})
+    declare_keywords(accepting, {old: parameters[new].default for old, new in renamed.items() if new in parameters})
     return accepting
+
+
+def renamed_fields(**renamed: str) -> Callable[[_Class], _Class]:
+    """Keep the former names of a dataclass's fields, as arguments and as attributes."""
+
+    def decorate(cls: _Class) -> _Class:
+        cls.__init__ = accept_keywords(cls.__init__, cls.__name__, renamed, old_wins=True)
+        for old, new in renamed.items():
+            add_renamed(cls, old, new)
+        return cls
+
+    return decorate
 
 
 def declare_keywords(function: Callable[..., Any], defaults: Mapping[str, object]) -> None:

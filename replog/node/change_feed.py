@@ -33,7 +33,7 @@ class ChangeFeed:
         self._pages: dict[Index, Page] = {}
         """Recently read pages, keyed by the index they follow, the newest last."""
         self._disk = asyncio.Lock()
-        self._news: asyncio.Event | None = None
+        self._changed: asyncio.Event | None = None
         """Set when entries are applied. Exists only while a reader waits."""
         self._waiting = 0
         self._seen: Index = 0
@@ -112,14 +112,14 @@ class ChangeFeed:
     # -- waiting for changes ----------------------------------------------------------------------
 
     async def _until_applied(self, owner: Owner) -> None:
-        if self._news is None:
-            self._news = asyncio.Event()
+        if self._changed is None:
+            self._changed = asyncio.Event()
             self._seen = owner.replica.applied_index
             owner.after_turn = self._poll
         self._waiting += 1
         try:
             with owner.commit_waiters:
-                await self._news.wait()
+                await self._changed.wait()
         finally:
             self._waiting -= 1
 
@@ -139,6 +139,6 @@ class ChangeFeed:
 
     def _wake(self) -> None:
         self._woken = asyncio.get_running_loop().time()
-        news, self._news = self._news, None
+        news, self._changed = self._changed, None
         if news is not None:
             news.set()

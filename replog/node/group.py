@@ -152,7 +152,7 @@ class Group:
             frame_codec=EntryFrameCodec.of(self.cluster),
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
-            draw_entropy=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat
+            random_bits=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat
             meter=MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup),
         )
         replica.core.start_took(int((self.clock() - locked_at) * 1000 / self.cluster.tick_ms))
@@ -409,7 +409,7 @@ class Group:
                 owner.replica.check_size(max(commands, key=len))
             if not owner.replica.core.is_leader or owner.disk.stalls:
                 raise owner.disk.not_leader()
-            owner.inbox.check_room()
+            owner.inbox.check_capacity()
         except ReplogError as error:
             waiter.set_exception(error)
             return

@@ -276,7 +276,7 @@ class Node(ObjectAccess):
             if not owner.replica.core.is_leader or owner.disk.stalls:
                 return await self._group.reproposer.elsewhere(command)
             if owner.inbox.is_full:
-                await owner.inbox.room()
+                await owner.inbox.wait_for_capacity()
                 if self._group.running().disk.stalls:
                     return await self._group.reproposer.elsewhere(command)
         return await owner.inbox.add(command)
@@ -312,7 +312,7 @@ class Node(ObjectAccess):
         if not commands:
             return []
         if inbox.is_full:
-            await inbox.room()
+            await inbox.wait_for_capacity()
         future = self._group.propose_local(commands)
         try:
             return await future

@@ -26,7 +26,7 @@ from replog.types import NodeId
 
 _POLL_SECONDS: Final = 1.0
 """All waiters are re-evaluated at this interval, since a snapshot notifies none of them."""
-_LOOKS_SECONDS_MAX: Final = 0.002
+_STEP_SECONDS_MAX: Final = 0.002
 """The longest time that re-evaluation may block the loop."""
 _PAUSE_SHARE: Final = 3.0
 """After re-evaluating, pause for this multiple of the time it took."""
@@ -42,7 +42,7 @@ class NodeObjects:
         self.announced = asyncio.Event()
         """Set once the cluster knows which commands this node supports."""
         self._node_id = node_id
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         """The announcements may have changed, or the node may have ended."""
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
         self._by_key: dict[WaitKey | None, dict[asyncio.Future[object], None]] = {}
@@ -70,7 +70,7 @@ class NodeObjects:
             assert each.instance._replog is not None
             each.instance._replog.on_notify = self._notify
         machine.changed = self._poll
-        machine.announced = self._news.set
+        machine.announced = self._changed.set
 
     def start(self, group: RunningGroup) -> None:
         self._group = group
@@ -85,15 +85,15 @@ class NodeObjects:
 
     def observe(self, observed: Observe) -> None:
         if any(isinstance(event, LeaderChanged | SnapshotInstalled) for event in observed.events):
-            self._news.set()
+            self._changed.set()
 
     async def _follow_announcements(self, group: RunningGroup) -> None:
         try:
             while not group.ended.is_set():
-                self._news.clear()
+                self._changed.clear()
                 if self.machine.is_announced(self._node_id):
                     self.announced.set()
-                await self._news.wait()
+                await self._changed.wait()
         finally:
             self.announced.set()  # release its waiters
             self._end_waiting(NodeStopped(f"{self._node_id} is stopping"))
@@ -123,7 +123,7 @@ class NodeObjects:
         try:
             owner = group.running()
             with owner.commit_waiters:
-                if not _may_look(owner.gate):
+                if not _may_read(owner.gate):
                     self._notify(key)
                     self._poll()
                 elif is_worker:
@@ -134,7 +134,7 @@ class NodeObjects:
                     if self._poll_timer is None:
                         self._poll_anyway()
                     await asyncio.wait([future], timeout=seconds)
-                    if not future.done() and _may_look(owner.gate):
+                    if not future.done() and _may_read(owner.gate):
                         self._poll_for(future)
                 return future.result() if future.done() else None
         finally:
@@ -183,13 +183,13 @@ class NodeObjects:
         self._next_poll = None
         assert self._group is not None
         try:
-            may_look = _may_look(self._group.started().gate)
+            may_read = _may_read(self._group.started().gate)
         except NodeStopped as error:
             self._end_waiting(error)
             return
         clock = asyncio.get_running_loop().time
         began = clock()
-        if not may_look:
+        if not may_read:
             self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies no waiter
             if not self._waiting:
                 return
@@ -201,7 +201,7 @@ class NodeObjects:
             self._has_changed = False
         self._offer_jobs()
         ended = began
-        while (self._notified or self._left) and ended - began < _LOOKS_SECONDS_MAX:
+        while (self._notified or self._left) and ended - began < _STEP_SECONDS_MAX:
             if self._notified:  # the newest first, so that a handover does not wait behind a sweep
                 self._left.update(dict.fromkeys(reversed(self._by_key.get(self._notified.popitem()[0], {}))))
             if self._left:
@@ -229,7 +229,7 @@ class NodeObjects:
             future.set_exception(as_exception(error))
 
 
-def _may_look(gate: Gate) -> bool:
+def _may_read(gate: Gate) -> bool:
     """Whether the state may be read now. Raises `NodeStopped` if it never will be."""
     refusal = gate.refusal()
     if isinstance(refusal, NodeStopped):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from replog.config import ClusterConfig, NodeConfig
+from replog.deprecated.aliases import renamed_fields
 from replog.types import NodeId
 
 MIB = 1024 * 1024
@@ -12,6 +13,7 @@ _SPARED_MS_MAX = 50
 """Longer ticks disable thrifty replication, because a request may have to wait for one."""
 
 
+@renamed_fields(quickest_majority_after="thrifty_after_requests", announce_commit_at_once="announce_commit_immediately")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
     """Timeouts, in ticks, and limits of a `RaftCore`.
@@ -63,12 +65,12 @@ class CoreConfig:
     """Enable check-quorum and leader stickiness (thesis 6.2 and 4.2.3). Leases require it."""
     auto_promote: bool = False
     """Promote learners to voters automatically once they have caught up."""
-    announce_commit_at_once: bool = True
+    announce_commit_immediately: bool = True
     """Send a new commit index immediately, in a separate message if necessary.
 
     If false, it travels with the next append or tick, unless the follower has asked for it.
     """
-    quickest_majority_after: int = 0
+    thrifty_after_requests: int = 0
     """Requests per tick that go to all voters before thrifty replication starts; 0 disables it."""
     quiet_after_start: bool = False
     """Refuse to vote for the minimum election timeout after a restart.
@@ -96,7 +98,7 @@ class CoreConfig:
             auto_promote=node.auto_promote,
             # A message per commit would slow down a single writer, and the next append or tick
             # carries the commit index anyway.
-            announce_commit_at_once=False,
-            quickest_majority_after=node.thrifty_after_requests if cluster.tick_ms <= _SPARED_MS_MAX else 0,
+            announce_commit_immediately=False,
+            thrifty_after_requests=node.thrifty_after_requests if cluster.tick_ms <= _SPARED_MS_MAX else 0,
             quiet_after_start=True,
         )

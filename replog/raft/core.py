@@ -597,12 +597,12 @@ class RaftCore:
         """Fast path of `read_index` on a leader in thrifty mode. Returns heartbeats to send."""
         s = self._s
         reads = s.reads
-        # `quickest` is set only by replies in this term, so the term is durable and we lead it.
-        if not reads.quickest or reads.count or s.before_sync:
+        # Only replies in this term set `thrifty_peers`, so the term is durable and we lead it.
+        if not reads.thrifty_peers or reads.count or s.before_sync:
             return None
         reads.count = 1
         reads.waiting.append((None, context))
-        replication.broadcast_heartbeat(s, reads.quickest)
+        replication.broadcast_heartbeat(s, reads.thrifty_peers)
         heartbeats, s.before_sync = s.before_sync, []
         return heartbeats
 
@@ -628,7 +628,12 @@ class RaftCore:
         """
         s = self._s
         reads = s.reads
-        if not reads.quickest or message.term != s.term or message.round != reads.round or message.target != s.node_id:
+        if (
+            not reads.thrifty_peers
+            or message.term != s.term
+            or message.round != reads.round
+            or message.target != s.node_id
+        ):
             return None
         leader.on_heartbeat_reply(s, message)
         confirmed, s.reads_ready = s.reads_ready, []

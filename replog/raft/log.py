@@ -223,11 +223,11 @@ class RaftLog:
         # The limit falls inside the next extent. Interpolate, assuming equal-sized entries.
         if position + 1 < len(self.extent_ends):
             begin, end = best, self.extent_ends[position + 1]
-            room, whole = (
+            left_bytes, whole = (
                 limit - self.extent_bytes[position],
                 self.extent_bytes[position + 1] - self.extent_bytes[position],
             )
-            best = begin + (end - begin) * room // whole if whole else end
+            best = begin + (end - begin) * left_bytes // whole if whole else end
         return max(first, min(best, last))
 
     # -- changes ----------------------------------------------------------------------------------

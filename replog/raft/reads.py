@@ -41,11 +41,11 @@ class Reads:
         "lease_start",
         "lease_wanted_until",
         "next_request",
-        "quickest",
         "round",
         "round_times",
         "rounds",
         "rounds_in_tick",
+        "thrifty_peers",
         "waiting",
     )
 
@@ -67,7 +67,7 @@ class Reads:
         """The leader renews its lease until `State.ticks` reaches this."""
         self.rounds_in_tick = 0
         """Leader: rounds with reads that were confirmed since the last tick."""
-        self.quickest: list[Progress] = []
+        self.thrifty_peers: list[Progress] = []
         """Leader: the thrifty targets of read rounds until the next tick. Empty means all."""
         self.asked: list[int] = []
         """Follower: reads not yet forwarded."""

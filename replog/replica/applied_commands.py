@@ -36,7 +36,7 @@ class AppliedCommands:
         if since < self._applier.sessions.without_effect.complete_from:
             return None
         page = _Page(self._applier, since)
-        while page.has_room:
+        while page.has_capacity:
             frames = self._entries.in_memory(page.upto + 1)
             if frames is None:
                 break
@@ -68,24 +68,24 @@ class _Page:
         self.commands: list[Applied] = []
         self.upto = since
         self._without_effect = applier.sessions.without_effect
-        self._room_bytes = PAGE_BYTES_MAX
+        self._left_bytes = PAGE_BYTES_MAX
         self._last = min(since + _PAGE_ENTRIES_MAX, applier.applied_index)
 
     @property
-    def has_room(self) -> bool:
-        return self.upto < self._last and self._room_bytes > 0 and len(self.commands) < PAGE_COMMANDS_MAX
+    def has_capacity(self) -> bool:
+        return self.upto < self._last and self._left_bytes > 0 and len(self.commands) < PAGE_COMMANDS_MAX
 
     def add(self, frames: EntryFrames) -> None:
         """Add the commands that fit from `frames`, which contains the next entry."""
         kinds, payloads, origins, begin = frames.kinds, frames.payloads, frames.origins, frames.first_index
         at_origin = 0
         skips = self._without_effect if self._without_effect.touches(self.upto + 1) else ()
-        while self.has_room and self.upto < frames.last_index:
+        while self.has_capacity and self.upto < frames.last_index:
             index = self.upto = self.upto + 1
             if kinds[index - begin] not in COMMAND_KINDS or index in skips:
                 continue
             while at_origin + 1 < len(origins) and origins[at_origin + 1].first_index <= index:
                 at_origin += 1
             payload = payloads[index - begin]
-            self._room_bytes -= len(payload)
+            self._left_bytes -= len(payload)
             self.commands.append(Applied(index, origins[at_origin].time, payload))

@@ -184,7 +184,7 @@ class Applier:
         application, sessions, audit = self.application, self.sessions, self.audit
         while self.applied_index < upto:
             first = self.applied_index + 1
-            last = min(upto, self.applied_index + application.commands_at_once, audit.stop)
+            last = min(upto, self.applied_index + application.batch_size, audit.stop)
             if last > audit.barrier and not audit.may_apply(first, last):
                 self.is_stalled = True
                 return

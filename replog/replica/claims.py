@@ -90,3 +90,4 @@ class Claim:
     refused_run: Run | None = None
     """The receiver's run that it has refused as rolled back. That node may never dial this one."""
     testimony: Attestation | None = None
+    """The field's name is part of the wire format."""

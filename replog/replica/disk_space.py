@@ -1,6 +1,6 @@
 """Keeps a node working while its disk or its memory fills up.
 
-Only compaction frees space, and it first needs room for a snapshot. That is at most as large as
+Only compaction frees space, and it first needs space for a snapshot. That is at most as large as
 the previous snapshot plus the log since. So a node keeps that much free, a few segments, and its
 reserve (`replog.storage.space`). A state machine with its own files says how much they need
 (`DiskStateMachine.checkpoint_space_needed`). What is free beyond that is the node's *surplus*:
@@ -9,14 +9,14 @@ reserve (`replog.storage.space`). A state machine with its own files says how mu
 space                               the node
 ==================================  ============================================================
 little surplus                      takes snapshots early, and keeps no log or snapshot before one
-no surplus: the disk is *low*       tells its leader; as the leader, hands over to a node with room
+no surplus: the disk is *low*       tells its leader; as the leader, hands over to a node with space
 half of the reserve is left         as the leader, refuses even commands that free space
 a quarter of the reserve is left    drops appends, but still votes and answers heartbeats
 ==================================  ============================================================
 
 The leader accepts ordinary commands while its own disk and those of a quorum are not low. So one
 full follower only falls behind. Otherwise it accepts just the commands that free space
-(`StateMachine.frees_space`). None of this is replicated state: it ends as soon as there is room.
+(`StateMachine.frees_space`). None of this is replicated state: it ends as soon as there is space.
 
 Memory has a surplus too (`replog.replica.memory`), and a node is low if it lacks either.
 
@@ -94,7 +94,7 @@ class SpaceGuard:
         self._now_ticks = 0
         self._heartbeat_tick = 0
         self._surplus_bytes = math.inf
-        self._room_bytes = math.inf
+        self._headroom_bytes = math.inf
         """What the log may still grow before only a quarter of the reserve is left."""
         self._files_bytes = 0
         """What the state machine needs for its own files."""
@@ -138,8 +138,8 @@ class SpaceGuard:
     def refusal(self, payloads: Sequence[bytes], size_bytes: int) -> ReplogError | None:
         """Why these commands, which exceed `budget_bytes`, must not be appended; or None."""
         kept_bytes = self.measured.reserve_bytes // 4 if self.measured is not None else 0
-        if size_bytes <= self._room_bytes - kept_bytes and all(map(self._application.frees_space, payloads)):
-            self._room_bytes -= size_bytes
+        if size_bytes <= self._headroom_bytes - kept_bytes and all(map(self._application.frees_space, payloads)):
+            self._headroom_bytes -= size_bytes
             return None
         lacks_memory = self.memory.is_low or (not self.is_disk_low and self._memory_budget < self._disk_budget)
         resource, low = "memory" if lacks_memory else "disk space", [self._node_id]
@@ -157,21 +157,21 @@ class SpaceGuard:
             self._low_peers[node] = self._now_ticks
             self._set_budget()
 
-    def _with_room(self) -> set[NodeId]:
+    def _with_space(self) -> set[NodeId]:
         """The reachable nodes that are not low, as far as the leader knows."""
         active = {peer.node for peer in self._core.status().peers if peer.recently_active}
         return (active - self._low_peers.keys()) | (set() if self.is_low else {self._node_id})
 
     def _has_quorum(self) -> bool:
-        with_room, membership = self._with_room(), self._core.membership
+        with_space, membership = self._with_space(), self._core.membership
         halves = (membership.voters, membership.voters_outgoing)
-        return all(2 * len(with_room.intersection(half)) > len(half) for half in halves if half)
+        return all(2 * len(with_space.intersection(half)) > len(half) for half in halves if half)
 
     def _successor(self) -> NodeId | None:
         """The voter that could accept commands in place of this node."""
         if not self._has_quorum():
             return None
-        voters = self._with_room().intersection(self._core.membership.voters)
+        voters = self._with_space().intersection(self._core.membership.voters)
         peers = [peer for peer in self._core.status().peers if peer.node in voters]
         return max(peers, key=lambda peer: peer.match_index).node if peers else None
 
@@ -211,14 +211,14 @@ class SpaceGuard:
         for message in messages:
             if type(message) is AppendEntries and (entries := message.entries) is not None:
                 size_bytes = entries.size_bytes
-                if size_bytes > self._room_bytes or (
-                    size_bytes > memory.room_bytes
+                if size_bytes > self._headroom_bytes or (
+                    size_bytes > memory.headroom_bytes
                     and self._adds_data(message.frames)
                     and not self._blocks_commit(message, entries.last_index)
                 ):
                     continue
-                self._room_bytes -= size_bytes
-                memory.room_bytes -= size_bytes
+                self._headroom_bytes -= size_bytes
+                memory.headroom_bytes -= size_bytes
             elif (
                 type(message) is SnapshotChunk
                 and self._is_in_memory
@@ -321,12 +321,12 @@ class SpaceGuard:
             self._files_bytes = self._application.checkpoint_space_needed()
         space = self.measured = self._directory.measure() if self._directory is not None else None
         if space is None:
-            self._surplus_bytes = self._room_bytes = math.inf
+            self._surplus_bytes = self._headroom_bytes = math.inf
         else:
             usable_bytes = space.free_bytes + space.held_bytes
             needed_bytes = space.reserve_bytes + self._snapshot_bytes_max(space) + 2 * self._unit_bytes
             self._surplus_bytes = usable_bytes - needed_bytes + (space.passing_bytes if self._takes_snapshots else 0)
-            self._room_bytes = usable_bytes + space.preallocated_bytes - space.reserve_bytes // 4
+            self._headroom_bytes = usable_bytes + space.preallocated_bytes - space.reserve_bytes // 4
         if not (self.is_disk_low and self._snapshots.is_writing):
             self.is_disk_low = self._surplus_bytes < (self._unit_bytes if self.is_disk_low else 0)
 

@@ -39,7 +39,7 @@ class Memory:
         """Both are 0 without a limit."""
         self.is_low = False
         self.surplus_bytes = math.inf
-        self.room_bytes = math.inf
+        self.headroom_bytes = math.inf
         """What the process may still grow before only a quarter of the margin is left."""
         self._meter = meter
         self._objects = self._peak_objects = self._peak_bytes = 0
@@ -62,7 +62,7 @@ class Memory:
         unit_bytes = self.unit_bytes
         estimate_bytes = free_bytes + self._reusable_bytes() - needed_bytes - 8 * unit_bytes
         self.surplus_bytes = min(estimate_bytes, free_bytes - 4 * unit_bytes)
-        self.room_bytes = free_bytes - 2 * unit_bytes
+        self.headroom_bytes = free_bytes - 2 * unit_bytes
         self.is_low = self.surplus_bytes < (unit_bytes if self.is_low else 0)
 
     def _reusable_bytes(self) -> int:

@@ -181,8 +181,8 @@ class Proposals:
         if self._recording and applier.applied_index >= min(self._recording, self._core.last_index):
             self._recording, self._kept = 0, sessions.result_count
         self._kept = min(self._kept, sessions.result_count)
-        has_many = sessions.result_count > self._kept + sessions.limits.untold_results
-        if self._recording or not (has_many or self._unrecorded_batches > sessions.limits.untold_batches):
+        has_many = sessions.result_count > self._kept + sessions.limits.unrecorded_results
+        if self._recording or not (has_many or self._unrecorded_batches > sessions.limits.unrecorded_batches):
             return
         self._unrecorded_batches = 0
         session, unused, *_ = self._own

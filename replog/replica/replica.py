@@ -82,12 +82,12 @@ class Replica:
         frame_codec: FrameCodec,
         draw_timeout: Callable[[], int],
         application: Application | None = None,
-        draw_entropy: Callable[[], int] = int,
+        random_bits: Callable[[], int] = int,
         meter: Meter | None = None,
     ) -> None:
         """`state_machine` must be at `initial_applied_index(storage, state_machine)`.
 
-        `application` wraps it, by default without logging or a clock. `draw_entropy` adds random
+        `application` wraps it, by default without logging or a clock. `random_bits` adds random
         bits to history ids and nonces, which otherwise follow from the directory and the timeouts.
         """
         cluster, node, found = config.cluster, config.node, storage.recovered
@@ -109,7 +109,7 @@ class Replica:
         self.state = state = ReplicatedState(cluster, node, core, log, application, applied_index)
         self.space = space = SpaceGuard(cluster, node, core, storage, memory, state, agenda, journal)
         self._proposals = Proposals(node, core, log, state, space)
-        self.peers = peers = Peers(cluster, node, core, log, state, self._proposals, agenda, journal, draw_entropy)
+        self.peers = peers = Peers(cluster, node, core, log, state, self._proposals, agenda, journal, random_bits)
         self.admission, space.understands = peers.admission, peers.knows_version_4
         self.corruption = CorruptionRepair(node.node_id, cluster, core, log, state, peers, agenda, journal)
         self.receiver = IncomingSnapshots(node.node_id, core, storage, state, space, self.corruption, self._deliver)

@@ -75,13 +75,13 @@ def check_indexes(data: bytes, offset: int, stride: int, first_index: Index, cou
             raise MalformedMessage(f"found entry {found}, expected entry {first_index + position}")
 
 
-_CUT_AT_ONCE: Final = 32
+_CUT_PER_STEP: Final = 32
 
 
 @lru_cache(maxsize=64)
 def _cutters(before: int, length: int, behind: int) -> tuple[Struct, Struct]:
     one = f"{before}x{length}s{behind}x"
-    return Struct(one), Struct(one * _CUT_AT_ONCE)
+    return Struct(one), Struct(one * _CUT_PER_STEP)
 
 
 def cut_out(data: bytes, before: int, length: int, behind: int) -> list[bytes]:

@@ -23,16 +23,16 @@ def check_ends(
     path: str, first: Index, last: Index, newest: SnapshotMeta | None, snapshots: SnapshotStore | None
 ) -> None:
     """Raise `CommittedEntriesLost` if the log starts after the snapshot or ends before it."""
-    damaged = "".join(f"; {error}" for error in snapshots.passed_over) if snapshots is not None else ""
+    skipped = "".join(f"; {error}" for error in snapshots.passed_over) if snapshots is not None else ""
     if newest is None:
         if first != 1:
             raise CommittedEntriesLost(
-                f"{path}: the log begins at index {first}, and no snapshot covers the earlier entries{damaged}"
+                f"{path}: the log begins at index {first}, and no snapshot covers the earlier entries{skipped}"
             )
         return
     if first > newest.index + 1:
         raise CommittedEntriesLost(
-            f"{path}: the log begins at index {first}, but the newest snapshot ends at {newest.index}{damaged}"
+            f"{path}: the log begins at index {first}, but the newest snapshot ends at {newest.index}{skipped}"
         )
     if last < newest.index:
         raise CommittedEntriesLost(f"{path}: the log ends at index {last}, before the snapshot's index {newest.index}")

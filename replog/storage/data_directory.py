@@ -79,7 +79,7 @@ from replog.storage.opening import (
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.replaced import ReplacedStates
-from replog.storage.space import DirectorySpace, fitted, make_room_to_start
+from replog.storage.space import DirectorySpace, fitted, free_space_to_start
 from replog.storage.state_directory import StateDirectory
 from replog.storage.suspects import SuspectsFile
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter
@@ -216,7 +216,7 @@ class DiskStorage:
                     raise DirectoryExposed(path, exposure)
         lock = lock_directory(fs, directory)
         try:
-            make_room_to_start(fs, directory)
+            free_space_to_start(fs, directory)
             node = fitted(fs, directory, node)
             options = wal_options(cluster, node, prepare_next=prepare_segments)
             arguments = (fs, directory, cluster, node, options, draw_incarnation)
@@ -224,8 +224,8 @@ class DiskStorage:
             repairs: tuple[Repair, ...] = ()
             try:
                 opened = open_parts()
-            except HardStateCorrupt as damage:
-                repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, damage),)
+            except HardStateCorrupt as corruption:
+                repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, corruption),)
                 opened = open_parts()
             return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
         except (StorageError, OSError) as error:
@@ -312,7 +312,7 @@ class DiskStorage:
             raise
 
     def resume(self, write: Write) -> None:
-        """After `persist(write)` raised `DiskFull`: make room for it, and allow it to be repeated.
+        """After `persist(write)` raised `DiskFull`: free space for it, and allow it to be repeated.
 
         The log is reopened without preallocation, and what it has of `write` is truncated, since
         that may not be on the disk. Raises `DiskFull` if even that fails, or a permanent error.

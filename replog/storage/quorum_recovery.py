@@ -336,12 +336,12 @@ def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Surv
         inspection = wal.inspect(fs, path, wal.WalOptions(entry_bytes_max=DATA_BYTES_MAX, sole_writer=True))
     except WalMissing:
         raise CommittedEntriesLost(_without_log(directory, path, stored, newest)) from None
-    if inspection.damage:
-        damage = inspection.damage[0].error()
+    if inspection.corruption:
+        corruption = inspection.corruption[0].error()
         reason = (
-            f"{damage.reason}; run `replog wal repair {quote(path)} --yes`, which keeps every byte, then plan again"
+            f"{corruption.reason}; run `replog wal repair {quote(path)} --yes`, which keeps every byte, then plan again"
         )
-        raise type(damage)(damage.segment, damage.offset, damage.sequence, reason)
+        raise type(corruption)(corruption.segment, corruption.offset, corruption.sequence, reason)
     if not inspection.segments:
         raise CommittedEntriesLost(f"{path}: a reset of the log was interrupted; start the node once, then plan again")
     first, last = inspection.segments[0].first_sequence, inspection.segments[-1].next_sequence - 1

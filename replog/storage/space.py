@@ -1,7 +1,7 @@
 """Free space of a data directory, and the file `reserve`, which holds some back.
 
 The reserve is preallocated, so that it survives when another program fills the disk. It shrinks in
-small steps, just before the node needs them, and grows again once the disk has room. Its contents
+small steps, just before the node needs them, and grows again once the disk has space. Its contents
 mean nothing, and it may be deleted at any time.
 """
 
@@ -79,7 +79,7 @@ def _segment_bytes(node: NodeConfig, capacity_bytes: int) -> int:
     return min(node.segment_bytes_max, max(_SEGMENT_BYTES_MIN, capacity_bytes // _SEGMENT_SHARE))
 
 
-def make_room_to_start(fs: FileSystem, directory: str) -> None:
+def free_space_to_start(fs: FileSystem, directory: str) -> None:
     """On a full disk, release enough of the reserve to write the hard state and open the state."""
     needed_bytes = _DATABASE_BYTES if fs.exists(join(directory, state_directory.NAME)) else _METADATA_BYTES
     found = disk_space(fs, directory)
@@ -106,7 +106,7 @@ def spending_reserve(fs: FileSystem, directory: str, step: Callable[[], None]) -
             if _size(fs, path) == held_bytes:
                 raise
         else:
-            make_room_to_start(fs, directory)
+            free_space_to_start(fs, directory)
             return
 
 

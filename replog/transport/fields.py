@@ -282,8 +282,8 @@ def check_claim(claim: Claim, source: NodeId, bounds: ProgressBounds) -> Claim:
         raise bad("claim", "node", repr(claim.node[:64]), repr(source))
     if claim.committed.term > claim.term:
         raise bad("claim", "committed.term", claim.committed.term, f"at most the sender's, {claim.term}")
-    testimony = claim.testimony
-    bounds.check_term("claim", max(claim.term, testimony.term if testimony else 0))
-    bounds.check_index("claim", "index", max(claim.committed.index, testimony.next_index if testimony else 0))
-    checked_index("claim", "run", max(claim.run.number, testimony.run + 1 if testimony else 0))
+    attestation = claim.testimony
+    bounds.check_term("claim", max(claim.term, attestation.term if attestation else 0))
+    bounds.check_index("claim", "index", max(claim.committed.index, attestation.next_index if attestation else 0))
+    checked_index("claim", "run", max(claim.run.number, attestation.run + 1 if attestation else 0))
     return claim

@@ -171,8 +171,8 @@ class ReplicaHandshake:
             refused = encode_refusal(refusal, own.incarnation)
             if hello.claim and source != self.node_id:
                 refused.claim = history.encode(own)
-            elif refusal.field == "incarnation" and (testimony := version_4_peers.testimony_of(own)):
-                refused.testimony.CopyFrom(testimony)
+            elif refusal.field == "incarnation" and (attestation := version_4_peers.attestation_of(own)):
+                refused.testimony.CopyFrom(attestation)
             return refused
         self._replica.peers.announcer.version_seen(source, peer.version_max)
         name = hello.state_machine[:NAME_CHARACTERS_MAX]

@@ -29,13 +29,17 @@ def fields_of(own: Claim) -> dict[str, Any]:
     }
 
 
-def testimony_of(own: Claim) -> pb.Testimony | None:
+def attestation_of(own: Claim) -> pb.Testimony | None:
     """For a `Refused` whose field is the incarnation."""
-    told = own.testimony
-    if told is None:
+    stated = own.testimony
+    if stated is None:
         return None
     return pb.Testimony(
-        incarnation=told.incarnation, term=told.term, next_index=told.next_index, run=told.run, members=told.members
+        incarnation=stated.incarnation,
+        term=stated.term,
+        next_index=stated.next_index,
+        run=stated.run,
+        members=stated.members,
     )
 
 
@@ -69,12 +73,12 @@ def claim_in_refusal(refused: pb.Refused, node: NodeId, own: Claim) -> Claim:
         return replace(claim, origin="" if expected == NOT_RESTORED else expected[:200])
     if field != "incarnation":
         return claim
-    told = refused.testimony
-    testimony = Attestation(
-        incarnation=told.incarnation,
-        term=told.term,
-        next_index=told.next_index,
-        run=told.run,
-        members=tuple(told.members),
+    stated = refused.testimony
+    attestation = Attestation(
+        incarnation=stated.incarnation,
+        term=stated.term,
+        next_index=stated.next_index,
+        run=stated.run,
+        members=tuple(stated.members),
     )
-    return replace(claim, records=number, testimony=testimony if refused.HasField("testimony") else None)
+    return replace(claim, records=number, testimony=attestation if refused.HasField("testimony") else None)

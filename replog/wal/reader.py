@@ -143,16 +143,16 @@ class Reader:
         file = self._reopen()
         decoded = decode_header(file.pread(HEADER_BYTES, 0))
         if not isinstance(decoded, Header) or decoded.first_sequence != first:
-            raise next(iter(self._inspect_damage()), WalCorrupt(self._path, 0, first, "its header is unusable"))
+            raise next(iter(self._inspect_corruption()), WalCorrupt(self._path, 0, first, "its header is unusable"))
         self._codec: Codec = codec_of(decoded.length_encoding, decoded.checksum_type, self._entry_bytes_max)
         self._first = self._sequence = first
         self._offset = HEADER_BYTES
         self._index = SparseIndex()
         self._kept = b""
 
-    def _inspect_damage(self) -> Iterator[WalCorrupt]:
+    def _inspect_corruption(self) -> Iterator[WalCorrupt]:
         inspection = inspect.inspect(self._fs, self._directory, WalOptions(entry_bytes_max=self._entry_bytes_max))
-        return (finding.error() for finding in inspection.damage if finding.path == self._path)
+        return (finding.error() for finding in inspection.corruption if finding.path == self._path)
 
     def _reopen(self) -> File:
         """Reopen the segment by name, since the file may have been replaced."""
@@ -271,6 +271,6 @@ class Reader:
         if firsts and firsts[-1] > self._sequence:
             inspection = inspect.inspect(self._fs, self._directory, WalOptions(entry_bytes_max=self._entry_bytes_max))
             return next(
-                (f.error() for f in inspection.damage), WalSequenceUnknown(self._sequence, firsts[0], firsts[-1])
+                (f.error() for f in inspection.corruption), WalSequenceUnknown(self._sequence, firsts[0], firsts[-1])
             )
         return WalDiscarded(self._path, self._sequence - 1)

@@ -267,3 +267,24 @@ def test_malformed_commands_can_still_be_disabled_as_rubbish():
         report = replog.testing.check_state_machine(KvMachine, [b"1 put k v"], rubbish=False, seeds=0, processes=False)
 
     assert report.commands == 1
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "value"),
+    [
+        ("quickest_majority_after", "thrifty_after_requests", 3),
+        ("announce_commit_at_once", "announce_commit_immediately", False),
+    ],
+)
+def test_a_core_takes_its_settings_under_their_former_names(old, new, value):
+    with pytest.warns(DeprecationWarning, match=new):
+        config = dataclasses.replace(replog.raft.CoreConfig(node_id="n1"), **{old: value})
+    with pytest.warns(DeprecationWarning, match=new):
+        assert getattr(config, old) == getattr(config, new) == value
+
+
+def test_an_inspection_keeps_the_former_name_of_its_corruption(tmp_path):
+    (tmp_path / f"{1:020}.wal").write_bytes(b"not a segment" * 10)
+    inspection = replog.wal.inspect(OS_FILE_SYSTEM, str(tmp_path), replog.wal.WalOptions())
+    with pytest.warns(DeprecationWarning, match="corruption"):
+        assert inspection.damage == inspection.corruption != ()

@@ -26,7 +26,7 @@ KINDS: dict[str, dict[str, Any]] = {
     "a minority loses tails": {"nodes": 3, "losses": True},
     "two of five lose tails": {"nodes": 5, "losses": True},
     "losses without pre-vote": {"nodes": 3, "losses": True, "pre_vote": False},
-    "commits announced with ticks": {"nodes": 3, "announce_commit_at_once": False},
+    "commits announced with ticks": {"nodes": 3, "announce_commit_immediately": False},
 }
 
 

@@ -28,7 +28,7 @@ from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, claim_copy, lock_directory
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
 from replog.storage.snapshots.files import read_header
-from replog.storage.snapshots.format import DAMAGED_SUFFIX, SnapshotHeader, parse_snapshot_name
+from replog.storage.snapshots.format import CORRUPT_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
 from replog.system import platform
 from replog.system.ownership import keeping_owner
@@ -95,7 +95,7 @@ def _report(directory: str, as_json: bool, *, whole: bool) -> None:
     rows: list[Json] = []
     with _stopped(directory) as snapshots:
         names = sorted(_FS.list(snapshots)) if _FS.exists(snapshots) else []
-        names = [name for name in names if parse_snapshot_name(name.removesuffix(DAMAGED_SUFFIX)) is not None]
+        names = [name for name in names if parse_snapshot_name(name.removesuffix(CORRUPT_SUFFIX)) is not None]
         rows += [_inspect(join(snapshots, name), name, whole=whole) for name in names]
     if as_json:
         emit(Form.JSON, rows)
@@ -108,7 +108,7 @@ def _report(directory: str, as_json: bool, *, whole: bool) -> None:
 
 
 def _inspect(path: str, name: str, *, whole: bool) -> Json:
-    if name.endswith(DAMAGED_SUFFIX):
+    if name.endswith(CORRUPT_SUFFIX):
         return {"file": name, "damage": "set aside as corrupt"}
     try:
         header = verify_file(_FS, path) if whole else _header(path)

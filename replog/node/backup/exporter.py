@@ -93,11 +93,11 @@ class Exporter:
     async def log_after(self, base: Index, bytes_max: int) -> Export:
         """The applied entries after `base`: at least one, and about `bytes_max` at most."""
         last, blocks = self._replica.applied_index, []
-        index, room = base, bytes_max
-        while index < last and room > 0:
+        index, left_bytes = base, bytes_max
+        while index < last and left_bytes > 0:
             data, index, _ = await self._read_log(index, last)
             blocks.append(data)
-            room -= len(data)
+            left_bytes -= len(data)
 
         async def stream() -> AsyncIterator[ExportBlock]:
             while blocks:

@@ -24,7 +24,7 @@ _OLD_MESSAGES_BYTES_MAX: Final = 64 * MIB
 
 
 class Inbox:
-    """A bounded queue: callers wait in `room` while it holds `proposals_max` proposals.
+    """A bounded queue: callers wait while it holds `proposals_max` proposals.
 
     One turn takes at most `turn_bytes_max` bytes of them.
     """
@@ -52,7 +52,7 @@ class Inbox:
         """The last turn has left proposals behind. All other inputs call `wake`."""
         self.waiter: asyncio.Future[None] | None = None
         """The future that the idle owner awaits. None once it is woken."""
-        self._room: deque[asyncio.Future[None]] = deque()
+        self._blocked: deque[asyncio.Future[None]] = deque()
 
     # -- for callers ------------------------------------------------------------------------------
 
@@ -60,17 +60,17 @@ class Inbox:
     def is_full(self) -> bool:
         return len(self.inputs.payloads) + self._grouped >= self._proposals_max
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raise `Busy` when the inbox is full. For callers that cannot wait."""
         if self.is_full:
             self.refused += 1
             raise Busy("pending proposals", len(self.inputs.payloads) + self._grouped, self._proposals_max)
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until the owner has taken some proposals."""
         while self.is_full:
             waiter = asyncio.get_running_loop().create_future()
-            self._room.append(waiter)
+            self._blocked.append(waiter)
             await waiter
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
@@ -138,9 +138,9 @@ class Inbox:
         self._callers += len(taken.waiters)
         if self._grouped:
             self._grouped = sum([len(payloads) for payloads, _, _ in rest.groups])
-        while self._room and not self.is_full:
+        while self._blocked and not self.is_full:
             # Wake all blocked callers. Those that find the inbox full again requeue.
-            waiters, self._room = self._room, deque()
+            waiters, self._blocked = self._blocked, deque()
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
@@ -158,7 +158,7 @@ class Inbox:
     def take_requests(self) -> Inputs:
         """Remove all inputs that have waiters, which the caller must fail.
 
-        Messages and ticks stay. Callers blocked in `room` are woken.
+        Messages and ticks stay. Blocked callers are woken.
         """
         self.inputs = self.close()
         return self.inputs.take_requests()
@@ -166,14 +166,14 @@ class Inbox:
     def close(self) -> Inputs:
         """Remove all inputs. The caller must fail their waiters.
 
-        Callers blocked in `room` are woken, and find that the node has stopped.
+        Blocked callers are woken, and find that the node has stopped.
         """
         taken, self.inputs = self.inputs, Inputs()
         self._grouped = 0
-        for waiter in self._room:
+        for waiter in self._blocked:
             if not waiter.done():
                 waiter.set_result(None)
-        self._room.clear()
+        self._blocked.clear()
         return taken
 
 

@@ -54,7 +54,7 @@ from replog.types import NodeId
 logger = named_logger("replog")
 
 _OF_ROUNDS: Final = (Heartbeat, HeartbeatReply)
-_TAKEN_AT_ONCE: Final = (AppendEntries, AppendEntriesReply, *_OF_ROUNDS)
+_INLINE: Final = (AppendEntries, AppendEntriesReply, *_OF_ROUNDS)
 """Latency-critical messages are handled inline; the rest are batched."""
 
 Observer = Callable[[Observe], None]
@@ -141,8 +141,8 @@ class Owner:
         self.inbox.inputs.messages += messages
         for message in messages:
             if not self.replica.core.can_wait(message):
-                if is_alone and self._is_idle and type(message) in _TAKEN_AT_ONCE:
-                    self._turn_at_once()
+                if is_alone and self._is_idle and type(message) in _INLINE:
+                    self._turn_inline()
                 else:
                     self.inbox.wake()
                 return
@@ -257,7 +257,7 @@ class Owner:
         self._is_idle = True
         return effects is not None
 
-    def _turn_at_once(self) -> None:
+    def _turn_inline(self) -> None:
         """Run a turn inline, to save a loop iteration. The task must be idle.
 
         Slow effects are left for `run`.

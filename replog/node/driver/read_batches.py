@@ -22,7 +22,7 @@ from replog.node.services.interfaces import Queryable
 from replog.replica.application import Answer, Steps, first_answers_of, start_answers
 from replog.types import Index
 
-ANSWERED_AT_ONCE_MIN: Final = 512
+UNSPLIT_BATCH_MAX: Final = 512
 """Batches up to this size are resolved together: a second round would cost more than it saves."""
 _PORTION_MAX: Final = 128
 
@@ -144,7 +144,7 @@ class QueryBatch:
             self._queries.answer_in_portions(self._requests, self._futures)
             return
         answers = start_answers(self._state_machine, self._requests)
-        half = max(ANSWERED_AT_ONCE_MIN, (len(answers) + 1) // 2)
+        half = max(UNSPLIT_BATCH_MAX, (len(answers) + 1) // 2)
         _resolve(self._queries, self._futures[:half], answers[:half])
         if half < len(answers):  # after the first half has run
             self._loop.call_soon(_resolve, self._queries, self._futures[half:], answers[half:])

@@ -40,9 +40,9 @@ class Counts:
     bytes_received: int
     connects: int
     connections: int
-    connections_closed_for_room: int
+    connections_shed: int
     unfinished_bytes: int
-    requests_refused_for_room: int
+    requests_refused_for_quota: int
     requests_refused_for_backlog: int
     deadlines_missed: int
     status_pages: int
@@ -238,7 +238,7 @@ METRICS: tuple[Metric, ...] = (
         "replog_connections_shed",
         "counter",
         "Idle connections evicted, or new ones rejected, at the connection limit",
-        lambda _, c: c.connections_closed_for_room,
+        lambda _, c: c.connections_shed,
     ),
     Metric(
         "replog_unfinished_bytes",
@@ -250,7 +250,7 @@ METRICS: tuple[Metric, ...] = (
         "replog_requests_refused_for_quota",
         "counter",
         "Requests rejected as Busy by a quota on the number or bytes of requests in flight",
-        lambda _, c: c.requests_refused_for_room,
+        lambda _, c: c.requests_refused_for_quota,
     ),
     Metric(
         "replog_requests_refused_for_backlog",

@@ -72,7 +72,7 @@ class AdminService:
     ) -> Answer:
         """Wrap a handler. A `ReplogError` is sent in the reply; malformed input gets a status."""
 
-        def tell(call: UnaryCall, result: str) -> None:
+        def audit(call: UnaryCall, result: str) -> None:
             if reply_type in (pb.AdminReply, pb.BackupBeginReply):  # the others only report or continue
                 stream = call.stream
                 self._audit.called(stream.peer, stream.caller, stream.head.path, result)
@@ -85,14 +85,14 @@ class AdminService:
             except ReplogError as error:
                 reply = reply_type(failure=failure_of(error))
             except TimeoutError:
-                tell(call, "deadline exceeded")
+                audit(call, "deadline exceeded")
                 call.fail(streams.DEADLINE_EXCEEDED, "deadline exceeded")
                 return
             except BaseException:
-                tell(call, GIVEN_UP)
+                audit(call, GIVEN_UP)
                 raise
             if isinstance(reply, pb.AdminReply | pb.BackupBeginReply):
-                tell(call, reply.failure.message or reply.message)
+                audit(call, reply.failure.message or reply.message)
             call.reply(reply.SerializeToString())
 
         return self.calls.method(request_type, work)

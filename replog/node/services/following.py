@@ -30,9 +30,9 @@ class Followers:
         group: ServedGroup,
         age_seconds_max: float,
         is_full: Callable[[], bool],
-        until_room: Callable[[], Awaitable[object]],
+        until_drained: Callable[[], Awaitable[object]],
     ) -> None:
-        """`is_full` tells whether the client has too many unread responses, and `until_room` waits
+        """`is_full` tells whether the client has too many unread responses; `until_drained` waits
         until it has not. If the state is older than `age_seconds_max`, the client is sent to
         another node.
         """
@@ -40,7 +40,7 @@ class Followers:
         self._group = group
         self._age_seconds_max = age_seconds_max
         self._is_full = is_full
-        self._until_room = until_room
+        self._until_drained = until_drained
 
     def begin(self) -> None:
         """Admit a long poll, or raise `Busy`. Call `end` afterwards."""
@@ -59,7 +59,7 @@ class Followers:
             if not self._is_full():
                 break
             del page  # free it while waiting; it is read again
-            await self._until_room()
+            await self._until_drained()
         if not page.commands and self._group.staleness_seconds() > self._age_seconds_max:
             raise Unavailable(
                 f"{self._group.config.node_id} has no leader, so it receives no changes; use another node"

@@ -18,7 +18,7 @@ _Status = health_pb2.HealthCheckResponse
 _NOT_FOUND: Final = 5
 _SERVICES: Final = ("", CLIENT_SERVICE, ADMIN_SERVICE)
 _REQUEST_BYTES_MAX: Final = 64 * 1024
-_TOLD_AT_ONCE: Final = 32
+_NOTIFIED_PER_STEP: Final = 32
 CHECK: Final = "/grpc.health.v1.Health/Check"
 WATCH: Final = "/grpc.health.v1.Health/Watch"
 
@@ -35,19 +35,19 @@ class HealthService:
         status = _Status.SERVING if serving else _Status.NOT_SERVING
         if status != self._status:
             self._status = status
-            self._tell(len(self._watchers))
+            self._notify(len(self._watchers))
 
-    def _tell(self, left: int) -> None:
+    def _notify(self, left: int) -> None:
         """Wake `left` watchers, a few per loop iteration.
 
         A node that has just lost its leader must not be held up by thousands of notifications.
         """
-        for watcher in [*islice(self._watchers, min(left, _TOLD_AT_ONCE))]:
+        for watcher in [*islice(self._watchers, min(left, _NOTIFIED_PER_STEP))]:
             del self._watchers[watcher]
             if not watcher.done():
                 watcher.set_result(None)
-        if left > _TOLD_AT_ONCE:
-            asyncio.get_running_loop().call_soon(self._tell, left - _TOLD_AT_ONCE)
+        if left > _NOTIFIED_PER_STEP:
+            asyncio.get_running_loop().call_soon(self._notify, left - _NOTIFIED_PER_STEP)
 
     def check(self, call: UnaryCall, data: bytes) -> None:
         try:

@@ -120,7 +120,7 @@ class ClientService:
         if self._closing:
             raise Refused(streams.UNAVAILABLE, "this node is stopping")
         if len(self._sessions) >= SESSIONS_MAX:
-            self._make_room()
+            self._evict_idle()
         session = ServedStream(self._shared, stream)
         self._sessions[session] = None
         if slot is not None:
@@ -140,7 +140,7 @@ class ClientService:
             if slot is not None:
                 slot.drained()
 
-    def _make_room(self) -> None:
+    def _evict_idle(self) -> None:
         """End the oldest idle session. Raises `Refused` if none is idle."""
         for session in self._sessions:
             if session.is_idle:

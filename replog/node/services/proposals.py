@@ -38,13 +38,13 @@ from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 
 logger = named_logger("replog.client_service")
 
-HAND_ON_SECONDS_MAX: Final = 5.0
+FORWARD_SECONDS_MAX: Final = 5.0
 """Timeout of a proposal that is forwarded to the leader."""
-_ERRORS_AT_ONCE_MAX: Final = 512
+_ERRORS_PER_STEP_MAX: Final = 512
 """If a request's results include errors, this many are encoded per loop iteration."""
 _KEEPING_BYTES: Final = 64
 """The memory overhead of a command, even an empty one."""
-_BYTES_ALONE: Final = {bytes}
+_ONLY_BYTES: Final = {bytes}
 
 
 class SessionProposals:
@@ -105,10 +105,10 @@ class SessionProposals:
                 self._replies.fail(request_id, PermissionDenied(f"{names}: {refusal}"), size)
                 return
             waiter = _AuditedWaiter(self, request_id, size, oversized)
-            waiter.tell = partial(self._roles.audit.called, address, caller, action)
+            waiter.audit = partial(self._roles.audit.called, address, caller, action)
         self._budget.add(self._client, size)
         if propose.hand_on:
-            self._hand_on(commands, numbers, waiter)
+            self._forward(commands, numbers, waiter)
         else:
             self._group.propose_for(waiter, commands, numbers)
 
@@ -121,15 +121,15 @@ class SessionProposals:
             if len(command) > limit
         }
 
-    def _hand_on(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
+    def _forward(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
         task = asyncio.get_running_loop().create_task(
-            within(HAND_ON_SECONDS_MAX, self._group.propose_numbered(commands, numbers)), name="replog-hand-on"
+            within(FORWARD_SECONDS_MAX, self._group.propose_numbered(commands, numbers)), name="replog-hand-on"
         )
         self.tasks.add(task)
-        task.add_done_callback(partial(self._handed_on, waiter))
+        task.add_done_callback(partial(self._forwarded, waiter))
 
-    def _handed_on(self, waiter: _Waiter, task: asyncio.Task[list[bytes | CommandError]]) -> None:
+    def _forwarded(self, waiter: _Waiter, task: asyncio.Task[list[bytes | CommandError]]) -> None:
         self.tasks.discard(task)
         if task.cancelled():
             waiter.set_exception(asyncio.CancelledError("the node cancelled the proposal"))
@@ -149,7 +149,7 @@ class SessionProposals:
             for position in sorted(oversized):
                 merged.insert(position, oversized[position])
             results = merged
-        if len(results) > _ERRORS_AT_ONCE_MAX and set(map(type, results)) != _BYTES_ALONE:
+        if len(results) > _ERRORS_PER_STEP_MAX and set(map(type, results)) != _ONLY_BYTES:
             task = asyncio.get_running_loop().create_task(self._answer_in_portions(request_id, results, size))
             self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
@@ -158,11 +158,11 @@ class SessionProposals:
 
     async def _answer_in_portions(self, request_id: int, results: Results, size: int) -> None:
         """Errors are slow to encode, so yield to the loop between portions."""
-        for end in range(_ERRORS_AT_ONCE_MAX, len(results), _ERRORS_AT_ONCE_MAX):
-            portion = results[end - _ERRORS_AT_ONCE_MAX : end]
+        for end in range(_ERRORS_PER_STEP_MAX, len(results), _ERRORS_PER_STEP_MAX):
+            portion = results[end - _ERRORS_PER_STEP_MAX : end]
             self._replies.reply_results(request_id, portion, CommandFailed, 0, more=True)
             await asyncio.sleep(0)
-        rest = (len(results) - 1) // _ERRORS_AT_ONCE_MAX * _ERRORS_AT_ONCE_MAX
+        rest = (len(results) - 1) // _ERRORS_PER_STEP_MAX * _ERRORS_PER_STEP_MAX
         self._replies.reply_results(request_id, results[rest:], CommandFailed, size)
 
     def settle(self, waiter: _Waiter, error: BaseException | None) -> None:
@@ -213,16 +213,16 @@ class _Waiter:
 class _AuditedWaiter(_Waiter):
     """Also writes to the audit log."""
 
-    __slots__ = ("tell",)
-    tell: Callable[[str], None]
+    __slots__ = ("audit",)
+    audit: Callable[[str], None]
 
     def set_result(self, results: list[bytes | CommandError]) -> None:
         failed = [each.kind for each in results if isinstance(each, CommandError)]
-        self.tell(f"{len(failed)} of {len(results)} failed: {failed[0]}" if failed else "done")
+        self.audit(f"{len(failed)} of {len(results)} failed: {failed[0]}" if failed else "done")
         super().set_result(results)
 
     def set_exception(self, error: BaseException) -> None:
-        self.tell(GIVEN_UP if isinstance(error, asyncio.CancelledError) else f"{type(error).__name__}: {error}")
+        self.audit(GIVEN_UP if isinstance(error, asyncio.CancelledError) else f"{type(error).__name__}: {error}")
         super().set_exception(error)
 
 

@@ -23,7 +23,7 @@ from replog.node.staleness import bound_age
 from replog.replica.application import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
 
-AT_ONCE_MAX: Final = 128
+PORTION_MAX: Final = 128
 """Queries per call of the state machine; fewer if recent results were large."""
 GATE_SECONDS_MAX: Final = 0.5
 """How long a read waits for a node that is catching up. The client then tries another."""
@@ -34,12 +34,12 @@ _ERROR_BYTES: Final = 8 * KIB
 class SessionQueries:
     """The queries of one session."""
 
-    def __init__(self, group: ServedGroup, time: TaskBudget, until_room: Callable[[], Awaitable[bool]]) -> None:
-        """`until_room` waits while the client is not reading, and returns whether it waited."""
+    def __init__(self, group: ServedGroup, time: TaskBudget, until_drained: Callable[[], Awaitable[bool]]) -> None:
+        """`until_drained` waits while the client is not reading, and returns whether it waited."""
         self._group = group
         self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)
         self._time = time
-        self._until_room = until_room
+        self._until_drained = until_drained
         self._answer_bytes = MIB
         """The recent mean size of a result. It starts high, to be conservative."""
 
@@ -61,9 +61,9 @@ class SessionQueries:
                 await bound_age(self._group, query.staleness_max_ms / 1000, self._pass_gate)
             else:
                 await self._pass_gate()
-            if await self._until_room():
+            if await self._until_drained():
                 continue  # time and buffer space must be available at the same moment
-            count = min(AT_ONCE_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
+            count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
             portion, portion_bytes = await self._answered(requests[position : position + count])
             self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
             position += len(portion)

@@ -73,7 +73,7 @@ _READS: Final = ("query", "barrier", "follow")
 NO_CERTIFICATE: Final = "a client certificate is required; only /livez and /readyz work without one"
 
 
-def _nobody(_node: NodeId) -> bool:
+def _is_no_member(_node: NodeId) -> bool:
     return False
 
 
@@ -83,7 +83,7 @@ class Roles:
     def __init__(
         self,
         audit: AuditLog | None = None,
-        is_member: Callable[[NodeId], bool] = _nobody,
+        is_member: Callable[[NodeId], bool] = _is_no_member,
         needs: Mapping[str, Need] | None = None,
         for_admins: Callable[[Sequence[bytes]], str] | None = None,
         missing_rights: Callable[[str, bool], str] | None = None,

@@ -53,7 +53,7 @@ _TASK_BYTES: Final = 8 * KIB
 """The memory charged for a read."""
 _ITEM_BYTES: Final = 32
 """The memory charged for each query or name in it."""
-_BEGUN_AT_ONCE: Final = 64
+_REQUESTS_PER_STEP: Final = 64
 """Requests started between two checks of the loop's time budget."""
 _ALONE_BYTES_MAX: Final = 4 * KIB
 """Larger messages never take the fast path for a single command."""
@@ -203,7 +203,7 @@ class ServedStream:
             self._greet(requests.pop(0) if requests else pb.Request())
         for request in requests:
             self._begun += 1
-            if not self._begun % _BEGUN_AT_ONCE:
+            if not self._begun % _REQUESTS_PER_STEP:
                 await self._shared.reading_time.wait()
             while (
                 self._replies.requests_open >= SESSION_REQUESTS_MAX

@@ -77,9 +77,9 @@ class ClusterView:
             self._others.pop(address).close()
         for address in addresses - self._others.keys():
             self._others[address] = _Other(PageReader(address, self._certificates))
-        questions = [other.ask() for other in self._others.values()]
-        if questions:
-            await asyncio.wait(questions, timeout=WAIT_SECONDS_MAX)
+        requests = [other.ask() for other in self._others.values()]
+        if requests:
+            await asyncio.wait(requests, timeout=WAIT_SECONDS_MAX)
 
     def _answers(self, status: NodeStatus) -> dict[str, Status | str]:
         """All statuses by address, with an error text for those that cannot be rendered.
@@ -121,19 +121,19 @@ class _Other:
 
     def __init__(self, pages: PageReader) -> None:
         self._pages = pages
-        self._question: asyncio.Task[None] | None = None
+        self._request: asyncio.Task[None] | None = None
         self.answer: Status | str = "a request is still in flight"
         """Its latest status, or an error text."""
 
     def ask(self) -> asyncio.Task[None]:
         """Refresh `answer`. The task never fails."""
-        if self._question is None or self._question.done():
-            self._question = asyncio.get_running_loop().create_task(self._ask(), name="replog-status-page-question")
-        return self._question
+        if self._request is None or self._request.done():
+            self._request = asyncio.get_running_loop().create_task(self._ask(), name="replog-status-page-question")
+        return self._request
 
     def close(self) -> None:
-        if self._question is not None:
-            self._question.cancel()
+        if self._request is not None:
+            self._request.cancel()
         self._pages.close()
 
     async def _ask(self) -> None:

@@ -268,7 +268,7 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     granted, conditional = evaluate_vote(state, message, may_vote=may_vote)
     is_behind = may_vote and not (granted or conditional)
     is_free = state.role is Role.FOLLOWER and not state.quiet_ticks_left  # no lease depends on us
-    if is_behind and is_free and state.config.quickest_majority_after:
+    if is_behind and is_free and state.config.thrifty_after_requests:
         # Neither node hears a leader, and the requester cannot win, perhaps because thrifty
         # replication skipped it. Shorten our timeout, but keep some jitter against split votes.
         state.election_elapsed += max(0, state.election_timeout - state.election_elapsed) * 7 // 8

@@ -83,7 +83,7 @@ def tick(state: State) -> None:
     if transfer.tick(state):
         return
     reconfiguration.tick(state)
-    if not config.announce_commit_at_once:
+    if not config.announce_commit_immediately:
         announce_commit(state)
     state.heartbeat_elapsed += 1
     thrifty.tick(state)
@@ -228,6 +228,6 @@ def on_connection_lost(state: State, target: NodeId) -> None:
     peer.may_have_lost_tail = True
     thrifty.ask_all(state)
     # A follower in PROBE stays paused until it answers a heartbeat. Otherwise every probe to a
-    # node that is down would be lost at once, and cause the next one.
+    # node that is down would be lost immediately, and cause the next one.
     if peer.state is REPLICATE:
         change_progress(state, peer, "connection lost")

@@ -44,10 +44,10 @@ def flush(state: State) -> None:
     """Send each follower the entries that it may receive, or else a commit index that it wants."""
     state.sends_wanted = False
     if read_index.wants_round(state):
-        broadcast_heartbeat(state, state.reads.quickest)
+        broadcast_heartbeat(state, state.reads.thrifty_peers)
     log = state.log
     last, committed = log.last_index, log.committed_index
-    announce = state.config.announce_commit_at_once
+    announce = state.config.announce_commit_immediately
     for peer in state.peers.values():
         if peer.state is REPLICATE:
             if peer.is_spared and not peer.wants_commit:

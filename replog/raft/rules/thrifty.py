@@ -32,7 +32,7 @@ def on_commit(state: State) -> None:
     committed = state.log.committed_index
     if committed == state.log.last_index:
         state.commits_in_tick += 1
-        if state.commits_in_tick == state.config.quickest_majority_after and state.transfer_target is None:
+        if state.commits_in_tick == state.config.thrifty_after_requests and state.transfer_target is None:
             for peer in state.voter_peers:
                 peer.is_spared = peer.match_index < committed
 
@@ -41,15 +41,15 @@ def on_round(state: State, number: int) -> None:
     """Count a confirmed read round."""
     reads = state.reads
     reads.rounds_in_tick += 1
-    if reads.rounds_in_tick == state.config.quickest_majority_after and not state.membership.is_joint:
-        reads.quickest = [peer for peer in state.voter_peers if peer.acked_round >= number]
+    if reads.rounds_in_tick == state.config.thrifty_after_requests and not state.membership.is_joint:
+        reads.thrifty_peers = [peer for peer in state.voter_peers if peer.acked_round >= number]
 
 
 def tick(state: State) -> None:
     """Let the skipped followers catch up, and restart the selection."""
     commits, rounds = state.commits_in_tick, state.reads.rounds_in_tick
     ask_all(state)
-    to_all = state.config.quickest_majority_after
+    to_all = state.config.thrifty_after_requests
     ahead = max(0, to_all - _TO_ALL_WHEN_BUSY)
     state.commits_in_tick = ahead if commits >= ahead + to_all else 0
     state.reads.rounds_in_tick = ahead if rounds >= ahead + to_all else 0
@@ -59,9 +59,9 @@ def ask_all(state: State) -> None:
     """Leave thrifty mode. If reads are waiting on a subset, schedule a full heartbeat round."""
     append_to_all(state)
     reads = state.reads
-    if reads.quickest and reads.rounds:
+    if reads.thrifty_peers and reads.rounds:
         state.heartbeat_elapsed = state.config.heartbeat_ticks
-    reads.quickest, reads.rounds_in_tick = [], 0
+    reads.thrifty_peers, reads.rounds_in_tick = [], 0
 
 
 def append_to_all(state: State) -> None:

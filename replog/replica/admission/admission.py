@@ -71,7 +71,7 @@ class Admission:
         announcer: Announcer,
         memberships: Iterable[Membership],
         age_ms: Time,
-        draw_entropy: Callable[[], int],
+        random_bits: Callable[[], int],
     ) -> None:
         """`memberships`: those that are on the disk, oldest first. `age_ms`: the cluster time."""
         found = storage.recovered
@@ -83,7 +83,7 @@ class Admission:
         self._storage = storage
         self._timeline = timeline
         self._announcer = announcer
-        self._draw_entropy = draw_entropy
+        self._random_bits = random_bits
         self._run = found.run
         self._now_ticks = 0
         self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
@@ -202,7 +202,7 @@ class Admission:
             records=self.directories.recorded(target),
             records_address=self._address_of(target),
             refused_run=self._refused_runs.get(target),
-            testimony=self.readmission.testify(target) if self.fence is None else None,
+            testimony=self.readmission.attest(target) if self.fence is None else None,
         )
 
     def _address_of(self, node: NodeId) -> str:
@@ -215,7 +215,7 @@ class Admission:
             self.verified_term, self._verified_leader = term, self._node_id
         if self._announcer.supported_version() < VERSION_5:
             return b""
-        seed = (self._node_id, self.incarnation, self._run, self._core.process_run, term, self._draw_entropy())
+        seed = (self._node_id, self.incarnation, self._run, self._core.process_run, term, self._random_bits())
         random = blake2b(repr(seed).encode(), digest_size=24).digest()
         current = None if self._has_lost_id else self.history or self._mint(random[:16].hex())
         self._followed = current

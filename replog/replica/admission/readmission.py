@@ -6,7 +6,7 @@ member's recorded address for an election timeout, and the recorded directory is
 of two live processes with one id, the member stays the member.
 
 **Without a leader**, the node resumes its recorded incarnation, once the other members have
-testified to bounds on what it may have promised. That needs either of these:
+attested to bounds on what it may have promised. That needs either of these:
 
 - The members that have lost nothing include one of every quorum, as one of two voters does. They
   then have every committed entry. All other members must be voters that have new directories too,
@@ -21,7 +21,7 @@ unless another claimant provably succeeds it. An empty node remembers them acros
 The bounds are:
 
 - *Votes and terms.* A vote matters only to its candidate, which persisted that term first. If the
-  candidate still has it, it has testified to it. If not, its process has ended. So the node
+  candidate still has it, it has attested to it. If not, its process has ended. So the node
   continues above all terms. It skips `TERMS_SKIPPED` more, for a term that is known only to an
   unread message, or to a voter whose addition is in no member's log.
 - *Acknowledgements.* Its vote is conditional until a new leader has brought it past the end of
@@ -68,7 +68,7 @@ class _Applicant:
 
 class _Witness(NamedTuple):
     claim: Claim
-    testimony: Attestation
+    attestation: Attestation
 
 
 def _succeeds(new: Claim, old: Claim) -> bool:
@@ -161,7 +161,7 @@ class Readmission:
             return False
         return True
 
-    def testify(self, node: NodeId) -> Attestation | None:
+    def attest(self, node: NodeId) -> Attestation | None:
         """What to tell `node`, in case its directory is not the recorded one."""
         core, directories = self._core, self._directories
         if not self._is_enabled or core.leaderless_ticks < self._leaderless_ticks_min or self._is_connected(node):
@@ -191,7 +191,7 @@ class Readmission:
         return member is not None and member.incarnation == self._former
 
     def heard(self, peer: Claim) -> None:
-        """Note the testimony of a node that is not of another history."""
+        """Note the attestation of a node that is not of another history."""
         if peer.incarnation == self._directories.recorded(peer.node):
             self._incomplete.pop(peer.node, None)
             if peer.may_have_lost_entries:
@@ -214,7 +214,7 @@ class Readmission:
         return tuple(sorted({*self._unheard, *(claim.node for _, claim in self._current)}))
 
     def _witnesses(self) -> list[_Witness]:
-        """The recent testimonies. There are none until every member has had the time to connect."""
+        """The recent attestations. There are none until every member has had time to connect."""
         oldest = self._now_ticks - self._answer_ticks_max
         if oldest < 0 or self.resumed_with or not self._is_enabled:
             return []
@@ -229,22 +229,22 @@ class Readmission:
             witnesses, end = self._of_this_log(), max(end, core.lost_index)
         if not witnesses or end == INDEX_MAX:
             return None
-        testimonies = [each.testimony for each in witnesses]
+        attestations = [each.attestation for each in witnesses]
         return Reclaimed(
             incarnation=witnesses[0].claim.records,
-            term=max(core.term, *(each.term for each in testimonies)) + TERMS_SKIPPED,
-            maybe_promised=max(end + 1, *(each.next_index for each in testimonies)),
-            run=Run(max(run.number, *(each.run for each in testimonies)) + 1, run.keys[:1]),
+            term=max(core.term, *(each.term for each in attestations)) + TERMS_SKIPPED,
+            maybe_promised=max(end + 1, *(each.next_index for each in attestations)),
+            run=Run(max(run.number, *(each.run for each in attestations)) + 1, run.keys[:1]),
         )
 
     def latest_claim(self) -> Claim | None:
         """Among the witnesses with a final id, the claim with the latest commit."""
-        bound = [each.claim for each in self._witnesses() if each.claim.is_bound and each.testimony.voters]
+        bound = [each.claim for each in self._witnesses() if each.claim.is_bound and each.attestation.voters]
         return max(bound, key=lambda each: each.committed, default=None)
 
     def agreed_members(self) -> tuple[NodeId, ...]:
         """Those that the witnesses name. Call it only while `resumption` has a result."""
-        return (self._of_every_quorum() or self._of_this_log())[0].testimony.members
+        return (self._of_every_quorum() or self._of_this_log())[0].attestation.members
 
     def resumed(self, members: tuple[NodeId, ...]) -> None:
         """The result of `resumption` is durable."""
@@ -252,7 +252,7 @@ class Readmission:
 
     def _of_every_quorum(self) -> list[_Witness]:
         """The intact members, if they have every committed entry but cannot elect a leader."""
-        intact = [each for each in self._witnesses() if each.testimony.voters]
+        intact = [each for each in self._witnesses() if each.attestation.voters]
         views = {(claim.records, said.members, said.voters, said.replaced) for claim, said in intact}
         if len(views) != 1:
             return []
@@ -273,19 +273,19 @@ class Readmission:
     def _knows_better(self, intact: list[_Witness]) -> bool:
         """Whether this node's own log has changed the membership beyond the end of theirs."""
         core = self._core
-        is_ahead = all(core.last_index >= each.testimony.next_index for each in intact)
-        return is_ahead and tuple(sorted(core.membership.members)) != intact[0].testimony.members
+        is_ahead = all(core.last_index >= each.attestation.next_index for each in intact)
+        return is_ahead and tuple(sorted(core.membership.members)) != intact[0].attestation.members
 
     def _of_this_log(self) -> list[_Witness]:
         """The members that agree with this node's log on who the members are."""
         members = self._core.membership.members
         return [
-            _Witness(claim, testimony)
-            for claim, testimony in self._witnesses()
+            _Witness(claim, attestation)
+            for claim, attestation in self._witnesses()
             if claim.records == self._former
-            and testimony.members == tuple(sorted(members))
+            and attestation.members == tuple(sorted(members))
             and claim.node in members
-            and testimony.incarnation == members[claim.node].incarnation
+            and attestation.incarnation == members[claim.node].incarnation
         ]
 
     def _silent(self) -> list[NodeId]:
@@ -297,7 +297,7 @@ class Readmission:
         names = self.claimants()
         witnesses = self._witnesses()
         is_shared = len({each.claim.records for each in witnesses}) < 2
-        if is_shared and all({*names} <= {*each.testimony.members} for each in witnesses):
+        if is_shared and all({*names} <= {*each.attestation.members} for each in witnesses):
             return ""
         return (
             f"this data directory is empty, and {', '.join(names)} know this node as a member, but disagree on the "
@@ -305,10 +305,10 @@ class Readmission:
         )
 
     def _awaited(self) -> list[NodeId]:
-        """The members without whose testimonies this node cannot resume."""
+        """The members without whose attestations this node cannot resume."""
         if self._has_lost_hard_state:
             return self._silent()
-        intact = {claim.node: testimony for claim, testimony in self._witnesses() if testimony.voters}
+        intact = {claim.node: attestation for claim, attestation in self._witnesses() if attestation.voters}
         awaited: set[NodeId] = set()
         for said in intact.values():
             if 2 * len(said.replaced) == len(said.voters):
@@ -316,7 +316,7 @@ class Readmission:
         return sorted(awaited) if not self.dispute() else []
 
     def problem(self) -> str:
-        """Names the members whose testimonies are overdue; empty if there are none."""
+        """Names the members whose attestations are overdue; empty if there are none."""
         is_overdue = self._core.leaderless_ticks >= self._leaderless_ticks_min + self._answer_ticks_max
         awaited = ", ".join(self._awaited()) if is_overdue else ""
         action = "replace the lost hard state" if self._has_lost_hard_state else "rejoin"

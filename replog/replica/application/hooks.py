@@ -38,7 +38,7 @@ from replog.system.interrupts import pass_on_ctrl_c
 from replog.text.escaping import readable
 from replog.types import Declined, Index, SnapshotWriter, Term, Time
 
-COMMANDS_AT_ONCE_MAX: Final = 512
+APPLY_BATCH_MAX: Final = 512
 """The maximum batch for one `apply_batch`, which blocks the node and cannot be preempted."""
 _TURN_SECONDS: Final = 0.005
 """The time budget for applying in one turn, which keeps heartbeats on time."""
@@ -46,7 +46,7 @@ _CALL_SECONDS: Final = 0.02
 """The target duration of one call. Batches are sized to it from recent timings."""
 _SLOW_SECONDS: Final = 0.25
 """Slower calls are logged."""
-_BYTES_ALONE: Final = {bytes}
+_ONLY_BYTES: Final = {bytes}
 _CHANGE_STATE: Final = frozenset({"advance", "begin_term", "set_cluster_version", "after_recovery"})
 """The hooks that apply a log entry, so that the node cannot continue after a `LocalFailure`."""
 _STOP_NODE: Final = _CHANGE_STATE | {"open", "checkpoint", "needs_checkpoint"}
@@ -70,7 +70,7 @@ class Application:
         self.failures = failures
         self.now = seconds
         self._turn_ends = 0.0
-        self.commands_at_once = COMMANDS_AT_ONCE_MAX
+        self.batch_size = APPLY_BATCH_MAX
         """The batch size for the next `apply`."""
         self.replay_seconds = 0.0
         """The time spent on commands since the last snapshot, which a restart would spend again."""
@@ -162,7 +162,7 @@ class Application:
             except BaseException as error:  # noqa: BLE001 - any exception is the command's result
                 pass_on_ctrl_c(error)
                 results = self._apply_singly(first, term, time, payloads[start:end], error)
-        are_bytes = type(results) is list and len(results) == count and set(map(type, results)) == _BYTES_ALONE
+        are_bytes = type(results) is list and len(results) == count and set(map(type, results)) == _ONLY_BYTES
         if not are_bytes:
             results = self._checked(first, results, count)
         self._measure(first, count, self.now() - began)
@@ -181,7 +181,7 @@ class Application:
         results = self._checked(first, apply(first, payloads[start:end]), end - start)
         # A subscriber to the log would decode them as commands of today: its history begins later.
         self.sessions.without_effect = Ranges(first + len(results) - 1)
-        return results, set(map(type, results)) == _BYTES_ALONE
+        return results, set(map(type, results)) == _ONLY_BYTES
 
     def _apply_singly(
         self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], error: BaseException
@@ -237,8 +237,8 @@ class Application:
             self.failures.slow(
                 "apply", f"index {first}" if count == 1 else f"the {count} commands from index {first} on", seconds
             )
-        fitting = int(count * _CALL_SECONDS / seconds) if seconds > 0 else COMMANDS_AT_ONCE_MAX
-        self.commands_at_once = max(1, min(fitting, 2 * self.commands_at_once, COMMANDS_AT_ONCE_MAX))
+        fitting = int(count * _CALL_SECONDS / seconds) if seconds > 0 else APPLY_BATCH_MAX
+        self.batch_size = max(1, min(fitting, 2 * self.batch_size, APPLY_BATCH_MAX))
 
     def announce(self, versions: bytes) -> None:
         """Apply the leader's announcement of the members' application versions."""

@@ -20,7 +20,7 @@ To wait for another thread, it yields a `concurrent.futures.Future`.
 
 It reads the state as of its creation, although commands may be applied between steps.
 """
-_BYTES_ALONE: Final = {bytes}
+_ONLY_BYTES: Final = {bytes}
 _START: Final = "_start_queries"
 
 
@@ -48,7 +48,7 @@ def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequ
     if type(answers) not in (list, tuple) or len(answers) != count:
         found = f"{len(answers)} answers" if type(answers) in (list, tuple) else type(answers).__name__
         return [QueryFailed("TypeError", f"query_batch returned {found} for {count} requests")] * count
-    if set(map(type, answers)) != _BYTES_ALONE:
+    if set(map(type, answers)) != _ONLY_BYTES:
         check = _started if method == _START else _answer
         return [answer if type(answer) is bytes else check(answer) for answer in answers]
     checked: Sequence[bytes] = answers

@@ -38,7 +38,7 @@ class Members:
         self.removed = self._was_member and _lacks(core.membership, node_id)
         """This node is no member any more. It serves nothing until it is added again."""
         self.rejection = ""
-        """Why a member has refused this node as a stranger, if no leader was heard since.
+        """Why a member has refused this node as a non-member, if no leader was heard since.
 
         A node that is removed while it is stopped or cut off never gets the entry that says so.
         This is all it learns. A member that lags behind refuses a new node too, so it counts as a
@@ -72,9 +72,9 @@ class Members:
                 )
 
     def on_rejected(self, node: NodeId, reason: str) -> None:
-        """`node`, a member with its recorded data directory, refuses this one as a stranger."""
+        """`node`, a member with its recorded data directory, refuses this one as a non-member."""
         if not self._was_member and _lacks(self._core.membership, self._node_id):
-            return  # it is a stranger until it is added
+            return  # it is a non-member until it is added
         if self._core.leader is None or self._core.is_cut_off:
             self.rejection = f"{node} rejected it ({reason})"
 

@@ -36,7 +36,7 @@ class Peers:
         proposals: Proposals,
         agenda: Agenda,
         journal: RepairJournal,
-        draw_entropy: Callable[[], int],
+        random_bits: Callable[[], int],
     ) -> None:
         storage, found = log.storage, log.storage.recovered
         recovered = (base_membership(cluster, found), *dict(found.memberships).values())
@@ -46,7 +46,7 @@ class Peers:
         self.settings = PeerSettings(cluster, core, found, agenda)
         self.announcer = Announcer(config, core, storage, state, proposals)
         self.admission = Admission(
-            cluster, config, core, storage, log.timeline, self.announcer, recovered, log.recovered_time, draw_entropy
+            cluster, config, core, storage, log.timeline, self.announcer, recovered, log.recovered_time, random_bits
         )
         self.sampler = Sampler(core, log)
         self.relocation = Relocation(core, config.node_id, found.moved_addresses, state.applier, agenda)

@@ -8,7 +8,7 @@ Until then the node must not help to elect a candidate that lacks what it may ha
 Its vote for a candidate whose log ends earlier than its former one is::
 
     refused         by default
-    conditional     if the undamaged members include one of every quorum, since one of them then
+    conditional     if the intact members include one of every quorum, since one of them then
                     has each committed entry; or if only a tail that may be a torn write is in
                     question, and no voter has it
 
@@ -134,7 +134,7 @@ class Rebuild:
                 self._leader_ends.setdefault(end.term, end)
 
     def _had_more_than(self, leader_end: EntryId) -> bool:
-        """Whether the former log is known to go on in that term.
+        """Whether the former log is known to continue in that term.
 
         The leader has then crashed. It may not have synced those entries, but it may also have
         committed them and lost them unnoticed.
@@ -173,12 +173,12 @@ class Rebuild:
         core.limit_votes(lost=possible, required=_NOTHING if self._is_covered_by_others() else required)
 
     def _is_covered_by_others(self) -> bool:
-        """Whether every quorum has an undamaged member, in every membership that may be current."""
+        """Whether every quorum has an intact member, in every membership that may be current."""
         replies = self._replies_of_members()
-        undamaged = {reply.source for reply in replies if not reply.is_damaged}
+        intact = {reply.source for reply in replies if not reply.is_damaged}
         memberships = [each for each in (self._core.membership, *(each.membership for each in replies)) if each.voters]
         return bool(memberships) and all(
-            vote_result(dict.fromkeys(undamaged, False), each.voters, each.voters_outgoing) is VoteResult.LOST
+            vote_result(dict.fromkeys(intact, False), each.voters, each.voters_outgoing) is VoteResult.LOST
             for each in memberships
         )
 

@@ -37,7 +37,7 @@ from replog.types import Index, Origin, Refusal, Term, Time
 CLIENT_SESSION_MIN: Final = 2**63
 SESSION_MS_MAX: Final = 600_000
 
-_ENDED_AT_ONCE_MAX: Final = 1_000
+_ENDED_PER_STEP_MAX: Final = 1_000
 """The limit per clock advance, since very many sessions may be due after an idle hour."""
 
 
@@ -60,9 +60,9 @@ class Limits(NamedTuple):
     all_result_bytes: int = 64 * 1024 * 1024
     gaps: int = 1_024
     """Ranges of missing numbers per session. Above it, the lowest count as applied."""
-    untold_results: int = 32_768
+    unrecorded_results: int = 32_768
     """After this many new results, the leader logs the clients' acknowledgements."""
-    untold_batches: int = 2_048
+    unrecorded_batches: int = 2_048
     """The same for batches. Each has its own list of results, and collecting, dropping or
     serializing 30,000 lists pauses every node for 25 ms or more.
     """
@@ -247,7 +247,7 @@ class Sessions:
             if held.used + idle_ms > self.time:
                 self._expires = held.used + idle_ms
                 break
-            if len(expired) == _ENDED_AT_ONCE_MAX:
+            if len(expired) == _ENDED_PER_STEP_MAX:
                 self._expires = self.time
                 break
             expired.append(session)

@@ -16,7 +16,7 @@ from typing import Final
 
 from replog.filesystem import FileSystem, join, write_all
 from replog.storage.corruption import salvage
-from replog.storage.snapshots.format import DAMAGED_SUFFIX, parse_snapshot_name
+from replog.storage.snapshots.format import CORRUPT_SUFFIX, parse_snapshot_name
 from replog.types import Index
 
 DIRECTORY: Final = "corrupt"
@@ -53,8 +53,8 @@ class Evidence:
             covered = 0 if salvage.has_kept(self._fs, log_directory) else snapshot_index
             files = [
                 (name, path)
-                for name, path in self._files(self._snapshot_directory, DAMAGED_SUFFIX)
-                if (key := parse_snapshot_name(name.removesuffix(DAMAGED_SUFFIX))) is not None and key[0] <= covered
+                for name, path in self._files(self._snapshot_directory, CORRUPT_SUFFIX)
+                if (key := parse_snapshot_name(name.removesuffix(CORRUPT_SUFFIX))) is not None and key[0] <= covered
             ]
             self._remove_beyond(files + self._files(self._directory, ".bin"), self._bytes_max)
             salvage.prune_tails(self._fs, log_directory, self._bytes_max)
@@ -63,11 +63,11 @@ class Evidence:
         names = self._fs.list(directory) if self._fs.exists(directory) else []
         return [(name, join(directory, name)) for name in names if name.endswith(suffix)]
 
-    def _remove_beyond(self, files: list[tuple[str, str]], room_bytes: int) -> None:
+    def _remove_beyond(self, files: list[tuple[str, str]], left_bytes: int) -> None:
         """Keep the files with the highest indexes that fit."""
         for _, path in sorted(files, reverse=True):
             size_bytes = self._fs.size(path)
-            if size_bytes > room_bytes:
+            if size_bytes > left_bytes:
                 self._fs.remove(path)
             else:
-                room_bytes -= size_bytes
+                left_bytes -= size_bytes

@@ -37,7 +37,7 @@ from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.hard_state import StoredHardState
 from replog.storage.repairs import Repair, RepairKind
-from replog.storage.snapshots.format import DAMAGED_SUFFIX
+from replog.storage.snapshots.format import CORRUPT_SUFFIX
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.types import INDEX_MAX, EntryId, HardState
@@ -103,8 +103,8 @@ def replace_hard_state(
     path = join(directory, hard_state_file.FILE_NAME)
     kept = ""
     if fs.exists(path):
-        fs.rename(path, path + DAMAGED_SUFFIX)
-        kept = f" The old file is {path}{DAMAGED_SUFFIX}."
+        fs.rename(path, path + CORRUPT_SUFFIX)
+        kept = f" The old file is {path}{CORRUPT_SUFFIX}."
     stored = replace(stored, hard_state=HardState(term=term, vote=node.node_id), cluster_version=version)
     hard_state_file.store(fs, directory, stored)
     effect = "" if is_alone else f" {node.node_id} has lost its vote, so it must be readmitted."

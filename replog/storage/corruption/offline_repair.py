@@ -90,7 +90,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
         if finding.row.place is not Location.DIRECTORY and finding.row.action is not Action.OPEN:
             by_path.setdefault(finding.path, []).append(finding)
     covered, snapshot_index = _covered_segments(fs, inspection, firsts)
-    reason = f"there is damage in it or behind it, and the snapshot of index {snapshot_index} covers it"
+    reason = f"there is corruption in it or behind it, and the snapshot of index {snapshot_index} covers it"
     steps = [replace(step, entries=0, reason=reason) for step in _set_aside(fs, inspection, firsts[:covered], 0, "")]
     kept = len(firsts)
     reached = firsts[covered]
@@ -124,7 +124,7 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
         )
         trailing_only = end.row.error is WalTrailingBytes and at + 1 < len(firsts) and reached == firsts[at + 1]
         if not trailing_only:
-            steps += _set_aside(fs, inspection, firsts, at + 1, f"it is behind the damage in {segment_name(first)}")
+            steps += _set_aside(fs, inspection, firsts, at + 1, f"it is behind the corruption in {segment_name(first)}")
             kept = at + 1
             break
     if kept == covered:
@@ -145,10 +145,10 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
 
 
 def _covered_segments(fs: FileSystem, inspection: Inspection, firsts: list[int]) -> tuple[int, int]:
-    """How many of the oldest segments can go because of damage in them; and the snapshot's index.
+    """How many of the oldest segments can be dropped for corruption, and the snapshot's index.
 
-    In the log of a node, a snapshot may cover the damage. Then only the segments up to the damage
-    are set aside, the log begins behind them, and nothing is lost::
+    In the log of a node, a snapshot may cover the corruption. Then only the segments up to the
+    corruption are set aside, the log begins behind them, and nothing is lost::
 
         snapshot of index 90
         before   00.wal [good]   40.wal [good|BAD|good]   80.wal [good]
@@ -156,13 +156,13 @@ def _covered_segments(fs: FileSystem, inspection: Inspection, firsts: list[int])
     """
     data_directory = str(PurePath(inspection.directory).parent)
     snapshots = join(data_directory, SNAPSHOT_DIRECTORY)
-    if not inspection.damage or not hard_state.exists(fs, data_directory) or not fs.exists(snapshots):
+    if not inspection.corruption or not hard_state.exists(fs, data_directory) or not fs.exists(snapshots):
         return 0, 0
     newest = newest_usable(fs, snapshots)
     if newest is None:
         return 0, 0
     covered = 0
-    for finding in inspection.damage:
+    for finding in inspection.corruption:
         at = firsts.index(parse_segment_name(finding.path.rpartition("/")[2]) or 0)
         behind = at if finding.row.place is Location.BETWEEN else at + 1
         if behind == len(firsts) or firsts[behind] > newest.index + 1:

@@ -100,7 +100,7 @@ class StartupRepair:
             return
         source, name = segment_name(plan.segment), free_broken_name(self._fs, directory, plan.last_kept + 1)
         stop = len(read_written(self._fs, join(directory, source)))
-        self._with_room(copy_aside, directory, source, name, plan.offset, stop)
+        self._with_space(copy_aside, directory, source, name, plan.offset, stop)
         named = name_entries(plan.last_kept + 1, plan.possible.index)
         text = (
             f"{join(directory, name)} keeps what is left of {named}: a torn write, unless the disk has lost a sector."
@@ -129,11 +129,11 @@ class StartupRepair:
         extent.remove(self._fs, self._directory)
         if stored.durable_index > plan.last_kept:
             stored = replace(stored, durable_index=plan.last_kept)
-            self._with_room(hard_state.store, self._directory, stored)
-        self._with_room(salvage.move, self._log_directory, number, plan, self._options)
+            self._with_space(hard_state.store, self._directory, stored)
+        self._with_space(salvage.move, self._log_directory, number, plan, self._options)
         return stored
 
-    def _with_room(
+    def _with_space(
         self, step: Callable[Concatenate[FileSystem, _P], None], *args: _P.args, **kwargs: _P.kwargs
     ) -> None:
         spending_reserve(self._fs, self._directory, lambda: step(self._fs, *args, **kwargs))

@@ -47,7 +47,7 @@ HEADER_BYTES_MAX: Final = HEADER_BYTES_MIN + MEMBERSHIP_BYTES_MAX
 _NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})\.snap")
 _PART: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})\.part")
 _TEMPORARY: Final = re.compile(r"[0-9]{20}-[0-9]{1,20}\.(?:snap|part)\.tmp")
-DAMAGED_SUFFIX: Final = ".damaged"
+CORRUPT_SUFFIX: Final = ".damaged"
 """Appended to the name of a corrupt snapshot, which is kept for the operator."""
 
 

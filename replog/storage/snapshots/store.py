@@ -24,7 +24,7 @@ from replog.filesystem import File, FileSystem, join, write_all
 from replog.storage.files import is_medium_error, storage_error, storage_errors
 from replog.storage.snapshots.files import BUFFER_BYTES, SYNC_BYTES, BodySink, read_header, reader, verify
 from replog.storage.snapshots.format import (
-    DAMAGED_SUFFIX,
+    CORRUPT_SUFFIX,
     SnapshotHeader,
     encode_header,
     header_bytes,
@@ -104,9 +104,9 @@ class SnapshotStore:
                 _check_name(header.meta, path, key)
         except SnapshotCorrupt as error:
             self.skipped_index = max(self.skipped_index, key[0])
-            self._fs.rename(path, path + DAMAGED_SUFFIX)
+            self._fs.rename(path, path + CORRUPT_SUFFIX)
             self._fs.sync_dir(self.directory)
-            self.passed_over.append(SnapshotCorrupt(f"{error}; renamed to {path}{DAMAGED_SUFFIX}"))
+            self.passed_over.append(SnapshotCorrupt(f"{error}; renamed to {path}{CORRUPT_SUFFIX}"))
             return None
         except OSError as error:
             if not is_medium_error(error):
@@ -222,7 +222,7 @@ class SnapshotStore:
             self._headers.pop(key, None)
             self._verified.discard(key)
         with suppress(FileNotFoundError):
-            self._fs.rename(self._path(key), self._path(key) + DAMAGED_SUFFIX)
+            self._fs.rename(self._path(key), self._path(key) + CORRUPT_SUFFIX)
         self._fs.sync_dir(self.directory)
 
     # -- receiving, import and export --

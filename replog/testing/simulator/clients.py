@@ -55,7 +55,7 @@ def generate_limits(random: Random) -> Limits:
         results=random.choice((2, 65_536, 65_536)),
         all_results=random.choice((6, 262_144, 262_144)),
         gaps=random.choice((1, 1_024, 1_024)),
-        untold_results=random.choice((1, 10, 8_192)),
+        unrecorded_results=random.choice((1, 10, 8_192)),
     )
 
 

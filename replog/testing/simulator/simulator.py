@@ -22,7 +22,7 @@ from zlib import crc32
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.config import TEST_MIN, ClusterConfig, NodeConfig
-from replog.deprecated import testing as old_names
+from replog.deprecated.aliases import renamed_fields
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
 from replog.replica.application import Application, Failures
@@ -47,7 +47,7 @@ TRACE_LINES_MAX = 60
 _RECONNECT_US = 50 * MILLISECOND
 
 
-@old_names.renamed_fields(weather="faults", storm_seconds="fault_seconds")
+@renamed_fields(weather="faults", storm_seconds="fault_seconds")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """The inputs of a run. Equal plans give equal runs."""
@@ -70,7 +70,7 @@ class Plan:
     """False ends the run with the faults, without checking liveness and the history."""
 
 
-@old_names.renamed_fields(weather="faults")
+@renamed_fields(weather="faults")
 @dataclass(slots=True, kw_only=True)
 class Report:
     """The outcome of a run. `broken` is None if all properties held."""

@@ -200,11 +200,11 @@ class Codec:
         """
         head, seed, size = self._heads[length]
         count, check_bytes = len(datas), self.check_bytes
-        room = bytes(check_bytes)
+        placeholder = bytes(check_bytes)
         pieces = list(datas)
         pieces[0] = head + pieces[0]
-        pieces[-1] = b"".join((pieces[-1], room))
-        buffer = bytearray(room + head).join(pieces)
+        pieces[-1] = b"".join((pieces[-1], placeholder))
+        buffer = bytearray(placeholder + head).join(pieces)
         checks = Struct(f"<{count}{UNSIGNED[check_bytes]}").pack(*map(self.crc, datas, repeat(seed)))
         for offset in range(check_bytes):
             buffer[len(head) + length + offset :: size] = checks[offset::check_bytes]

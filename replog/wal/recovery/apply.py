@@ -52,7 +52,7 @@ def apply(fs: FileSystem, inspection: Inspection, options: WalOptions) -> Recove
     The directory must be locked, and `inspect.check` must have passed. An interrupted step is
     redone at the next open.
     """
-    assert not inspection.damage
+    assert not inspection.corruption
     directory = inspection.directory
     removed = [finding.path for finding in inspection.findings if finding.row.action is Action.REMOVE]
     for path in removed:

@@ -11,6 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
+from replog.deprecated.aliases import add_renamed
 from replog.errors import WalCorrupt, WalEntriesLost, WalMissing
 from replog.filesystem import File, FileSystem, join
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop
@@ -65,7 +66,7 @@ class Inspection:
     findings: tuple[Finding, ...]
 
     @property
-    def damage(self) -> tuple[Finding, ...]:
+    def corruption(self) -> tuple[Finding, ...]:
         """The corruption that prevents opening the log, in log order."""
         return tuple(finding for finding in self.findings if finding.row.action is Action.REFUSE)
 
@@ -75,6 +76,9 @@ class Inspection:
         return next(
             (finding for finding in self.findings if finding.row.action in (Action.CUT, Action.KEEP_AND_CUT)), None
         )
+
+
+add_renamed(Inspection, "damage", "corruption")
 
 
 def inspect(
@@ -107,8 +111,8 @@ def inspect(
 
 def check(inspection: Inspection, durable_sequence: int | None) -> None:
     """Raise the first corruption, or `WalEntriesLost` if the log ends before `durable_sequence`."""
-    if inspection.damage:
-        raise inspection.damage[0].error()
+    if inspection.corruption:
+        raise inspection.corruption[0].error()
     if durable_sequence is None:
         return
     if not inspection.segments:

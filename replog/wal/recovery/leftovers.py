@@ -33,7 +33,7 @@ from replog.wal.format.header import HEADER_BYTES
 
 _SEARCHED_BYTES_MAX: Final = 256 << 20
 """The work budget of the search. When it runs out, an entry is assumed to exist."""
-_LOOK_BYTES: Final = 1024
+_SCAN_BYTES: Final = 1024
 """The cost of testing one position, in checksummed bytes."""
 _LENGTHS_FOLLOWED_MAX: Final = 10_000
 
@@ -84,7 +84,7 @@ def _find_entry(codec: Codec, rest: bytes) -> int:
                 if crc(padded[position:end]) == residue:
                     return position
                 searched += end - position
-        searched += _LOOK_BYTES
+        searched += _SCAN_BYTES
         position += 1
     return 0
 

@@ -52,7 +52,7 @@ async def pair_without_n1(*later, is_upgraded_afterwards=False):
 
 
 async def return_beside_n1(cluster, lose=wipe):
-    """n1 is ready to testify when n2 starts."""
+    """n1 is ready to attest when n2 starts."""
     lose(cluster, "n2")
     await start(cluster, "n1", ())
     await asyncio.sleep(6)

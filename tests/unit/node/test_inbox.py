@@ -49,7 +49,7 @@ async def test_a_full_inbox_makes_the_caller_wait_until_the_owner_has_drained_it
     inbox = make_inbox(proposals_max=2)
     inbox.inputs.payloads += [b"a", b"b"]
     inbox.inputs.waiters += [1, 2]
-    waiting = asyncio.ensure_future(inbox.room())
+    waiting = asyncio.ensure_future(inbox.wait_for_capacity())
     await asyncio.sleep(0)
     assert not waiting.done()
 
@@ -60,11 +60,11 @@ async def test_a_full_inbox_makes_the_caller_wait_until_the_owner_has_drained_it
 
 async def test_who_cannot_wait_is_told_that_it_is_full() -> None:
     inbox = make_inbox(proposals_max=3)
-    inbox.check_room()
+    inbox.check_capacity()
     inbox.add_group([b"a", b"b", b"c"], "group")
 
     with pytest.raises(Busy, match="pending proposals is 3, the limit is 3"):
-        inbox.check_room()
+        inbox.check_capacity()
 
 
 async def test_the_owner_wakes_when_something_comes() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from replog.errors import QueryFailed, Unavailable
 from replog.node.driver.inbox import Inbox
-from replog.node.driver.read_batches import ANSWERED_AT_ONCE_MIN, EmbeddedQueries, QueryBatch
+from replog.node.driver.read_batches import UNSPLIT_BATCH_MAX, EmbeddedQueries, QueryBatch
 from replog.statemachine import StateMachine
 from tests.unit.replica.harness import Register
 
@@ -146,7 +146,7 @@ async def test_a_read_that_nobody_confirms_fails_all_of_its_queries() -> None:
 async def test_of_many_callers_the_first_half_asks_again_before_the_second_is_told() -> None:
     machine = Echo()
     queries, inbox = make_queries(machine)
-    futures = [queries.ask(b"x") for _ in range(3 * ANSWERED_AT_ONCE_MIN)]
+    futures = [queries.ask(b"x") for _ in range(3 * UNSPLIT_BATCH_MAX)]
     half = len(futures) // 2
 
     take(inbox).set_result(7)

@@ -233,7 +233,7 @@ def test_a_commit_travels_with_entries_where_there_are_some() -> None:
 
 
 def test_commits_may_be_announced_with_the_tick_instead() -> None:
-    core = leader(make(announce_commit_at_once=False), commit=True)
+    core = leader(make(announce_commit_immediately=False), commit=True)
     propose(core)
     drain(core)
     core.receive(accept(core, "2", 2))
@@ -386,7 +386,7 @@ def test_an_answer_from_before_the_connection_broke_is_not_sent_for_again() -> N
 
 
 def test_a_commit_is_announced_at_once_only_where_somebody_waits_for_it() -> None:
-    core = leader(make(announce_commit_at_once=False), commit=True)
+    core = leader(make(announce_commit_immediately=False), commit=True)
     tick(core)  # both know the first commit
     drain(core)
     propose(core)
@@ -400,7 +400,7 @@ def test_a_commit_is_announced_at_once_only_where_somebody_waits_for_it() -> Non
 
 
 def test_an_answer_that_comes_after_the_commit_wakes_the_leader_only_if_somebody_waits() -> None:
-    core = leader(make(announce_commit_at_once=False), commit=True)
+    core = leader(make(announce_commit_immediately=False), commit=True)
     tick(core)
     drain(core)
     core.receive(accept(core, "3", 1))

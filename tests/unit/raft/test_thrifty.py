@@ -31,8 +31,8 @@ TO_ALL = 6
 def a_leader(voters: str = "123", learners: str = "", *, spares: bool = True) -> RaftCore:
     core = make(
         membership=members(voters, learners),
-        quickest_majority_after=TO_ALL if spares else 0,
-        announce_commit_at_once=False,
+        thrifty_after_requests=TO_ALL if spares else 0,
+        announce_commit_immediately=False,
         heartbeat_ticks=5,
     )
     tick(leader(core, commit=True))
@@ -163,7 +163,7 @@ def test_the_short_way_answers_only_the_leader_of_a_term_that_is_durable() -> No
 
 
 def test_who_must_refuse_a_follower_that_is_behind_campaigns_soon_itself() -> None:
-    core = make(log=[1, 1], timeout=2 * TIMEOUT, quickest_majority_after=TO_ALL)
+    core = make(log=[1, 1], timeout=2 * TIMEOUT, thrifty_after_requests=TO_ALL)
     tick(core, TIMEOUT)
 
     core.receive(pre_vote_request("3", "1", 2, (1, 1)))
@@ -174,7 +174,7 @@ def test_who_must_refuse_a_follower_that_is_behind_campaigns_soon_itself() -> No
 
 def test_nobody_is_hurried_into_a_campaign_while_a_lease_may_count_on_it() -> None:
     """A node that is one term behind proposes our own term, and so passes leader stickiness."""
-    core = make(log=[1, 2], quickest_majority_after=TO_ALL, quiet_after_start=True)
+    core = make(log=[1, 2], thrifty_after_requests=TO_ALL, quiet_after_start=True)
 
     core.receive(pre_vote_request("3", "1", 2, (1, 1)))
     tick(core, TIMEOUT - 1)

@@ -142,7 +142,7 @@ def test_results_are_kept_until_a_caller_on_this_node_has_them() -> None:
     """It may have to ask for them again, at the next leader."""
     cluster = LocalCluster()
     node = cluster.elect()
-    node.replica.application.sessions.limits = Limits(untold_results=0)
+    node.replica.application.sessions.limits = Limits(unrecorded_results=0)
     propose(cluster, "n1", None, b"a")
     cluster.passes = lambda message: False
     waiting = propose(cluster, "n1", None, b"b")

@@ -129,7 +129,7 @@ def test_nothing_is_applied_for_a_session_that_is_not_known() -> None:
 def test_the_log_is_told_which_results_may_be_forgotten(own: bool) -> None:
     cluster = LocalCluster(digest_entries=4096)
     for each in cluster.nodes.values():
-        each.replica.application.sessions.limits = Limits(untold_results=8_192)
+        each.replica.application.sessions.limits = Limits(unrecorded_results=8_192)
     cluster.elect()
     batch = [b"%d" % number for number in range(3_000)]
 

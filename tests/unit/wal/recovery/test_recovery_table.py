@@ -226,7 +226,7 @@ def test_what_is_refused_is_refused_for_the_first_damage_and_all_of_it_is_found(
 
     inspection = wal.inspect(system, "log", SMALL)
 
-    assert [(finding.path, finding.sequence) for finding in inspection.damage] == [
+    assert [(finding.path, finding.sequence) for finding in inspection.corruption] == [
         (path(0), 1),
         (path(2), 3),
         (path(3), 4),
@@ -238,7 +238,7 @@ def test_a_segment_behind_an_unreadable_one_is_not_called_a_gap() -> None:
         {path(0): segment(0, [A], flipped(FRAME_B, 400) + codec().encode_frame(C)), path(3): segment(3, [C])}
     )
 
-    assert [finding.row.found for finding in wal.inspect(system, "log", SMALL).damage] == [Found.BAD_ENTRY]
+    assert [finding.row.found for finding in wal.inspect(system, "log", SMALL).corruption] == [Found.BAD_ENTRY]
 
 
 def test_segments_of_one_log_may_have_different_settings() -> None:
