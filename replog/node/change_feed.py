@@ -105,7 +105,7 @@ class ChangeFeed:
         async with self._disk:
             page = self._pages.get(since)  # another reader may have loaded it meanwhile
             if page is None:
-                page = await self._group.in_turn(lambda: owner.replica.state.history.read(since))
+                page = await self._group.read_in_turn(lambda: owner.replica.state.history.read(since))
                 self._keep(since, page)
             return page
 

@@ -12,7 +12,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 from functools import cached_property, partial
@@ -366,6 +366,19 @@ class Group:
     async def in_turn(self, call: Callable[[], _T], timeout: float | None = None) -> _T:
         """Run `call` in the owner's next turn, where it may use the core and the storage."""
         return await self._request(timeout, lambda inputs, waiter: inputs.requests.append((call, waiter)))
+
+    async def read_in_turn(self, read: Callable[[], _T]) -> _T:
+        """As `in_turn`, for a call that changes nothing, so no error in it need stop the node."""
+        outcome: Future[_T] = Future()
+
+        def contained() -> None:
+            try:
+                outcome.set_result(read())
+            except Exception as error:  # noqa: BLE001 - a retry would stop the next node too
+                outcome.set_exception(error)
+
+        await self.in_turn(contained)
+        return outcome.result()
 
     async def commit_change(self, append: Callable[[], EntryId], timeout: float | None = None) -> EntryId:
         """As `in_turn`, and wait until the entry that it appends is applied."""

@@ -214,7 +214,7 @@ class Exporter:
 
     async def _in_turn(self, call: Callable[[], _T]) -> _T:
         """Only the owner may touch the log."""
-        return await self._group.in_turn(call)
+        return await self._group.read_in_turn(call)
 
     def _manifest(self, base: Index, last: Index, snapshot: SnapshotMeta | None = None, checksum: int = 0) -> Manifest:
         self.sample_clock()
