@@ -269,7 +269,6 @@ class CommandError:
         """The result for `error`. A `LocalFailure` is raised again: it must never be a result."""
         if isinstance(error, LocalFailure):
             raise error
-        """Describe `error` as a command's result."""
         return cls(type(error).__name__, readable(error), error)
 
     def __repr__(self) -> str:

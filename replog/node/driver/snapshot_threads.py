@@ -115,6 +115,6 @@ class SnapshotThreads:
 def _drop_tracebacks(error: BaseException | None) -> None:
     """They would keep a failed snapshot's view of the state, and so its memory or files."""
     while error is not None and error.__traceback__ is not None:
-        error.__traceback__ = None
+        error.with_traceback(None)  # a frozen dataclass refuses an assignment
         _drop_tracebacks(error.__cause__)
         error = error.__context__

@@ -44,7 +44,9 @@ class Failures:
         if self._may_log(what):
             lines = self._minutes[what][1]
             more = " (further errors are counted but not logged for a minute)" if lines == _LINES_A_MINUTE else ""
-            logger.warning("%s: %s%s", self._node_id, line, more, exc_info=cause if lines == 1 else None)
+            # Given the exception itself, `logging` would call its `__bool__`.
+            trace = (type(cause), cause, cause.__traceback__) if cause is not None and lines == 1 else None
+            logger.warning("%s: %s%s", self._node_id, line, more, exc_info=trace)
 
     def slow(self, hook: str, where: str, seconds: float) -> None:
         """Log a slow call of `hook`."""
@@ -70,7 +72,7 @@ def shorten(error: BaseException) -> None:
     while frame is not None and count < _TRACEBACK_FRAMES_MAX:
         frame, count = frame.tb_next, count + 1
     if frame is not None:
-        error.__traceback__ = None
+        error.with_traceback(None)  # a frozen dataclass refuses an assignment
 
 
 def guarded(observer: Callable[[Any], None], failures: Failures) -> Callable[[Any], None]:
@@ -86,6 +88,6 @@ def guarded(observer: Callable[[Any], None], failures: Failures) -> Callable[[An
     return observe
 
 
-def wrong_type(who: str, found: object, expected: str = "bytes") -> str:
+def wrong_type(hook: str, found: object, expected: str = "bytes") -> str:
     hint = "; is it an `async def`?" if hasattr(found, "__await__") else ""
-    return f"{who} returned {type(found).__name__}, not {expected}{hint}"
+    return f"{hook} returned {type(found).__name__}, not {expected}{hint}"

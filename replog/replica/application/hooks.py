@@ -218,7 +218,8 @@ class Application:
         try:
             if isinstance(result, CommandError):
                 if not isinstance(result, Declined):
-                    self.failures.add("apply", index, result.cause or f"{result.kind}: {result.message}")
+                    cause = result.cause if result.cause is not None else f"{result.kind}: {result.message}"
+                    self.failures.add("apply", index, cause)
                 # Drop the cause, which keeps the call's frames alive.
                 return CommandError(result.kind, result.message)
             if isinstance(result, (bytes, bytearray, memoryview)):
