@@ -73,6 +73,7 @@ NAMES: Final = {
     "replog.storage.frames.join_ends": "replog.storage.batches.join_ends",
     "replog.storage.memory.PersistFault": "replog.compat.storage.PersistFault",
     "replog.storage.recovery_offline.recovered_membership": "replog.compat.storage.recovered_membership",
+    "replog.testing.mutants.judge": "replog.testing.mutants.detect",
     "replog.testing.simulator.world.faults.Weather": "replog.testing.simulator.profiles.FaultProfile",
     "replog.testing.simulator.world.faults.draw_weather": "replog.testing.simulator.profiles.generate_faults",
     "replog.transport.Identity": "replog.compat.identity.Identity",

@@ -9,6 +9,15 @@ from replog.deprecated.aliases import accept_keywords
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
+MUTANTS = {
+    "clock goes on from replaced entries": "clock continues from replaced entries",
+    "damaged leader bounds lost entries": "corrupt leader bounds lost entries",
+    "damaged peer counts as a witness": "corrupt peer counts as a witness",
+    "nobody lets the time pass": "idle clock stands still",
+    "what a failed sync left in memory is believed": "what a failed sync left in memory is trusted",
+}
+"""The current name for each former one."""
+
 
 def of_check_state_machine(function: _Function) -> _Function:
     return cast("_Function", accept_keywords(function, "check_state_machine", {"rubbish": "malformed"}))

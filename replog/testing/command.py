@@ -16,6 +16,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, TextIO
 
+from replog.deprecated import testing as old_names
 from replog.testing.histories.draw import to_html
 from replog.testing.histories.formats import parse
 from replog.testing.histories.history import (
@@ -33,7 +34,7 @@ from replog.testing.histories.store_model import StoreModel, complete
 from replog.testing.machines.determinism import ZONES, NotAStateMachine, compare_processes, load
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.machines.suite import COMMANDS_GENERATED, Commands, ReplogFault, check_state_machine
-from replog.testing.mutants import ALL, Mutant, judge, planted
+from replog.testing.mutants import ALL, Mutant, detect, planted
 from replog.testing.shrink import shrink
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
@@ -342,7 +343,7 @@ def _add_simulation_commands(commands: Any) -> None:
     listing = commands.add_parser("mutants", help="list the mutants (injected bugs) and the runs that detect them")
     listing.add_argument("names", nargs="*", help="mutant names (default: all)")
     listing.add_argument(
-        "--judge", action="store_true", help="check that each mutant is detected; exit code 1 if one survives"
+        "--check", "--judge", action="store_true", help="check that each is detected; exit code 1 if one survives"
     )
     listing.set_defaults(run=_mutants)
 
@@ -382,7 +383,7 @@ def _add_fault_seconds(parser: argparse.ArgumentParser, default: float) -> None:
 
 def _mutant(name: str) -> Mutant:
     for mutant in ALL:
-        if mutant.name == name:
+        if mutant.name == old_names.MUTANTS.get(name, name):
             return mutant
     raise _UsageError(f"no mutant {name!r}; see replog.testing mutants")
 
@@ -463,14 +464,14 @@ def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:
     mutants = [*map(_mutant, chosen.names)] or ALL
     survivors = 0
     for mutant in mutants:
-        if chosen.judge:
-            verdict = judge(mutant)
+        if chosen.check:
+            verdict = detect(mutant)
             survivors += not verdict.is_killed
             out.write(verdict.describe() + "\n")
         else:
             runs = "; ".join(f"{kill.describe()}: {' or '.join(kill.breaks)}" for kill in mutant.kills)
             out.write(f"{mutant.name}: {mutant.breaks} [{runs}]\n")
-    if chosen.judge:
+    if chosen.check:
         out.write(f"{len(mutants) - survivors} of {len(mutants)} mutants detected\n")
     return 1 if survivors else 0
 

@@ -39,13 +39,10 @@ def test_an_append_that_fits_only_in_part_says_that_the_disk_is_full(room_bytes:
 
 def test_a_node_without_room_for_a_snapshot_stays_and_takes_it_when_there_is_room() -> None:
     simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0))
-    for name in ("n1", "n2", "n3"):
-        simulator.add_node(name)
-        simulator.start_node(name)
+    simulator.start_cluster()
     simulator.seconds(2)
-    leader = simulator.leader
-    assert leader is not None
-    behind = next(node for node in simulator.nodes.values() if node is not leader)
+    leader = simulator.require_leader()
+    behind = simulator.others(leader)[0]
     behind.stop(power=False)
     for number in range(1, 401):
         leader.propose(f"{number} put k v{number:0200}".encode())

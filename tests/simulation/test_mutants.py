@@ -12,7 +12,7 @@ import pytest
 
 from replog.raft import quorum
 from replog.testing.command import main
-from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, judge, planted
+from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, detect, planted
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from replog.testing.properties.safety import SAFETY
 
@@ -28,7 +28,7 @@ HARMLESS = Mutant(
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", ALL, ids=lambda mutant: mutant.name.replace(" ", "_"))
 def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> None:
-    verdict = judge(mutant)
+    verdict = detect(mutant)
 
     assert verdict.is_killed, verdict.describe()
 
@@ -47,7 +47,7 @@ def test_every_mutant_says_which_property_of_ours_finds_it() -> None:
 
 @pytest.mark.slow
 def test_a_mutant_that_breaks_nothing_is_reported_as_living() -> None:
-    verdict = judge(HARMLESS)
+    verdict = detect(HARMLESS)
 
     assert not verdict.is_killed
     assert "canary SURVIVES" in verdict.describe()
@@ -60,15 +60,15 @@ def test_a_mutant_that_breaks_another_property_than_its_own_lives() -> None:
         BY_NAME["vote reply before sync"], kills=(Seed(profile="crash-loop", seed=1, breaks=("S16",), more=0),)
     )
 
-    assert "S8" in judge(mutant).describe()
-    assert not judge(mutant).is_killed
+    assert "S8" in detect(mutant).describe()
+    assert not detect(mutant).is_killed
 
 
 def test_a_run_that_fails_without_the_mutant_proves_nothing() -> None:
     def always() -> None:
         raise AssertionError("S1: whatever is planted")
 
-    verdict = judge(replace(HARMLESS, kills=(Scenario(always, ("S1",)),)))
+    verdict = detect(replace(HARMLESS, kills=(Scenario(always, ("S1",)),)))
 
     assert not verdict.is_killed
     assert "without it: " in verdict.describe()
@@ -127,13 +127,13 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
 
 
 @pytest.mark.slow
-def test_judging_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_check_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.MonkeyPatch) -> None:
     found = BY_NAME["second vote in a term"]
     monkeypatch.setattr("replog.testing.command.ALL", (found, HARMLESS))
     alone, both, listing = io.StringIO(), io.StringIO(), io.StringIO()
 
     assert main(["mutants", "--judge", found.name], alone) == 0
-    assert main(["mutants", "--judge"], both) == 1
+    assert main(["mutants", "--check"], both) == 1
     assert main(["mutants"], listing) == 0
 
     assert "1 of 1 mutants detected" in alone.getvalue()
@@ -142,7 +142,7 @@ def test_judging_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.Monk
     assert "canary: nothing" in listing.getvalue()
 
 
-def test_a_mutant_that_nobody_knows_is_refused_by_name(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_mutant_is_refused_by_name(capsys: pytest.CaptureFixture[str]) -> None:
     for command in (["run", "--seed", "1"], ["sweep", "--seeds", "1"]):
         assert main([*command, "--mutant", "unheard of"]) == 2
     assert main(["mutants", "unheard of"]) == 2

@@ -6,7 +6,6 @@ A seed reproduces a run only with the same code, so the seeds that found them ar
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -19,7 +18,7 @@ from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
 from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
-from replog.testing.mutants import Edit, Mutant, planted
+from replog.testing.mutants import Edit, edited
 from replog.testing.mutants import log as log_scenarios
 from replog.testing.simulator import liveness
 from replog.testing.simulator.profiles import FaultProfile
@@ -70,7 +69,7 @@ def session_dated_ahead_expires() -> None:
 def snapshot_in_the_turn_that_commits_a_membership() -> None:
     simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=1)))
     node = simulator.add_node("n1")
-    node.config = replace(node.config, node=replace(node.config.node, snapshot_entries=1))
+    node.configure_node(snapshot_entries=1)
     simulator.add_node("n2", joins=True)
     simulator.start_node("n1")
     simulator.seconds(1)
@@ -83,12 +82,10 @@ def snapshot_in_the_turn_that_commits_a_membership() -> None:
 def one_node_is_lost_and_another_has_a_torn_write() -> None:
     simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3), without=("S14",)))
     simulator.session_limits = Limits()
-    for name in ("n1", "n2", "n3"):
-        simulator.add_node(name)
-        simulator.start_node(name)
+    simulator.start_cluster()
     simulator.seconds(1)
     leader = simulator.leader
-    torn = next(node for node in simulator.nodes.values() if node is not leader)
+    torn = simulator.others(leader)[0]
     log_scenarios._commit_batch(simulator, leader)
     leader.stop(power=False)
     torn.stop(power=False)
@@ -110,7 +107,7 @@ def single_voter_loses_its_first_write() -> None:
 
     node.doomed = lose_the_write
     for version in (NEWEST_VERSION, VERSION_2):
-        node.install(version)
+        node.configure_node(cluster_version_max=version)
         simulator.start_node("n1")
         simulator.seconds(0.5)
 
@@ -170,7 +167,7 @@ def test_the_directed_test_passes_and_fails_with_the_bug_put_back(bug: str) -> N
 
     scenario()
 
-    with planted(Mutant(name=bug, breaks=bug, edits=(edit,), kills=())), pytest.raises((AssertionError, WalDamaged)):
+    with edited(edit), pytest.raises((AssertionError, WalDamaged)):
         scenario()
 
 

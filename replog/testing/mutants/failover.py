@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from replog.raft.rules import election, failover, reconfiguration
+from replog.raft.rules.lease import on_heartbeat, waive_unless_used
+from replog.replica.peers.settings import PeerSettings
 from replog.testing.cores.script import Script
 from replog.testing.mutants.core import play
 from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.mutants.replica import idle_cluster
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
@@ -113,18 +116,13 @@ def pre_votes_cross() -> None:
     _check_elected(runner, 2)
 
 
-_FAILOVER: Final = "replog.raft.rules.failover"
-_LEASE_RULES: Final = "replog.raft.rules.lease"
-_ELECTION: Final = "replog.raft.rules.election"
-
 FAILOVER: tuple[Mutant, ...] = (
     Mutant(
         name="early vote during a lease",
         breaks="a follower that takes its leader for dead ignores the lease that it has promised",
         edits=(
-            Edit(
-                _FAILOVER,
-                "on_peer_down",
+            edit(
+                failover.on_peer_down,
                 "min(state.quiet_ticks_left, state.lease_ticks_left)",
                 "state.lease_ticks_left = 0",
             ),
@@ -137,57 +135,55 @@ FAILOVER: tuple[Mutant, ...] = (
     Mutant(
         name="waived lease used",
         breaks="a leader keeps the lease that it has waived",
-        edits=(Edit(_LEASE_RULES, "waive_unless_used", "reads.lease_start = None", "pass"),),
+        edits=(edit(waive_unless_used, "reads.lease_start = None", "pass"),),
         kills=(Scenario(connections_are_reset_after_a_lease, ("S12",)),),
     ),
     Mutant(
         name="lease from a lost round",
         breaks="a reply to a waiver confirms an earlier round that asked for a lease",
-        edits=(Edit(_LEASE_RULES, "waive_unless_used", "reads.round_times.clear()", "del reads.round_times[-1]"),),
+        edits=(edit(waive_unless_used, "reads.round_times.clear()", "del reads.round_times[-1]"),),
         kills=(Scenario(last_lease_round_is_lost, ("S12",)),),
     ),
     Mutant(
         name="outdated waiver accepted",
         breaks="a delayed waiver cancels a later promise",
-        edits=(
-            Edit(_LEASE_RULES, "on_heartbeat", "is_of_this_run and position > state.lease_round", "is_of_this_run"),
-        ),
+        edits=(edit(on_heartbeat, "is_of_this_run and position > state.lease_round", "is_of_this_run"),),
         kills=(Scenario(waiver_arrives_after_a_later_promise, ("S12",)),),
     ),
     Mutant(
         name="waiver from before a restart accepted",
         breaks="a delayed waiver cancels a promise that the previous process made",
-        edits=(Edit(_LEASE_RULES, "on_heartbeat", "if is_of_this_run and ", "if "),),
+        edits=(edit(on_heartbeat, "if is_of_this_run and ", "if "),),
         kills=(Scenario(waiver_arrives_after_a_restart, ("S12",)),),
     ),
     Mutant(
         name="lease forgotten with the term",
         breaks="a follower that has learned of a higher term votes during the lease that it has promised",
-        edits=(Edit(_ELECTION, "on_vote_request", "owes_lease(state)", "False"),),
+        edits=(edit(election.on_vote_request, "owes_lease(state)", "False"),),
         kills=(Scenario(term_arrives_before_the_vote_request, ("S12",)),),
     ),
     Mutant(
         name="lease of the old voters used",
         breaks="a leader keeps its lease when the voters change",
-        edits=(Edit("replog.raft.rules.reconfiguration", "index_voters", "state.reads.lease_start = None", "pass"),),
+        edits=(edit(reconfiguration.index_voters, "state.reads.lease_start = None", "pass"),),
         kills=(Scenario(voters_change_during_a_lease, ("S12",)),),
     ),
     Mutant(
         name="sticky only during a lease",
         breaks="a follower that still hears its leader joins an early election",
-        edits=(Edit(_ELECTION, "refuses_by_stickiness", "state.quiet_ticks_left > 0", "state.lease_ticks_left > 0"),),
+        edits=(edit(election.refuses_by_stickiness, "state.quiet_ticks_left > 0", "state.lease_ticks_left > 0"),),
         kills=(Scenario(one_link_breaks, ("L2",)),),
     ),
     Mutant(
         name="outage taken for a dead leader",
         breaks="followers that lost all their connections depose the leader when the network returns",
-        edits=(Edit(_FAILOVER, "shares_outage", "lost_at is None", "True"),),
+        edits=(edit(failover.shares_outage, "lost_at is None", "True"),),
         kills=(Scenario(all_links_break_and_the_followers_reconnect_first, ("L2",)),),
     ),
     Mutant(
         name="crossing pre-votes granted",
         breaks="two early pre-candidates grant each other's request, so neither wins",
-        edits=(Edit(_FAILOVER, "outranks", "return is_equal and ", "return False and "),),
+        edits=(edit(failover.outranks, "return is_equal and ", "return False and "),),
         kills=(Scenario(pre_votes_cross, ("L1",)),),
     ),
 )
@@ -195,7 +191,6 @@ FAILOVER: tuple[Mutant, ...] = (
 
 # --- Leases while the nodes' timers differ
 
-_SETTINGS: Final = "replog.replica.peers.settings"
 _LONG_TICKS: Final = 200
 _SHORT_TICKS: Final = 15
 _STEP_SECONDS: Final = 0.02
@@ -204,7 +199,7 @@ _STEP_SECONDS: Final = 0.02
 def _restart(simulator: Simulator, nodes: list[SimulatedNode], timeout_ticks: int) -> None:
     for node in nodes:
         node.stop(power=True)
-        node.configure({"election_timeout_ticks_min": timeout_ticks, "election_timeout_ticks_max": 2 * timeout_ticks})
+        node.configure_timers(timeout_ticks)
         simulator.start_node(node.node)
 
 
@@ -214,15 +209,14 @@ def _slow_cluster() -> tuple[Simulator, SimulatedNode, list[SimulatedNode]]:
     _restart(simulator, [*simulator.nodes.values()], _LONG_TICKS)
     while simulator.leader is None:
         simulator.seconds(0.5)
-    leader = simulator.leader
-    return simulator, leader, [node for node in simulator.nodes.values() if node is not leader]
+    return simulator, simulator.leader, simulator.others(simulator.leader)
 
 
-def _partition_during_a_lease(simulator: Simulator, leader: SimulatedNode, followers: list[SimulatedNode]) -> None:
+def _partition_during_a_lease(simulator: Simulator, leader: SimulatedNode) -> None:
     leader.core.is_newest(0, 0)  # counts as a lease read, so the leader takes a lease
     simulator.seconds(0.1)
     assert leader.core.lease_is_valid()
-    simulator.network.part([leader.node], [node.node for node in followers])
+    simulator.isolate(leader)
 
 
 def _check_succession(simulator: Simulator, old: SimulatedNode) -> None:
@@ -238,14 +232,14 @@ def followers_have_shorter_timeouts() -> None:
     simulator, leader, followers = _slow_cluster()
     _restart(simulator, followers, _SHORT_TICKS)
     simulator.seconds(3)
-    _partition_during_a_lease(simulator, leader, followers)
+    _partition_during_a_lease(simulator, leader)
     _check_succession(simulator, leader)
 
 
 def timeouts_shrink_during_a_lease() -> None:
     """The partitioned leader never learns of it. The followers restart twice."""
     simulator, leader, followers = _slow_cluster()
-    _partition_during_a_lease(simulator, leader, followers)
+    _partition_during_a_lease(simulator, leader)
     for _ in range(2):
         _restart(simulator, followers, _SHORT_TICKS)
         simulator.seconds(0.1)
@@ -258,19 +252,19 @@ SETTINGS: tuple[Mutant, ...] = (
     Mutant(
         name="lease by the leader's own timeout",
         breaks="a leader's lease outlasts the shorter election timeout of its followers",
-        edits=(Edit(_SETTINGS, "PeerSettings.seen", "self._limit_lease(theirs)", "pass"),),
+        edits=(edit(PeerSettings.seen, "self._limit_lease(theirs)", "pass"),),
         kills=(Scenario(followers_have_shorter_timeouts, ("S12",)),),
     ),
     Mutant(
         name="earlier lease promise forgotten",
         breaks="a node that restarts with a shorter election timeout votes during a lease",
-        edits=(Edit("replog.raft.rules.election", "abstains", "state.ticks < state.abstains_until", "False"),),
+        edits=(edit(election.abstains, "state.ticks < state.abstains_until", "False"),),
         kills=_SHRINKING,
     ),
     Mutant(
         name="shorter lease promise recorded early",
         breaks="a second restart ends the longer promise of the run before",
-        edits=(Edit(_SETTINGS, "PeerSettings.__init__", "_record_promise, promise_ends", "_record_promise"),),
+        edits=(edit(PeerSettings.__init__, "_record_promise, promise_ends", "_record_promise"),),
         kills=_SHRINKING,
     ),
 )

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from replog import wal
 from replog.cluster_version import VERSION_3
-from replog.errors import ReplogError, WalDamaged, WalError
+from replog.errors import ReplogError, WalCorrupt, WalError
 from replog.filesystem import SECTOR_BYTES, FileSystem
 from replog.replica.sessions.table import Limits
-from replog.storage import applied_mark
+from replog.storage import applied_mark, hard_state, opening
+from replog.storage.files import replace_file
 from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_script import (
@@ -25,12 +26,18 @@ from replog.testing.disks.storage_script import (
 )
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
-from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import NodeId
+from replog.wal import segment
+from replog.wal.format.codec import Codec, _Heads
 from replog.wal.format.header import HEADER_BYTES
+from replog.wal.log import Log
+from replog.wal.opening import _forget_lost_writes
+from replog.wal.recovery import torn_write
+from replog.wal.recovery.apply import cut_and_zero
 
 _LOG: Final = "log"
 _FRAME_OVERHEAD_BYTES: Final = 8
@@ -60,7 +67,7 @@ def crashes_leave_whole_entries_behind_a_torn_one() -> None:
         files = image.open()
         try:
             log = wal.open(_LOG, options, sync=wal.ImmediateSync(), fs=files)
-        except WalDamaged:
+        except WalCorrupt:
             return False
         with log:
             written = log.append(b"z" * _ENTRY_BYTES)
@@ -153,7 +160,7 @@ def bit_flips_in_the_middle_of_the_last_segment() -> None:
         log.sync()
         durable, path = log.durable_sequence, log.segments()[-1].path
     disk.rot(path, HEADER_BYTES + 2 * SECTOR_BYTES + _ENTRY_BYTES // 2, 1)
-    with suppress(WalDamaged), _open(disk) as found:
+    with suppress(WalCorrupt), _open(disk) as found:
         _check_reaches(found, durable)
 
 
@@ -163,7 +170,7 @@ def _disk_with_a_log() -> VirtualDisk:
     return disk
 
 
-def _open(disk: VirtualDisk) -> wal.Log:
+def _open(disk: VirtualDisk) -> Log:
     return wal.open(_LOG, _OPTIONS, sync=wal.NoSync(), fs=disk)
 
 
@@ -177,7 +184,7 @@ def _check_durable(disk: VirtualDisk, durable: int) -> None:
         _check_reaches(found, durable)
 
 
-def _check_reaches(log: wal.Log, durable: int) -> None:
+def _check_reaches(log: Log, durable: int) -> None:
     assert log.next_sequence >= durable, (
         f"S14: everything before {durable} was reported durable, but the log ends before {log.next_sequence}"
     )
@@ -194,14 +201,11 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
     """
     simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0, without=("S14",)))
     simulator.session_limits = Limits()  # so that no entry about sessions follows the batch
-    for name in ("n1", "n2", "n3"):
-        simulator.add_node(name).install(VERSION_3)  # from version 4 on, the peers would repair it
-        simulator.start_node(name)
+    simulator.start_cluster(cluster_version_max=VERSION_3)  # later, the peers would repair it
     simulator.seconds(2)
-    leader = simulator.leader
-    assert leader is not None
-    holder, third = (node for node in simulator.nodes.values() if node is not leader)
-    simulator.network.part([leader.node, holder.node], [third.node])
+    leader = simulator.require_leader()
+    holder, third = simulator.others(leader)
+    simulator.isolate(third)
     _commit_batch(simulator, leader)
     for node in (leader, holder):
         node.stop(power=False)
@@ -249,109 +253,81 @@ def _settle(simulator: Simulator, wanted: NodeId) -> None:
         )
 
 
-_CODEC = "replog.wal.format.codec"
-
 LOG: tuple[Mutant, ...] = (
     Mutant(
         name="no sync of the directory after replacing the hard state",
         breaks="the rename of the hard state is not made durable",
-        edits=(Edit("replog.storage.files", "replace_file", "fs.sync_dir(directory)", "pass"),),
+        edits=(edit(replace_file, "fs.sync_dir(directory)", "pass"),),
         kills=(Seed(profile="crash-loop", seed=2, breaks=("S6", "S14")),),
     ),
     Mutant(
         name="no sync of the directory after making a segment",
         breaks="a new segment's name is not made durable",
-        edits=(Edit("replog.wal.segment", "publish", "fs.sync_dir(directory)", "pass"),),
+        edits=(edit(segment.publish, "fs.sync_dir(directory)", "pass"),),
         kills=(Scenario(power_fails_after_a_rollover, ("S14",)),),
     ),
     Mutant(
         name="no sync at all",
         breaks="entries are acknowledged from the page cache",
-        edits=(Edit("replog.wal.log", "Log.sync_written", "self._append_position.file.sync()", "pass"),),
+        edits=(edit(Log.sync_written, "self._append_position.file.sync()", "pass"),),
         kills=(Seed(profile="crash-loop", seed=3, breaks=("S14",)),),
     ),
     Mutant(
         name="sync retried after an error",
         breaks="a failed sync is retried, and its success is trusted",
         edits=(
-            Edit(
-                "replog.wal.log",
-                "Log.sync_written",
-                'raise self._fail(error, "sync") from error',
-                "self._append_position.file.sync()",
-            ),
+            edit(Log.sync_written, 'raise self._fail(error, "sync") from error', "self._append_position.file.sync()"),
         ),
         kills=(Scenario(power_fails_after_a_failed_sync, ("S14",)),),
     ),
     Mutant(
-        name="what a failed sync left in memory is believed",
+        name="what a failed sync left in memory is trusted",
         breaks="a reopened log reads the page cache instead of the disk",
-        edits=(Edit("replog.wal.opening", "_forget_lost_writes", "file.drop_cache()", "pass"),),
+        edits=(edit(_forget_lost_writes, "file.drop_cache()", "pass"),),
         kills=(Scenario(power_fails_after_a_failed_sync, ("S14",)),),
     ),
     Mutant(
         name="checksum over data only",
         breaks="the checksum does not cover an entry's length, so zeros parse as entries",
         edits=(
-            Edit(_CODEC, "_Heads.__missing__", "codec.crc(head)", "0"),
-            Edit(_CODEC, "Codec._scan_mixed", "crc(buffer[position:end])", "crc(buffer[data_start:end])"),
-            Edit(_CODEC, "Codec._scan_run", "self.crc(buffer[position:stop])", "self.crc(buffer[data_start:stop])"),
-            Edit(_CODEC, "Codec._scan_run", "self.crc(buffer[position:data_start])", "0"),
+            edit(_Heads.__missing__, "codec.crc(head)", "0"),
+            edit(Codec._scan_mixed, "crc(buffer[position:end])", "crc(buffer[data_start:end])"),
+            edit(Codec._scan_run, "self.crc(buffer[position:stop])", "self.crc(buffer[data_start:stop])"),
+            edit(Codec._scan_run, "self.crc(buffer[position:data_start])", "0"),
         ),
         kills=(Seed(profile="crash-loop", seed=1, breaks=("S14",)),),
-        caches=((_CODEC, "codec_of"),),
+        caches=((Codec.__module__, "codec_of"),),
     ),
     Mutant(
         name="completions out of order",
         breaks="data written during a sync counts as durable after it",
         edits=(
-            Edit(
-                "replog.wal.log",
-                "Log.sync_written",
-                "self._durable = target",
-                "self._durable = self._append_position.next_sequence",
-            ),
+            edit(Log.sync_written, "self._durable = target", "self._durable = self._append_position.next_sequence"),
         ),
         kills=(Scenario(entry_is_appended_while_a_sync_ends, ("S14",)),),
     ),
     Mutant(
         name="stops at the first bad entry in the middle",
         breaks="corruption in the last segment is treated as the end of the log",
-        edits=(
-            Edit(
-                "replog.wal.recovery.torn_write",
-                "classify_bad_entry",
-                "return Found.BAD_ENTRY",
-                "return Found.FILE_ENDS",
-            ),
-        ),
+        edits=(edit(torn_write.classify_bad_entry, "return Found.BAD_ENTRY", "return Found.FILE_ENDS"),),
         kills=(Scenario(bit_flips_in_the_middle_of_the_last_segment, ("S14",)),),
     ),
     Mutant(
         name="torn write not zeroed",
         breaks="data after a truncation point remains, and may be parsed as entries again",
-        edits=(Edit("replog.wal.recovery.apply", "cut_and_zero", "file.truncate(offset)", "pass"),),
+        edits=(edit(cut_and_zero, "file.truncate(offset)", "pass"),),
         kills=(Scenario(crashes_leave_whole_entries_behind_a_torn_one, (CRASHES,)),),
     ),
     Mutant(
         name="maybe_promised dropped",
         breaks="a node whose log recovery cut forgets what it may have promised",
-        edits=(
-            Edit(
-                "replog.storage.opening",
-                "_record_truncation_bound",
-                "if promised > stored.maybe_promised:",
-                "if False:",
-            ),
-        ),
+        edits=(edit(opening._record_truncation_bound, "if promised > stored.maybe_promised:", "if False:"),),
         kills=(Scenario(acknowledged_batch_loses_a_sector_like_a_torn_one, ("S4",)),),
     ),
     Mutant(
         name="segments released before the hard state is synced",
         breaks="the log is adapted to an installed snapshot without the marker that lets recovery finish it",
-        edits=(
-            Edit("replog.storage.hard_state", "changed", "installing=(meta.index, meta.term), ", "installing=None, "),
-        ),
+        edits=(edit(hard_state.changed, "installing=(meta.index, meta.term), ", "installing=None, "),),
         kills=(Scenario(crashes_come_inside_an_installation, (CRASHES,)),),
     ),
 )

@@ -14,7 +14,7 @@ import importlib
 import inspect
 import sys
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from types import FunctionType, ModuleType
@@ -38,6 +38,11 @@ class Edit:
     new: str
 
 
+def edit(function: Callable[..., object], old: str, new: str) -> Edit:
+    """An `Edit` that refers to its function, so that the type checker notices a rename."""
+    return Edit(function.__module__, function.__qualname__, old, new)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mutant:
     """One broken rule, and the runs that are known to find it."""
@@ -55,14 +60,12 @@ class Mutant:
 @contextmanager
 def planted(mutant: Mutant) -> Iterator[None]:
     """The mutant is planted inside the block. Raises `CannotPlant`."""
-    with ExitStack() as stack:
-        for place in dict.fromkeys((edit.module, edit.function) for edit in mutant.edits):
-            stack.enter_context(
-                _edited(mutant.name, [edit for edit in mutant.edits if (edit.module, edit.function) == place])
-            )
+    with edited(*mutant.edits, name=mutant.name):
         _clear(mutant.caches)
-        stack.callback(_clear, mutant.caches)
-        yield
+        try:
+            yield
+        finally:
+            _clear(mutant.caches)
 
 
 def _clear(caches: tuple[tuple[str, str], ...]) -> None:
@@ -71,29 +74,24 @@ def _clear(caches: tuple[tuple[str, str], ...]) -> None:
 
 
 @contextmanager
-def _edited(name: str, edits: Sequence[Edit]) -> Iterator[None]:
-    """Apply all edits of one function."""
-    edit = edits[0]
-    module = importlib.import_module(edit.module)
-    owner: Any = module
-    *path, last = edit.function.split(".")
-    for part in path:
-        owner = getattr(owner, part, None)
-    if owner is None or last not in vars(owner):
-        raise CannotPlant(f"mutant {name}: {edit.module} has no {edit.function} any more")
-    original = inspect.unwrap(vars(owner)[last])
-    if isinstance(original, (staticmethod, classmethod)):
-        original = original.__func__
-    changed = _changed(name, edits, module, original)
-    places = [(owner, last)] if path else _places_of(original)
-    originals = [(place, attribute, vars(place)[attribute]) for place, attribute in places]
-    for place, attribute in places:
-        setattr(place, attribute, changed)
-    try:
+def edited(*edits: Edit, name: str = "without a name") -> Iterator[None]:
+    """The edits are in force inside the block. Raises `CannotPlant`."""
+    with ExitStack() as stack:
+        for module_name, function in dict.fromkeys((each.module, each.function) for each in edits):
+            module = importlib.import_module(module_name)
+            owner: Any = module
+            *path, last = function.split(".")
+            for part in path:
+                owner = getattr(owner, part, None)
+            if owner is None or last not in vars(owner):
+                raise CannotPlant(f"mutant {name}: {module_name} has no {function} any more")
+            original = inspect.unwrap(vars(owner)[last])
+            own = [each for each in edits if (each.module, each.function) == (module_name, function)]
+            changed = _changed(name, own, module, original)
+            for holder, attribute in [(owner, last)] if path else _references_to(original):
+                stack.callback(setattr, holder, attribute, vars(holder)[attribute])
+                setattr(holder, attribute, changed)
         yield
-    finally:
-        for place, attribute, previous in originals:
-            setattr(place, attribute, previous)
 
 
 def _changed(name: str, edits: Sequence[Edit], module: ModuleType, original: FunctionType) -> FunctionType:
@@ -101,13 +99,10 @@ def _changed(name: str, edits: Sequence[Edit], module: ModuleType, original: Fun
         source = textwrap.dedent(inspect.getsource(original))
     except OSError as error:
         raise CannotPlant(f"mutant {name}: the source of {original.__qualname__} cannot be read: {error}") from error
-    for edit in edits:
-        if source.count(edit.old) != 1:
-            raise CannotPlant(
-                f"mutant {name}: {edit.module}.{edit.function} has the text {edit.old!r} {source.count(edit.old)}"
-                " times, not once"
-            )
-        source = source.replace(edit.old, edit.new)
+    for each in edits:
+        if (count := source.count(each.old)) != 1:
+            raise CannotPlant(f"mutant {name}: {each.module}.{each.function} has {each.old!r} {count} times, not once")
+        source = source.replace(each.old, each.new)
     space: dict[str, Any] = {}
     code = compile(source, f"<mutant {name}>", "exec", flags=__import__("__future__").annotations.compiler_flag)
     exec(code, module.__dict__, space)  # noqa: S102 - our own source, one piece replaced: what a mutant is
@@ -116,15 +111,7 @@ def _changed(name: str, edits: Sequence[Edit], module: ModuleType, original: Fun
     return changed
 
 
-def _places_of(original: object) -> list[tuple[Any, str]]:
+def _references_to(function: object) -> list[tuple[Any, str]]:
     """Every module attribute that is this function."""
-    places: list[tuple[Any, str]] = []
-    for module_name in sorted(sys.modules):
-        module = sys.modules[module_name]
-        if module_name.startswith("replog.") and module is not None:
-            places += [
-                (module, attribute)
-                for attribute, value in sorted(vars(module).items(), key=lambda pair: pair[0])
-                if value is original
-            ]
-    return places
+    modules = [module for name, module in list(sys.modules.items()) if name.startswith("replog.")]
+    return [(module, name) for module in modules for name, value in vars(module).items() if value is function]

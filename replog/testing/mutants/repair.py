@@ -4,25 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import closing
-from dataclasses import replace
 from typing import Final
 
-from replog.replica.audit import quarantine
-from replog.replica.repair import coordinator, donor, inquiry, rebuild
-from replog.storage import applied_mark, data_directory, extent
-from replog.storage.corruption import survey
+from replog.raft.rules import repair
+from replog.replica.audit.quarantine import Quarantine
+from replog.replica.repair.coordinator import CorruptionRepair
+from replog.replica.repair.donor import Donor
+from replog.replica.repair.inquiry import Inquiry
+from replog.replica.repair.rebuild import Rebuild
+from replog.storage import applied_mark, extent
+from replog.storage.corruption.survey import Survey
+from replog.storage.data_directory import DiskStorage
 from replog.testing.mutants.kills import Scenario
-from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.mutants.replica import idle_cluster
 from replog.testing.simulator.liveness import settle
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 
-WITHOUT_COMMIT_FLOOR: Final = Edit(
-    "replog.raft.rules.repair", "require_entry", "max(state.commit_floor, entry)", "NOTHING"
-)
+WITHOUT_COMMIT_FLOOR: Final = edit(repair.require_entry, "max(state.commit_floor, entry)", "NOTHING")
 """The floor would hide these bugs wherever a node still knows that the entry was committed."""
-_HAS_LED: Final = "CorruptionRepair._has_led_last_term"
 _LAST_RESORT_SECONDS: Final = 4.0
 _NOTE_SECONDS: Final = 10.5
 """Until the hard state records the end of the log, and the leader's term."""
@@ -53,14 +54,10 @@ def _restart(simulator: Simulator, nodes: Iterable[SimulatedNode]) -> None:
         simulator.seconds(0.001)
 
 
-def _others(simulator: Simulator, node: SimulatedNode) -> list[SimulatedNode]:
-    return [other for other in simulator.nodes.values() if other is not node]
-
-
 def only_good_copy_is_down() -> None:
     """Two nodes have committed an entry. One is down, and the other's copy is corrupt."""
     simulator, leader = idle_cluster()
-    corrupt, lagging = _others(simulator, leader)
+    corrupt, lagging = simulator.others(leader)
     lagging.stop(power=False)
     _put(simulator, leader, 1, 2, seconds=0.1)
     _flip(corrupt, 1)
@@ -90,10 +87,9 @@ def last_entry_is_corrupt() -> None:
 def peer_has_other_entries_at_those_indexes() -> None:
     """The only peer that answers is a replaced leader, with entries that were never committed."""
     simulator, old = idle_cluster()
-    simulator.network.part([old.node], [other.node for other in _others(simulator, old)])
+    simulator.isolate(old)
     _put(simulator, old, 1, 2, 3, 4, seconds=1)
-    new = simulator.leader
-    assert new is not None
+    new = simulator.require_leader()
     _put(simulator, new, 5, 6, 7, seconds=0.1)
     path = next(path for path in reversed(new.disk.paths()) if path.endswith(".wal"))
     new.disk.rot(path, new.disk.inodes[path].content.index(b"5 put k") - _TO_THE_PREVIOUS_ENTRY, 1)
@@ -126,7 +122,7 @@ def _cut(node: SimulatedNode, number: int) -> None:
 def last_leader_has_lost_its_end_too() -> None:
     """The only intact log is of a follower that lacks committed entries."""
     simulator, leader = idle_cluster()
-    follower, lagging = _others(simulator, leader)
+    follower, lagging = simulator.others(leader)
     lagging.stop(power=False)
     _put(simulator, leader, 1, 2, seconds=_NOTE_SECONDS)
     for node in (leader, follower):
@@ -138,7 +134,7 @@ def last_leader_has_lost_its_end_too() -> None:
 def crash_hides_what_the_leader_has_lost() -> None:
     """The leader takes its loss for a torn write. A follower has lost more; the other is down."""
     simulator, leader = idle_cluster(without=("S14",))  # it would report the hidden loss itself
-    follower, _ = _others(simulator, leader)
+    follower, _ = simulator.others(leader)
     _put(simulator, leader, 1, seconds=_NOTE_SECONDS)
     _put(simulator, leader, 2)
     _cut(leader, 2)
@@ -150,12 +146,11 @@ def crash_hides_what_the_leader_has_lost() -> None:
 def snapshot_is_corrupt_on_arrival() -> None:
     """The node's log now ends at a snapshot that it cannot restore, and it is asked to lead."""
     simulator, lagging = idle_cluster()
-    for node in _others(simulator, lagging):
-        node.config = replace(node.config, node=replace(node.config.node, trailing_entries=0, trailing_bytes=0))
-    _restart(simulator, _others(simulator, lagging))
+    for node in simulator.others(lagging):
+        node.configure_node(trailing_entries=0, trailing_bytes=0)
+    _restart(simulator, simulator.others(lagging))
     simulator.seconds(2)
-    assert simulator.leader is not None
-    leader = simulator.leader
+    leader = simulator.require_leader()
     for number in range(200):
         _put(simulator, leader, number, seconds=0.005)
     leader.take_snapshot()
@@ -181,7 +176,7 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="a node that lacks entries that it has acknowledged votes for a candidate without them",
         edits=(
             WITHOUT_COMMIT_FLOOR,
-            Edit(rebuild.__name__, "Rebuild._limit_votes", "    core = self._core\n", "    return\n"),
+            edit(Rebuild._limit_votes, "    core = self._core\n", "    return\n"),
         ),
         kills=(Scenario(only_good_copy_is_down, ("S4",)),),
     ),
@@ -190,16 +185,16 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="nodes that have all lost a committed entry elect a leader without it",
         edits=(
             WITHOUT_COMMIT_FLOOR,
-            Edit(rebuild.__name__, "Rebuild._limit_votes", "self._is_covered_by_others()", "True"),
+            edit(Rebuild._limit_votes, "self._is_covered_by_others()", "True"),
         ),
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
     Mutant(
-        name="damaged peer counts as a witness",
+        name="corrupt peer counts as a witness",
         breaks="a peer that has lost an entry too is taken as proof that it was never committed",
         edits=(
             WITHOUT_COMMIT_FLOOR,
-            Edit(rebuild.__name__, "Rebuild._is_covered_by_others", " if not reply.is_damaged", ""),
+            edit(Rebuild._is_covered_by_others, " if not reply.is_damaged", ""),
         ),
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
@@ -208,7 +203,7 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="durable entries are given up like a torn tail once no peer has them",
         edits=(
             WITHOUT_COMMIT_FLOOR,
-            Edit(rebuild.__name__, "Rebuild._limit_votes", "required = certain if", "required = _NOTHING if"),
+            edit(Rebuild._limit_votes, "required = certain if", "required = _NOTHING if"),
         ),
         kills=(Scenario(entry_is_corrupt_on_every_node, ("S4",)),),
     ),
@@ -217,30 +212,33 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="the entries after a corrupt one are given up before the log has them again",
         edits=(
             WITHOUT_COMMIT_FLOOR,
-            Edit(rebuild.__name__, "Rebuild._close_superseded", "salvage.plan.possible", "salvage.plan.base"),
+            edit(Rebuild._close_superseded, "salvage.plan.possible", "salvage.plan.base"),
         ),
         kills=(Scenario(only_good_copy_is_down, ("S4",)),),
     ),
     Mutant(
         name="corrupt last entry is forgotten",
         breaks="the former log is taken to end at its last intact entry",
-        edits=(Edit(survey.__name__, "Survey._ends", "end_index = seen + count if", "end_index = seen if"),),
+        edits=(edit(Survey._ends, "end_index = seen + count if", "end_index = seen if"),),
         kills=(Scenario(last_entry_is_corrupt, ("S14",)),),
     ),
     Mutant(
         name="repair matches entries by index",
         breaks="a hole is filled with a peer's entries, without proof that they are of the same log",
         edits=(
-            Edit(donor.__name__, "Donor.find", "lineage.shared_with(wanted)", "max(lineage.entries(0))"),
-            Edit(inquiry.__name__, "Inquiry.accept", "lineage.shared_with(reply.lineage)", "reply.last"),
-            Edit(rebuild.__name__, "Rebuild._continues", "salvage.lineage.has(self._core.last_entry)", "True"),
+            edit(Donor.find, "lineage.shared_with(wanted)", "max(lineage.entries(0))"),
+            edit(Inquiry.accept, "lineage.shared_with(reply.lineage)", "reply.last"),
+            edit(Rebuild._continues, "salvage.lineage.has(self._core.last_entry)", "True"),
         ),
         kills=(Scenario(peer_has_other_entries_at_those_indexes, ("S3",)),),
     ),
     Mutant(
-        name="damaged leader bounds lost entries",
+        name="corrupt leader bounds lost entries",
         breaks="a former leader's log counts as the end of its term, although it has lost entries too",
-        edits=(WITHOUT_COMMIT_FLOOR, Edit(coordinator.__name__, _HAS_LED, " and not core.may_have_lost_entries", "")),
+        edits=(
+            WITHOUT_COMMIT_FLOOR,
+            edit(CorruptionRepair._has_led_last_term, " and not core.may_have_lost_entries", ""),
+        ),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
     ),
     Mutant(
@@ -248,26 +246,26 @@ REPAIR: tuple[Mutant, ...] = (
         breaks="a follower's intact log counts as the end of its term",
         edits=(
             WITHOUT_COMMIT_FLOOR,
-            Edit(coordinator.__name__, _HAS_LED, "0 < led_term == core.last_entry.term and ", ""),
+            edit(CorruptionRepair._has_led_last_term, "0 < led_term == core.last_entry.term and ", ""),
         ),
         kills=(Scenario(last_leader_has_lost_its_end_too, ("S4",)),),
     ),
     Mutant(
         name="restarted leader bounds lost entries alone",
         breaks="a crashed leader's log counts as the end of its term before every member has answered",
-        edits=(Edit(rebuild.__name__, "Rebuild._note_ends", ">= set(self.inquiry.peers)", ">= set()"),),
+        edits=(edit(Rebuild._note_ends, ">= set(self.inquiry.peers)", ">= set()"),),
         kills=(Scenario(crash_hides_what_the_leader_has_lost, ("S4",)),),
     ),
     Mutant(
         name="node leads without its snapshot",
         breaks="a node that could not restore the snapshot at the end of its log sets the cluster's clock back",
-        edits=(Edit(quarantine.__name__, "Quarantine._bar_while_time_is_unknown", "=is_unknown", "=False"),),
+        edits=(edit(Quarantine._bar_while_time_is_unknown, "=is_unknown", "=False"),),
         kills=(Scenario(snapshot_is_corrupt_on_arrival, ("S17",)),),
     ),
     Mutant(
         name="split log trusts its applied mark",
         breaks="a node serves the state at its mark, although the corrupt rest of its log was served too",
-        edits=(Edit(data_directory.__name__, "DiskStorage.__init__", "not mark.is_final", "False"),),
+        edits=(edit(DiskStorage.__init__, "not mark.is_final", "False"),),
         kills=(Scenario(log_is_split_at_the_applied_mark, ("S18",)),),
     ),
 )

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Final
-
+from replog.client.sessions import ClientSession
 from replog.node.driver.owner import Owner
+from replog.replica.admission.admission import Admission
+from replog.replica.admission.announcer import Announcer
+from replog.replica.application.hooks import _Writer
+from replog.replica.clock import Clock
+from replog.replica.proposals import Proposals
+from replog.replica.read_floor import ReadFloor
 from replog.replica.replica import Replica
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
+from replog.replica.snapshots.policy import Snapshots
+from replog.storage.data_directory import DiskStorage
 from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.liveness import require_stable_leader
 from replog.testing.simulator.node import SimulatedNode
@@ -22,23 +28,18 @@ from replog.types import Origin
 def idle_cluster(*, without: tuple[str, ...] = ()) -> tuple[Simulator, SimulatedNode]:
     """Three nodes that sync in a thread and have no clients, and their leader."""
     simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0, without=without))
-    for name in ("n1", "n2", "n3"):
-        node = simulator.add_node(name)
-        node.config = replace(node.config, node=replace(node.config.node, sync_mode="thread"))
-        simulator.start_node(name)
+    simulator.start_cluster(sync_mode="thread")
     simulator.seconds(2)
-    assert simulator.leader is not None
-    return simulator, simulator.leader
+    return simulator, simulator.require_leader()
 
 
 def _replaced_leader() -> tuple[Simulator, SimulatedNode, SimulatedNode]:
     """A leader that is partitioned with uncommitted entries, and its successor."""
     simulator, old = idle_cluster()
-    simulator.network.part([old.node], [name for name in simulator.nodes if name != old.node])
+    simulator.isolate(old)
     old.propose_group([b"1 put k a", b"2 put k b"])
     simulator.seconds(1)
-    new = simulator.leader
-    assert new is not None
+    new = simulator.require_leader()
     assert new is not old
     return simulator, old, new
 
@@ -60,7 +61,7 @@ def all_crash_before_the_next_mark() -> None:
 def leader_is_frozen() -> None:
     """The leader's process is paused, and no other node can take over."""
     simulator, leader = idle_cluster()
-    next(node for node in simulator.nodes.values() if node is not leader).stop(power=False)
+    simulator.others(leader)[0].stop(power=False)
     before = leader.cluster_time
     simulator.clock.pause(leader.node, 5 * SECOND)
     simulator.seconds(5.05)
@@ -106,16 +107,13 @@ def leaders_change_while_a_lock_is_held() -> None:
         before = leader.cluster_time
         leader.transfer_leadership(None)
         simulator.seconds(seconds)
-        assert simulator.leader is not None
         assert simulator.leader is not leader
-        leader = simulator.leader
+        leader = simulator.require_leader()
         lost = before + 1000 * seconds - leader.cluster_time
         assert lost < 250, f"L3: a leader change has delayed an expiry by {lost} ms"
 
 
 # --- Exactly-once application, and the cluster's clock
-
-_TABLE, _CLOCK = "replog.replica.sessions.table", "replog.replica.clock"
 
 
 def one_batch_has_a_command_twice() -> None:
@@ -131,71 +129,64 @@ SESSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="sessions left out of the snapshot",
         breaks="a node that starts from a snapshot has lost the session table",
-        edits=(
-            Edit(
-                "replog.replica.application.hooks",
-                "_Writer.write",
-                "self._sessions.write(sink)",
-                "self._sessions._replace(sessions={}).write(sink)",
-            ),
-        ),
+        edits=(edit(_Writer.write, "self._sessions.write(sink)", "self._sessions._replace(sessions={}).write(sink)"),),
         kills=(Seed(profile="snapshots", seed=5, breaks=("S13", "S15")),),
     ),
     Mutant(
         name="a gap taken as applied",
         breaks="a command that was overtaken by a later one of its session is never applied",
-        edits=(Edit(_TABLE, "Sessions.first_result", "if gap >= 0 and number <= held.missing[gap][1]:", "if False:"),),
+        edits=(edit(Sessions.first_result, "if gap >= 0 and number <= held.missing[gap][1]:", "if False:"),),
         kills=(Seed(profile="network", seed=10, breaks=("S13",)),),
     ),
     Mutant(
         name="a duplicate in one batch applied twice",
         breaks="a batch is deduplicated against earlier commands, but not within itself",
-        edits=(Edit(_TABLE, "Sessions.new_upto", "highest.get(session, held.highest)", "held.highest"),),
+        edits=(edit(Sessions.new_upto, "highest.get(session, held.highest)", "held.highest"),),
         kills=(Scenario(one_batch_has_a_command_twice, ("S13",)),),
     ),
     Mutant(
         name="an expired session opened anew",
         breaks="a late request reopens its expired session",
         edits=(
-            Edit(_TABLE, "Sessions._open", " or drawn < self._drawn_min", ""),
-            Edit(_TABLE, "Sessions.refusal", "drawn < self._drawn_min", "False"),
+            edit(Sessions._open, " or drawn < self._drawn_min", ""),
+            edit(Sessions.refusal, "drawn < self._drawn_min", "False"),
         ),
         kills=(Seed(profile="calm", seed=1, breaks=("S13",)),),
     ),
     Mutant(
         name="results forgotten before they are settled",
         breaks="a client acknowledges results that it is still waiting for",
-        edits=(Edit("replog.client.sessions", "ClientSession.take", "self._unsettled[first] = None", "pass"),),
+        edits=(edit(ClientSession.take, "self._unsettled[first] = None", "pass"),),
         kills=(Seed(profile="crash-loop", seed=31, breaks=("S13",)),),
     ),
     Mutant(
         name="clock taken from the wall",
         breaks="each leader writes its own clock into the entries",
-        edits=(Edit(_CLOCK, "Clock.now", "self._began + max(0, self._now_ms - self._began_ms)", "self._now_ms"),),
+        edits=(edit(Clock.now, "self._began + max(0, self._now_ms - self._began_ms)", "self._now_ms"),),
         kills=(Seed(profile="crash-loop", seed=4, breaks=("S17",)),),
     ),
     Mutant(
         name="time of a new leader goes back",
         breaks="a new leader resumes the clock from its applied state instead of its last entry",
-        edits=(Edit(_CLOCK, "Clock.ends_with", "max(time, self._restored)", "self._restored"),),
+        edits=(edit(Clock.ends_with, "max(time, self._restored)", "self._restored"),),
         kills=(Seed(profile="crash-loop", seed=5, breaks=("S17",)),),
     ),
     Mutant(
-        name="clock goes on from replaced entries",
+        name="clock continues from replaced entries",
         breaks="a leader that was partitioned keeps its own time, so the cluster's clock jumps",
-        edits=(Edit(_CLOCK, "Clock.ends_with", "max(time, self._restored)", "max(time, self._newest)"),),
+        edits=(edit(Clock.ends_with, "max(time, self._restored)", "max(time, self._newest)"),),
         kills=(Scenario(replaced_leader_leads_again, ("S17",)),),
     ),
     Mutant(
-        name="nobody lets the time pass",
+        name="idle clock stands still",
         breaks="expiry waits for the next command",
-        edits=(Edit("replog.replica.proposals", "Proposals._wake", "wakes_at is None", "True"),),
+        edits=(edit(Proposals._wake, "wakes_at is None", "True"),),
         kills=(Scenario(lock_expires_in_an_idle_cluster, ("L3",)),),
     ),
     Mutant(
         name="short terms record no time",
         breaks="nothing expires on an idle cluster whose leader changes every second",
-        edits=(Edit(_CLOCK, "Clock.is_record_due", "> min(", "> max("),),
+        edits=(edit(Clock.is_record_due, "> min(", "> max("),),
         kills=(Scenario(leaders_change_while_a_lock_is_held, ("L3",)),),
     ),
 )
@@ -203,25 +194,24 @@ SESSIONS: tuple[Mutant, ...] = (
 
 # --- Reads after a restart, and the clock during an outage
 
-_FLOOR: Final = "replog.replica.read_floor"
 
 READS: tuple[Mutant, ...] = (
     Mutant(
         name="snapshot served at the start",
         breaks="a restarted node serves its state before it has replayed the log",
-        edits=(Edit(_FLOOR, "ReadFloor.confirm", "if leads or (", "if True or ("),),
+        edits=(edit(ReadFloor.confirm, "if leads or (", "if True or ("),),
         kills=(Seed(profile="crash-loop", seed=3, breaks=("S18",)),),
     ),
     Mutant(
         name="outdated mark trusted",
         breaks="after a crash, a node trusts its last mark to cover everything that it has served",
-        edits=(Edit(_FLOOR, "ReadFloor.__init__", "if mark.is_final or ", "if True or "),),
+        edits=(edit(ReadFloor.__init__, "if mark.is_final or ", "if True or "),),
         kills=(Scenario(all_crash_before_the_next_mark, ("S18",)),),
     ),
     Mutant(
         name="clock of a frozen leader runs",
         breaks="the clock counts time in which no lease could be renewed",
-        edits=(Edit("replog.replica.clock", "Clock.observe_time", "min(elapsed, self._grace_ms)", "elapsed"),),
+        edits=(edit(Clock.observe_time, "min(elapsed, self._grace_ms)", "elapsed"),),
         kills=(Scenario(leader_is_frozen, ("S17",)),),
     ),
 )
@@ -229,29 +219,24 @@ READS: tuple[Mutant, ...] = (
 
 # --- Raising and recording the cluster version
 
-_ANNOUNCER: Final = "replog.replica.admission.announcer"
 
 VERSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="version raised without a silent member",
         breaks="the leader raises the cluster version although it has not heard from every member",
-        edits=(Edit(_ANNOUNCER, "Announcer._common_version", "node in core.membership.members or ", ""),),
+        edits=(edit(Announcer._common_version, "node in core.membership.members or ", ""),),
         kills=(Seed(profile="upgrades", seed=1, breaks=("S19",)),),
     ),
     Mutant(
         name="version left out of the snapshot",
         breaks="a node that starts from a snapshot applies the old rules again",
-        edits=(
-            Edit(
-                "replog.replica.snapshots.policy", "Snapshots.describe", "cluster_version=version", "cluster_version=2"
-            ),
-        ),
+        edits=(edit(Snapshots.describe, "cluster_version=version", "cluster_version=2"),),
         kills=(Seed(profile="snapshots", seed=5, breaks=("S19",)),),
     ),
     Mutant(
         name="version left out of the hard state",
         breaks="an older release would open a directory that it cannot replay",
-        edits=(Edit("replog.storage.data_directory", "DiskStorage._append", "_SYSTEM in frames.kinds", "False"),),
+        edits=(edit(DiskStorage._append, "_SYSTEM in frames.kinds", "False"),),
         kills=(Seed(profile="calm", seed=1, breaks=("S19",)),),
     ),
 )
@@ -259,18 +244,14 @@ VERSIONS: tuple[Mutant, ...] = (
 
 # --- The owner task, and slow disks
 
-_OWNER: Final = Owner.__module__
 
 OWNER: tuple[Mutant, ...] = (
     Mutant(
         name="owner does not wait for the sync",
         breaks="the owner continues a turn, and acknowledges, while its write is still in the persist thread",
         edits=(
-            Edit(
-                _OWNER,
-                "Owner._carry_out_slowly",
-                "await self.disk.run(effect)",
-                "asyncio.ensure_future(self.disk.run(effect))",
+            edit(
+                Owner._carry_out_slowly, "await self.disk.run(effect)", "asyncio.ensure_future(self.disk.run(effect))"
             ),
         ),
         kills=(Seed(profile="calm", seed=1, breaks=("S8",)),),
@@ -279,9 +260,8 @@ OWNER: tuple[Mutant, ...] = (
         name="owner ignores a failed write",
         breaks="an error of the persist thread does not stop the node",
         edits=(
-            Edit(
-                _OWNER,
-                "Owner._carry_out_slowly",
+            edit(
+                Owner._carry_out_slowly,
                 "await self.disk.run(effect)",
                 "await asyncio.gather(self.disk.run(effect), return_exceptions=True)",
             ),
@@ -292,14 +272,9 @@ OWNER: tuple[Mutant, ...] = (
         name="keepalive commits beyond what matched",
         breaks="heartbeats during a slow sync carry the leader's commit index to any follower",
         edits=(
-            Edit(
-                Replica.__module__,
-                "Replica.keepalive",
-                "min(peer.match_index, status.committed_index)",
-                "status.committed_index",
-            ),
+            edit(Replica.keepalive, "min(peer.match_index, status.committed_index)", "status.committed_index"),
             # The old leader would ignore them until it has the new one's claim.
-            Edit("replog.replica.admission.admission", "Admission._understands", "return ", "return False and "),
+            edit(Admission._understands, "return ", "return False and "),
         ),
         kills=(Scenario(replaced_leader_returns_during_a_slow_sync, ("S5",)),),
     ),

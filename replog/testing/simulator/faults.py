@@ -213,15 +213,14 @@ class SimulatorFaults(FaultInjector):
         if node.replica is not None and node.replica.application.cluster_version >= VERSION_4:
             tick_ms, ticks = self.random.choice(((5, 12), (10, 15), (10, 100), (15, 40)))
             self.note("changed timers", f"{name} gets an election timeout of {ticks} ticks of {tick_ms} ms")
-            timers = {"tick_ms": tick_ms, "election_timeout_ticks_min": ticks, "election_timeout_ticks_max": 2 * ticks}
-            node.configure(timers)
+            node.configure_timers(ticks, tick_ms=tick_ms)
             self._crash(name)
 
     def _upgrade(self, name: NodeId) -> None:
         """Restart a node with the newest release, or occasionally with an old one."""
         kind, version = ("rollbacks", VERSION_2) if self.random.random() < 0.15 else ("upgrades", NEWEST_VERSION)
         self.note(kind, f"{name} is upgraded to a release with cluster version {version}")
-        self._nodes[name].install(version)
+        self._nodes[name].configure_node(cluster_version_max=version)
         self._crash(name)
 
     def _kill(self, name: NodeId, *, power: bool) -> None:

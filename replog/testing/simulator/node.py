@@ -273,12 +273,13 @@ class SimulatedNode:
     def _job_seconds(self, executor: Executor | None) -> float:
         return self.sync_seconds() if isinstance(executor, OneThread) else self._random.random() * _SNAPSHOT_SECONDS_MAX
 
-    def install(self, cluster_version: int) -> None:
-        """From its next start on, the node runs a release that supports up to this version."""
-        self.config = replace(self.config, node=replace(self.config.node, cluster_version_max=cluster_version))
+    def configure_node(self, **settings: Any) -> None:
+        """Change fields of `NodeConfig` for the next start."""
+        self.config = replace(self.config, node=replace(self.config.node, **settings))
 
-    def configure(self, settings: Mapping[str, Any]) -> None:
-        """From its next start on, the node has these cluster settings."""
+    def configure_timers(self, ticks: int, **settings: Any) -> None:
+        """Change the election timeout, and other fields of `ClusterConfig`, for the next start."""
+        settings |= {"election_timeout_ticks_min": ticks, "election_timeout_ticks_max": 2 * ticks}
         self.config = replace(self.config, cluster=replace(self.config.cluster, **settings))
 
     def stop(self, *, power: bool) -> None:

@@ -56,9 +56,7 @@ def run(
 
 def _play(simulator: Simulator) -> None:
     plan = simulator.plan
-    for number in range(1, simulator.faults.nodes + 1):
-        simulator.add_node(f"n{number}")
-        simulator.start_node(f"n{number}")
+    simulator.start_cluster()
     simulator.clients.operations_max = plan.operations_max
     simulator.clients.begin()
     faults = SimulatorFaults(simulator, int(plan.fault_seconds * SECOND))

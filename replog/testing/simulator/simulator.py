@@ -188,12 +188,18 @@ class Simulator:
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
         node = SimulatedNode(self, name, config, self.stream(f"node {name}"), self.stream(f"disk {name}"))
         if self.faults.upgrades and self.faults_active:
-            node.install(VERSION_2)
+            node.configure_node(cluster_version_max=VERSION_2)
         if self.faults.drift:
             node.clock_rate = 1 + (self._drift.random() * 2 - 1) * self.faults.drift
         self.nodes[name] = node
         self.ledger.records[name] = node.record
         return node
+
+    def start_cluster(self, **settings: Any) -> None:
+        """Add and start the initial members. `settings` are fields of `NodeConfig`."""
+        for name in self._cluster.initial_members:
+            self.add_node(name).configure_node(**settings)
+            self.start_node(name)
 
     def _generate_limits(self) -> dict[str, Any]:
         """The limits of this run.
@@ -268,6 +274,16 @@ class Simulator:
         """The leader with the highest term among the nodes that are up."""
         leaders = [node for node in self.nodes.values() if node.replica is not None and node.replica.core.is_leader]
         return max(leaders, key=lambda node: node.record.term, default=None)
+
+    def require_leader(self) -> SimulatedNode:
+        assert self.leader is not None, "there is no leader"
+        return self.leader
+
+    def others(self, node: SimulatedNode) -> list[SimulatedNode]:
+        return [other for other in self.nodes.values() if other is not node]
+
+    def isolate(self, node: SimulatedNode) -> None:
+        self.network.part([node.node], [other.node for other in self.others(node)])
 
     # --- What nodes do
 
@@ -370,7 +386,7 @@ class Simulator:
             node.disk.heal()
             if node.config.node.cluster_version_max < NEWEST_VERSION:
                 node.stop(power=False)
-                node.install(NEWEST_VERSION)
+                node.configure_node(cluster_version_max=NEWEST_VERSION)
             if not node.up:
                 self.start_node(name)
         self.trace("everything heals")

@@ -13,7 +13,7 @@ from replog.replica.messages import Doubt, Point
 from replog.replica.state import ReplicatedState
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.audit.support import (
     COUNTER,
@@ -360,5 +360,5 @@ _TRUST = "replog.replica.audit.trust"
     ],
 )
 def test_the_scenario_finds_its_mutant(scenario, edit):
-    with planted(Mutant(name=edit.module, breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+    with edited(edit), pytest.raises(AssertionError):
         run(scenario(), seed=1)

@@ -10,7 +10,7 @@ import replog
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.replica.audit.digester import Digester
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
@@ -235,5 +235,5 @@ async def test_healthy_nodes_report_nothing_across_crashes_stops_and_partitions(
     ],
 )
 def test_the_scenario_finds_its_mutant(edit):
-    with planted(Mutant(name=edit.module, breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+    with edited(edit), pytest.raises(AssertionError):
         run(an_idle_minority_is_repaired(), seed=1)

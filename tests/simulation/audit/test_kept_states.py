@@ -13,7 +13,7 @@ from replog.replica.state import ReplicatedState
 from replog.restore import plan_restore, restore_node
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.replaced import ReplacedStates
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.audit.support import SHORT_LOG, Counters, as_object, as_sqlite, doubles_seven, same
 from tests.simulation.audit.test_late_states import compact, continue_without_the_leader
@@ -253,5 +253,5 @@ _KEEPER, _AUDITOR = "replog.replica.repair.receiver", "replog.replica.audit.audi
     ],
 )
 def test_the_scenario_finds_its_mutant(scenario, edit):
-    with planted(Mutant(name=edit.module, breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+    with edited(edit), pytest.raises(AssertionError):
         run(scenario(), seed=1)

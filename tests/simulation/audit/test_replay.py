@@ -11,7 +11,7 @@ import replog
 from replog import BytesSnapshot, Unavailable
 from replog.errors import IncompatibleSchema, ReplayDiverged
 from replog.replica.audit.digester import Digester
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.audit.support import (
     KINDS,
@@ -352,5 +352,5 @@ _AUDIT = "replog.replica.audit"
     ],
 )
 def test_the_scenario_finds_its_mutant(scenario, edit):
-    with planted(Mutant(name=edit.module, breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+    with edited(edit), pytest.raises(AssertionError):
         run(scenario(), seed=1)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from replog.errors import CommandFailed, QueryFailed
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import cluster_of, whole
 from tests.unit.sqlite.test_containment import BAD_COMMANDS, SEARCH, STALE_INDEX, Sql, shrink_limits
@@ -50,5 +50,5 @@ def test_bad_requests_fail_alone(monkeypatch):
 def test_the_scenario_finds_a_redo_that_drops_commands(monkeypatch):
     shrink_limits(monkeypatch)
     edit = Edit("replog.sqlite.transaction", "Transaction._redo", "in self._batches:", "in self._batches[:1]:")
-    with planted(Mutant(name="short redo", breaks="", edits=(edit,), kills=())), pytest.raises(AssertionError):
+    with edited(edit), pytest.raises(AssertionError):
         run(bad_requests_fail_alone(), seed=1)

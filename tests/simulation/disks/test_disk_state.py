@@ -15,7 +15,7 @@ from replog import LocalFailure, StateCorrupt
 from replog.errors import CommittedEntriesLost, Unavailable
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.sqlite import SQLiteStateMachine
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.types import Numbers
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
@@ -355,8 +355,5 @@ def test_each_command_is_applied_exactly_once_under_faults(seed):
 )
 def test_the_scenario_finds_its_mutant(scenario, module, function, old, new):
     edit = Edit(f"replog.replica.{module}", function, old, new)
-    with (
-        planted(Mutant(name=scenario.__name__, breaks="", edits=(edit,), kills=())),
-        pytest.raises((AssertionError, pytest.fail.Exception)),
-    ):
+    with edited(edit), pytest.raises((AssertionError, pytest.fail.Exception)):
         run(scenario(), seed=1)

@@ -8,7 +8,7 @@ import pytest
 
 import replog
 from replog import CommandFailed, LocalFailure, NodeStopped, OutcomeUnknown, Unavailable
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from replog.types import CommandError
 from tests.simulation.disks.support import FAST, Pairs, cluster_of, local_failure, repairs, until, virtual, whole
@@ -177,8 +177,7 @@ async def test_a_command_that_fails_everywhere_is_no_divergence():
     ],
 )
 def test_the_scenario_finds_its_mutant(scenario, edit):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(edit,), kills=())
-    with planted(mutant), pytest.raises((AssertionError, CommandFailed)):
+    with edited(edit), pytest.raises((AssertionError, CommandFailed)):
         run(scenario(), seed=1)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from replog.errors import HardStateDamaged
 from replog.testing.disks.memory_files import MemoryFile
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import lose_hard_state, repairs, virtual, whole
 from tests.simulation.repair.scene import CORRUPTIONS, scene_with
@@ -174,8 +174,5 @@ def test_the_scenario_finds_a_salvage_that_is_not_sealed():
     )
     # Otherwise the nodes disconnect as soon as their repaired logs record the old incarnations.
     without_recheck = Edit("replog.replica.peers.members", "Members.announce", "seen.get(node, number)", "number")
-    with (
-        planted(Mutant(name="salvage", breaks="", edits=(edit, without_recheck), kills=())),
-        pytest.raises(AssertionError, match="voted"),
-    ):
+    with edited(edit, without_recheck), pytest.raises(AssertionError, match="voted"):
         run(a_majority_without_its_votes_elects_no_leader(), seed=1)

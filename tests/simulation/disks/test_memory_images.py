@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 from replog.errors import ReplogError
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import cluster_of, until, whole, wipe
 from tests.simulation.disks.test_one_history import fenced, images_of, pairs, write
@@ -167,8 +167,5 @@ def test_its_log_is_never_taken_for_the_original(case):
 )
 def test_it_is_without_the_samples(module, function, old, new, case):
     edit = Edit(f"replog.replica.admission.{module}", function, old, new)
-    with (
-        planted(Mutant(name="unread", breaks="", edits=(edit,), kills=())),
-        pytest.raises(AssertionError, match="unsafe"),
-    ):
+    with edited(edit), pytest.raises(AssertionError, match="unsafe"):
         resume(*CASES[case])

@@ -21,7 +21,7 @@ from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
 from replog.storage import hard_state
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import (
     cluster_of,
@@ -460,8 +460,7 @@ def test_the_rule_holds(scenario, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", MUTANTS)
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario],), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
+    with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
         run_with_seeds(scenario)
 
 

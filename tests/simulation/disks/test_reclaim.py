@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from replog.raft.rules.membership import AddLearner
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.mutants.repair import WITHOUT_COMMIT_FLOOR
 from replog.testing.shell import run
 from tests.simulation.disks.support import (
@@ -226,6 +226,5 @@ def test_they_stay_safe(scenario):
 
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario], WITHOUT_COMMIT_FLOOR), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
+    with edited(MUTANTS[scenario], WITHOUT_COMMIT_FLOOR), pytest.raises(AssertionError, match="unsafe"):
         run_with_seeds(scenario)

@@ -10,7 +10,7 @@ import pytest
 from replog import Node
 from replog.errors import HardStateDamaged
 from replog.raft.events import MembershipCommitted
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import (
     FAST,
@@ -201,9 +201,8 @@ def test_the_rule_holds(scenario):
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", RULES)
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(RULES[scenario],), kills=())
     with (
-        planted(mutant),
+        edited(RULES[scenario]),
         pytest.raises(AssertionError, match=r"has voted|was replaced|never: every|mixed|still serves"),
     ):
         run(scenario(), seed=1)

@@ -7,7 +7,7 @@ import pytest
 
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import (
     cluster_of,
@@ -193,8 +193,7 @@ def test_it_returns_to_the_cluster_that_has_every_write(scenario, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", MUTANTS)
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=tuple(MUTANTS[scenario]), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
+    with edited(*MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
         run_with_seeds(scenario)
 
 
@@ -239,7 +238,7 @@ async def test_a_directory_whose_resumption_has_skipped_runs_keeps_working():
     await asyncio.sleep(2)
     wipe(cluster, "n2")
     skip = _edit("Readmission.resumption", ") + 1, run", ") + 1_000_000, run")
-    with planted(Mutant(name="earlier_release", breaks="", edits=(skip,), kills=())):
+    with edited(skip):
         await resume(cluster, "n2")
     await write(cluster, "n2", "kept=1")
 

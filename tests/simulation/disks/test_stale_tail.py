@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from replog.errors import PeerRefused
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.transport.handshake import ReplicaHandshake
 from tests.simulation.disks.support import cluster_of, run_with_seeds, virtual, whole
@@ -53,10 +53,7 @@ def test_the_tail_is_overwritten_again():
 
 def test_it_is_committed_if_only_its_length_counts():
     edit = Edit("replog.replica.admission.table", "_differs_upto", "return ", "return False and ")
-    with (
-        planted(Mutant(name="length", breaks="", edits=(edit,), kills=())),
-        pytest.raises(AssertionError, match="unsafe"),
-    ):
+    with edited(edit), pytest.raises(AssertionError, match="unsafe"):
         run_with_seeds(returns_with_its_old_tail)
 
 

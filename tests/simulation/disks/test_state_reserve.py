@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from replog.config import KIB, MIB
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import cluster_of, until, virtual
 from tests.simulation.disks.test_disk_state import Journal
@@ -43,8 +43,7 @@ def test_writes_are_refused_while_a_snapshot_still_fits():
     ids=["no copy", "one copy"],
 )
 def test_the_scenario_finds_a_smaller_reserve(edit):
-    mutant = Mutant(name="smaller reserve", breaks="", edits=(edit,), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match="no longer fits"):
+    with edited(edit), pytest.raises(AssertionError, match="no longer fits"):
         run(fill_a_database(), seed=1)
 
 

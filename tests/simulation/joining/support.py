@@ -8,7 +8,7 @@ from unittest import mock
 
 from replog import NodeConfig
 from replog.raft.events import MembershipChanged
-from replog.testing.mutants.planting import Edit, Mutant
+from replog.testing.mutants.planting import Edit
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell import cluster as shell
 from tests.simulation.disks.support import FAST, Pairs, until
@@ -91,5 +91,4 @@ class SeededCluster(VirtualCluster):
 
 
 def mutant(module, function, old, new):
-    edit = Edit(f"replog.node.joining.{module}", function, old, new)
-    return Mutant(name=function, breaks=f"`{old}` is `{new}`", edits=(edit,), kills=())
+    return Edit(f"replog.node.joining.{module}", function, old, new)

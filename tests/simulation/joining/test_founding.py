@@ -10,7 +10,7 @@ import pytest
 
 from replog.rpc import methods
 from replog.testing.disks.virtual import PowerCut
-from replog.testing.mutants.planting import planted
+from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import run_with_seeds, until, virtual, wipe
 from tests.simulation.joining.support import LONG_ENOUGH, SeededCluster, mutant
@@ -292,7 +292,7 @@ def test_no_second_cluster_is_founded(scenario):
 
 @pytest.mark.parametrize(("scenario", "edit"), [(each, edit) for each, edits in SCENARIOS.items() for edit in edits])
 def test_a_mutant_founds_a_second_cluster(scenario, edit):
-    with planted(mutant(*edit)), pytest.raises(AssertionError, match=TWICE):
+    with edited(mutant(*edit)), pytest.raises(AssertionError, match=TWICE):
         run_with_seeds(scenario)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from replog.node.joining import admitting
 from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
-from replog.testing.mutants.planting import planted
+from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import Pairs, until, virtual, wipe
 from tests.simulation.joining.support import LONG_ENOUGH, SeededCluster, mutant
@@ -198,7 +198,7 @@ def test_a_member_is_not_displaced_by_a_node_that_asked_before_it():
 
 def test_mutant_that_does_not_check_again_inside_the_turn():
     edit = "self._check(joiner)  # again", "pass  #"
-    with planted(mutant("service", "JoinService._join", *edit)), pytest.raises(AssertionError, match="displaced"):
+    with edited(mutant("service", "JoinService._join", *edit)), pytest.raises(AssertionError, match="displaced"):
         run(two_nodes_claim_one_id())
 
 
@@ -228,7 +228,7 @@ def test_a_removed_node_joins_again_only_with_an_empty_directory(is_running):
 
 def test_mutant_that_asks_the_seeds_despite_its_data():
     edit = "self._record == NO_RECORD or self._is_confirmed or is_committed or is_removed", "self._is_confirmed"
-    with planted(mutant("joiner", "Joiner._is_done", *edit)), pytest.raises(AssertionError, match="it is back"):
+    with edited(mutant("joiner", "Joiner._is_done", *edit)), pytest.raises(AssertionError, match="it is back"):
         run(removed_node_stays_out(is_running=False))
 
 
@@ -256,7 +256,7 @@ def test_a_node_asks_again_if_its_addition_is_lost_after_it_has_received_entries
 
 def test_mutant_that_takes_entries_for_membership():
     edit = "self._record == NO_RECORD or", "True or"
-    with planted(mutant("joiner", "Joiner._is_done", *edit)), pytest.raises(AssertionError, match="n4"):
+    with edited(mutant("joiner", "Joiner._is_done", *edit)), pytest.raises(AssertionError, match="n4"):
         run(addition_is_lost())
 
 

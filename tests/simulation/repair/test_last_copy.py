@@ -20,7 +20,7 @@ from replog.storage.snapshots.format import snapshot_name
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import CODEC
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
-from replog.testing.mutants import Edit, Mutant, planted
+from replog.testing.mutants import Edit, edited
 from replog.testing.shell import run
 from replog.types import EntryId, EntryKind
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with, until
@@ -156,8 +156,7 @@ def test_entries_that_the_log_lacks_are_kept(scenario):
 
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario],), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
+    with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
         run(scenario())
 
 

@@ -10,7 +10,7 @@ from replog.errors import CommittedEntriesLost, HardStateDamaged, WalDamaged
 from replog.raft.rules.membership import AddLearner
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants import Edit, Mutant, planted
+from replog.testing.mutants import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.repair.scene import OPTIONS, Commands, Scene, command, scene_with, until
 from tests.sweeps import sweep
@@ -212,6 +212,5 @@ MUTANTS = {
 
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_the_scenario_finds_its_mutant(scenario):
-    mutant = Mutant(name=scenario.__name__, breaks="", edits=(MUTANTS[scenario],), kills=())
-    with planted(mutant), pytest.raises(AssertionError, match="unsafe"):
+    with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
         run(scenario())

@@ -14,7 +14,7 @@ from replog.kv.commands import decode_revision, encode_put
 from replog.raft.rules.membership import AddLearner
 from replog.rpc.etcd import api_pb2 as pb
 from replog.storage import quorum_recovery
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
 from tests.simulation.gate.entry_points import grpc
@@ -315,5 +315,5 @@ GUARDS = {
 @pytest.mark.parametrize("name", GUARDS)
 def test_a_scenario_finds_the_mutant_of_each_guard(name):
     edit, scenario, failure = GUARDS[name]
-    with planted(Mutant(name=name, breaks=name, edits=(edit,), kills=())), pytest.raises(failure):
+    with edited(edit), pytest.raises(failure):
         scenario()

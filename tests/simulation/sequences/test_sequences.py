@@ -10,7 +10,7 @@ import pytest
 
 from replog.replica.admission import table
 from replog.replica.admission.admission import Admission
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from replog.testing.mutants.planting import Edit, edited
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
 from tests.sweeps import sweep
@@ -105,7 +105,7 @@ def test_the_oracle_notices_a_conflict_that_is_not_reported(name, monkeypatch):
 
 def test_the_oracle_notices_if_a_forgotten_member_passes_for_a_removed_one():
     edit = Edit("replog.replica.admission.admission", "Admission._was_removed", " and not is_ahead", "")
-    with planted(Mutant(name="forgotten_member", breaks="", edits=(edit,), kills=())):
+    with edited(edit):
         assert replay(Sequence.parse(REGRESSIONS["only a node that it does not list can prove a rollback"])).violation
 
 

@@ -1,7 +1,4 @@
-"""Do the properties find a mutant?
-
-A run must break the known property with it, and none without.
-"""
+"""Checks that a mutant is detected: a run violates its property with it, and none without."""
 
 from __future__ import annotations
 
@@ -42,11 +39,8 @@ class MutantResult:
         return f"{self.mutant.name}: {self.found.name} by {self.kill.describe()}"
 
 
-def judge(mutant: Mutant) -> MutantResult:
-    """Play the mutant's runs until one finds it. Then play that one without it.
-
-    Raises `CannotPlant`.
-    """
+def detect(mutant: Mutant) -> MutantResult:
+    """Play the mutant's runs until one finds it. Then play that one without it."""
     tried: list[str] = []
     for known in mutant.kills:
         for kill in (known, *known.spares()):
