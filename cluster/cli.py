@@ -18,7 +18,7 @@ import typer
 from cluster import old_commands
 from cluster.chaos import node_process
 from replog.cli import values
-from replog.cli.main import is_usage_error, say_usage_error
+from replog.cli.main import is_usage_error, print_usage_error
 from replog.cli.output import say
 from replog.cli.serve import serve
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
@@ -55,7 +55,7 @@ def main() -> int:
     except Exception as error:
         if not is_usage_error(error):
             raise
-        return say_usage_error(error)
+        return print_usage_error(error)
     return code if isinstance(code, int) else 0
 
 

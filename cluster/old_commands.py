@@ -11,14 +11,15 @@ from typing import Any, Final
 import typer
 
 from replog.cli import kv, up
-from replog.cli.cluster import commands, common
+from replog.cli.cluster import calls, commands
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.kv_common import TIMEOUT_SECONDS, ask, key_of
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
-from replog.cli.output import JSON_OPTION, say
+from replog.cli.groups import with_option_groups
+from replog.cli.kv import ask, key_of
+from replog.cli.options import Request
+from replog.cli.output import say
 from replog.kv.commands import Delete, Deleted
-from replog.security.discovery import CLUSTER_FILE, DIRECTORY_DEFAULT
+from replog.security.discovery import CLUSTER_FILE
 from replog.server.cluster_lock import lock_cluster
 from replog.server.local import LocalCluster
 from replog.system.ownership import keeping_owner
@@ -65,20 +66,14 @@ def _up(**options: Any) -> None:
     up.up(**options)
 
 
-def _delete(
-    key: kv.Key,
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = TIMEOUT_SECONDS,
-    as_json: bool = JSON_OPTION,
-) -> None:
+@with_option_groups
+def _delete(key: kv.Key, request: Request = Request()) -> None:
     """Remove KEY; prints the revision that was removed. Exit code 1 when there was none."""
     command = Delete(key_of(key), previous=True)
-    answer = ask(find_cluster(endpoints, directory, certificates), lambda store: store.ask(command, timeout=timeout))
+    answer = ask(request, lambda store: store.ask(command, timeout=request.timeout))
     assert isinstance(answer.result, Deleted)
     revision = next((item.revision for item in answer.result.previous), None)
-    if as_json:
+    if request.as_json:
         say(json.dumps({"removed_revision": revision}))
     elif revision is not None:
         say(f"removed revision {revision}")
@@ -86,18 +81,13 @@ def _delete(
         raise NegativeAnswer(f"{key}: no such key")
 
 
-def _status(
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 5.0,
-    as_json: bool = JSON_OPTION,
-) -> None:
+@with_option_groups
+def _status(request: Request = Request(timeout=5.0)) -> None:
     """Show each node's role and replication progress. Exit code 1 when there is no leader."""
-    if not as_json:
-        commands.status(endpoints, directory, certificates, timeout, as_json=False)
+    if not request.as_json:
+        commands.status(**vars(request))
         return
-    statuses = common.ask(find_cluster(endpoints, directory, certificates), timeout, ClusterCalls.statuses)
+    statuses = calls.ask(request, ClusterCalls.statuses)
     rows = [
         {"address": address, **(status if isinstance(status, dict) else {"unreachable": True})}
         for address, status in statuses.items()

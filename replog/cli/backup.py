@@ -14,11 +14,24 @@ from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
 from replog.backup.manifest import format_time
 from replog.cli import backup_restore
-from replog.cli.backup_restore import AllowUnencrypted, Identity
+from replog.cli.backup_restore import KeyOptions, PointOptions
 from replog.cli.cluster.calls import ClusterCalls
-from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
-from replog.cli.output import JSON_OPTION, Form, Json, emit, emit_one, format_size, progress, say, say_progress
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.groups import Commands
+from replog.cli.options import Request, Where
+from replog.cli.output import (
+    JSON_OPTION,
+    Form,
+    Json,
+    emit,
+    emit_one,
+    format_size,
+    print_progress,
+    print_result,
+    print_warning,
+    progress,
+    say,
+)
 from replog.client.admin import AdminClient
 from replog.errors import (
     BackupCorrupt,
@@ -29,45 +42,31 @@ from replog.errors import (
     ReplogError,
     TryLater,
 )
-from replog.security.discovery import DIRECTORY_DEFAULT
+from replog.restore.sources import is_snapshot_file
 
 _PROGRESS_SECONDS: Final = 5.0
 """The interval of progress lines when standard error is not a terminal."""
 
-backup = typer.Typer(
-    name="backup", help="Create, list, verify and restore backups.", no_args_is_help=True, rich_markup_mode=None
-)
+app = Commands(name="backup", help="Create, list, verify and restore backups.")
 SourceArgument = Annotated[
-    str, typer.Argument(metavar="SOURCE", help="A backup file, a folder, or s3://BUCKET/PREFIX.", show_default=False)
+    str, typer.Argument(metavar="SOURCE", help="A backup file, a folder, or s3://BUCKET/PREFIX.")
 ]
 
 
-def register(root: typer.Typer) -> None:
-    """Add `backup` to the command line."""
-    root.add_typer(backup)
-
-
-@backup.command()
+@app.command()
 def create(
     destination: Annotated[
         str,
         typer.Argument(
             metavar="DEST",
             help="A new file, as a path or s3://BUCKET/KEY. In a folder, or after a trailing /, the name is generated.",
-            show_default=False,
         ),
     ],
     recipient: Annotated[
         list[str] | None,
-        typer.Option(
-            "--recipient", metavar="KEY", help="Encrypt to this public age key. May be repeated.", show_default=False
-        ),
+        typer.Option("--recipient", metavar="KEY", help="Encrypt to this public age key. May be repeated."),
     ] = None,
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 300.0,
-    as_json: bool = JSON_OPTION,
+    request: Request = Request(timeout=300.0),
 ) -> None:
     """Back up a running cluster without pausing writes.
 
@@ -76,15 +75,14 @@ def create(
     """
     parse_location("DEST", destination)
     parse_recipients("--recipient", recipient or [])
-    where = find_cluster(endpoints, directory, certificates)
-    created = asyncio.run(_create(where, destination, timeout, recipient or []))
-    if as_json:
-        emit_one(Form.JSON, _as_json(created))
-    else:
-        say(
-            f"created {created.path}: cluster {created.source.cluster_id} at index {created.ranges[-1].last_index}, "
-            f"{format_size(created.size_bytes)}{', encrypted' if recipient else ''}"
-        )
+    where = request.find()
+    created = asyncio.run(_create(where, destination, request.timeout, recipient or []))
+    print_result(
+        request.as_json,
+        _as_json(created),
+        f"created {created.path}: cluster {created.source.cluster_id} at index {created.ranges[-1].last_index}, "
+        f"{format_size(created.size_bytes)}{', encrypted' if recipient else ''}",
+    )
 
 
 async def _create(where: Where, destination: str, timeout: float, recipients: list[str]) -> Backup:
@@ -93,7 +91,7 @@ async def _create(where: Where, destination: str, timeout: float, recipients: li
         statuses = await calls.statuses()
     continuous = [each.get("backup") or {} for each in statuses.values() if not isinstance(each, str)]
     if not recipients and any(each.get("recipients") for each in continuous):
-        say("! the continuous backup is encrypted, but this file will not be; pass --recipient", stderr=True)
+        print_warning("the continuous backup is encrypted, but this file will not be; pass --recipient")
     ranks = {address: 2 if isinstance(each, str) else each["role"] == "leader" for address, each in statuses.items()}
     addresses = sorted(ranks, key=ranks.__getitem__)
     errors: list[ReplogError] = []
@@ -117,56 +115,44 @@ class _ProgressLine:
 
     def __exit__(self, *_: object) -> None:
         if self._text:
-            say_progress(self._text, is_last=True)
+            print_progress(self._text, is_last=True)
 
     def show(self, done: float, size_bytes: int) -> None:
         self._text = f"{done:4.0%}, {format_size(size_bytes)} written"
         is_due = time.monotonic() - self._logged_at >= _PROGRESS_SECONDS and not sys.stderr.isatty()
-        say_progress(self._text, is_last=is_due)
+        print_progress(self._text, is_last=is_due)
         if is_due:
             self._logged_at = time.monotonic()
 
 
-@backup.command(name="list")
-def list_backups(
-    source: SourceArgument,
-    identity: Identity = None,
-    allow_unencrypted: AllowUnencrypted = False,
-    as_json: bool = JSON_OPTION,
-) -> None:
+@app.command(name="list")
+def list_backups(source: SourceArgument, keys: KeyOptions = KeyOptions(), as_json: bool = JSON_OPTION) -> None:
     """List the backups at a location, and the points that can be restored.
 
     It reads only names and manifests. Exits with 1 if there is no backup, or one is unreadable.
     """
-    catalog = Catalog(source, identities=identity or (), allow_unencrypted=allow_unencrypted)
+    catalog = keys.catalog(source)
     if as_json:
         emit(Form.JSON, map(_as_json, catalog.backups))
     else:
         _print_backups(catalog)
     for error in catalog.unreadable.values():
-        say(f"! {error}", stderr=True)
+        print_warning(error)
     if catalog.unreadable:
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
-@backup.command()
-def verify(
-    source: SourceArgument,
-    identity: Identity = None,
-    allow_unencrypted: AllowUnencrypted = False,
-    as_json: bool = JSON_OPTION,
-) -> None:
+@app.command()
+def verify(source: SourceArgument, keys: KeyOptions = KeyOptions(), as_json: bool = JSON_OPTION) -> None:
     """Read every backup at a location and check it.
 
     Exits with 1 if a file is corrupt, truncated, missing, of a newer format or cannot be decrypted.
     It also checks a file from `etcdctl snapshot save` or `replog snapshot export`.
     """
-    from replog.restore.sources import is_snapshot_file
-
     if is_snapshot_file(source):
-        _verify_snapshot_file(source, identity=identity, allow_unencrypted=allow_unencrypted, as_json=as_json)
+        _verify_snapshot_file(source, keys, as_json=as_json)
         return
-    catalog = Catalog(source, identities=identity or (), allow_unencrypted=allow_unencrypted)
+    catalog = keys.catalog(source)
     with progress("verifying", sum(each.size_bytes for each in catalog.backups)) as advance:
         result = catalog.verify(advance)
     if as_json:
@@ -176,29 +162,29 @@ def verify(
         )
     else:
         for problem in (*result.gaps, *result.defects):
-            say(f"! {problem}", stderr=True)
+            print_warning(problem)
         if not result.defects:
             _print_backups(catalog)
             say("ok: all checksums match, and no file is missing")
     if result.defects:
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
-def _verify_snapshot_file(source: str, *, identity: Identity, allow_unencrypted: bool, as_json: bool) -> None:
+def _verify_snapshot_file(source: str, keys: KeyOptions, *, as_json: bool) -> None:
     try:
-        plan = backup_restore.plan_of(source, None, None, identity=identity, allow_unencrypted=allow_unencrypted)
+        plan = backup_restore.plan_of(source, PointOptions(), keys)
         lines, defects = plan.describe().splitlines(), []
     except (BackupCorrupt, BackupKeyMismatch, FormatUnknown) as error:
         lines, defects = [], [str(error)]
     if as_json:
         emit_one(Form.JSON, {"ok": not defects, "defects": defects, "gaps": [], "backups": []})
     elif defects:
-        say(f"! {defects[0]}", stderr=True)
+        print_warning(defects[0])
     else:
         for line in (*lines, "ok: all checksums match"):
             say(line)
     if defects:
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 def _print_backups(catalog: Catalog) -> None:
@@ -227,4 +213,4 @@ def _as_json(found: Backup) -> Json:
     }
 
 
-backup_restore.register(backup)
+app.add_typer(backup_restore.app)

@@ -18,9 +18,10 @@ import typer
 from rich.table import Table
 
 from replog.cli import values
-from replog.cli.exit_codes import EXIT_DAMAGE
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.groups import Commands
 from replog.cli.options import Directory
-from replog.cli.output import JSON_OPTION, Form, console, emit, emit_one, say
+from replog.cli.output import JSON_OPTION, Form, console, emit, print_result, print_warning
 from replog.cli.rendering import print_table
 from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
@@ -36,32 +37,20 @@ from replog.validation import parsing
 _AUTHORITY: Final = "authority"
 _CERTIFICATE: Final = "tls.crt"
 
-app = typer.Typer(
-    name="cert",
-    help="Issue, renew and revoke mTLS certificates.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-)
+app = Commands(name="cert", help="Issue, renew and revoke mTLS certificates.")
 
 Days = Annotated[
     float,
     typer.Option("--days", parser=values.duration(0.01, "d"), metavar="DAYS", help="Validity period: 90, 12h, 1y."),
 ]
 Out = Annotated[
-    str | None,
-    typer.Option(
-        "--out",
-        parser=values.path,
-        help="Output directory. Default: certificates/NAME in --dir.",
-        show_default=False,
-    ),
+    str | None, typer.Option("--out", parser=values.path, help="Output directory. Default: certificates/NAME in --dir.")
+]
+Directories = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="[DIR]...", parser=values.path, help="Certificate directories. Default: all in --dir."),
 ]
 IfMissing = Annotated[bool, typer.Option("--if-missing", help="Do nothing if the certificate already exists.")]
-
-
-def register(root: typer.Typer) -> None:
-    """Add `cert` to the command line."""
-    root.add_typer(app)
 
 
 @app.command(short_help="Create the certificate authority (CA) of a new cluster.")
@@ -77,12 +66,12 @@ def ca(
     """
     where = _inside(directory, _AUTHORITY)
     if if_missing and Path(where, AUTHORITY_FILE).exists():
-        _say(as_json, where, f"{where}: there is an authority already")
+        _print_done(as_json, where, f"{where}: there is an authority already")
         return
     with _keeping_owner(directory):
         Authority.create(where, days=days)
         certify(directory, [])
-    _say(
+    _print_done(
         as_json,
         where,
         f"made the authority in {where}; its ca.key makes certificates: copy it to no node. "
@@ -92,14 +81,13 @@ def ca(
 
 @app.command(short_help="Issue a node certificate.")
 def node(
-    name: Annotated[str, typer.Argument(metavar="NODE", parser=values.word, help="Node ID.", show_default=False)],
+    name: Annotated[str, typer.Argument(metavar="NODE", parser=values.word, help="Node ID.")],
     host: Annotated[
         list[str] | None,
         typer.Option(
             "--host",
             help="Host name or IP address that browsers, curl and etcd clients connect to; replog's own clients need"
             " none. Repeatable.",
-            show_default=False,
         ),
     ] = None,
     days: Days = CERTIFICATE_DAYS,
@@ -111,11 +99,11 @@ def node(
     """Issue a node certificate. Copy its directory to the node's machine."""
     where = _new_directory(directory, name, out)
     if if_missing and Path(where, _CERTIFICATE).exists():
-        _say(as_json, where, f"{where}: there is a certificate already")
+        _print_done(as_json, where, f"{where}: there is a certificate already")
         return
     with _keeping_owner(directory):
         _authority(directory).certify_node(where, name, parsing.items("--host", host or []), days=days)
-    _say(
+    _print_done(
         as_json,
         where,
         f"made the certificate of node {name} in {where}: copy the directory to its machine, "
@@ -125,7 +113,7 @@ def node(
 
 @app.command(short_help="Issue a client certificate.")
 def client(
-    user: Annotated[str, typer.Argument(metavar="USER", parser=values.word, help="User name.", show_default=False)],
+    user: Annotated[str, typer.Argument(metavar="USER", parser=values.word, help="User name.")],
     role: Annotated[
         Role,
         typer.Option(
@@ -140,7 +128,6 @@ def client(
         typer.Option(
             "--host",
             help="Host name or IP address, if the application also uses this certificate as a server. Repeatable.",
-            show_default=False,
         ),
     ] = None,
     days: Days = CERTIFICATE_DAYS,
@@ -152,11 +139,11 @@ def client(
     """Issue a client certificate for a user or an application."""
     where = _new_directory(directory, user, out)
     if if_missing and Path(where, _CERTIFICATE).exists():
-        _say(as_json, where, f"{where}: there is a certificate already")
+        _print_done(as_json, where, f"{where}: there is a certificate already")
         return
     with _keeping_owner(directory):
         _authority(directory).certify_client(where, user, role, hosts=parsing.items("--host", host or []), days=days)
-    _say(
+    _print_done(
         as_json,
         where,
         f"made the certificate of {user} ({role.value}) in {where}: give it to commands with --certificates or "
@@ -166,17 +153,7 @@ def client(
 
 @app.command(short_help="Renew certificates that expire soon.")
 def renew(
-    directories: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="[DIR]...",
-            parser=values.path,
-            help="Certificate directories. Default: all in --dir.",
-            show_default=False,
-        ),
-    ] = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    as_json: bool = JSON_OPTION,
+    directories: Directories = None, directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
 ) -> None:
     """Renew certificates that expire soon, or whose CA has changed.
 
@@ -186,7 +163,7 @@ def renew(
     authority = _authority(directory)
     left = authority.valid_until - datetime.now(UTC)
     if left < RENEWED_BEFORE:
-        say(f"! the CA certificate expires {remaining(left)}: replace it with `replog cert rotate`", stderr=True)
+        print_warning(f"the CA certificate expires {remaining(left)}: replace it with `replog cert rotate`")
     has_failed = False
     for where in directories or _all(directory):
         try:
@@ -194,12 +171,9 @@ def renew(
                 done = "renewed" if authority.renew_if_due(where) else "still good"
         except ConfigError as error:  # continue with the remaining directories
             has_failed, done = True, f"not renewed: {error}"
-        if as_json:
-            emit_one(Form.JSON, {"directory": where, "done": done})
-        else:
-            say(f"{where}: {done}")
+        print_result(as_json, {"directory": where, "done": done}, f"{where}: {done}")
     if has_failed:
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 @app.command(short_help="Revoke a certificate by name, file or serial number.")
@@ -211,7 +185,6 @@ def revoke(
             parser=values.path,
             help="A user or node; a certificate's file or directory; or its serial number, as audit.log or openssl "
             "prints it.",
-            show_default=False,
         ),
     ],
     out: Annotated[
@@ -220,7 +193,6 @@ def revoke(
             "--out",
             parser=values.path,
             help="Also add it to the revoked.txt in this directory, such as a node's certificate directory.",
-            show_default=False,
         ),
     ] = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -235,8 +207,8 @@ def revoke(
     with _keeping_owner(directory):
         done = revoke_certificates(who, directory, out)
     for warning in done.warnings:
-        say(f"! {warning}", stderr=True)
-    _say(as_json, done.path, f"{who} is revoked in {done.path}: copy that file next to each node's certificates")
+        print_warning(warning)
+    _print_done(as_json, done.path, f"{who} is revoked in {done.path}: copy that file next to each node's certificates")
 
 
 @app.command(short_help="Rotate the CA, in three steps.")
@@ -255,22 +227,12 @@ def rotate(directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
                 "their machines; or delete this one if it is unused",
             )
     done = authority.rotate()
-    _say(as_json, where, f"step {done}. Now `replog cert renew`, and copy the directories to their machines")
+    _print_done(as_json, where, f"step {done}. Now `replog cert renew`, and copy the directories to their machines")
 
 
 @app.command(short_help="Show and validate certificates.")
 def show(
-    directories: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="[DIR]...",
-            parser=values.path,
-            help="Certificate directories. Default: all in --dir.",
-            show_default=False,
-        ),
-    ] = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    as_json: bool = JSON_OPTION,
+    directories: Directories = None, directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
 ) -> None:
     """Show each certificate's subject and expiry, and check it against its key and CA.
 
@@ -286,7 +248,7 @@ def show(
     else:
         _print(rows)
     if any(row["problems"] for row in rows):
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 def _described(where: str) -> dict[str, Any]:
@@ -321,11 +283,8 @@ def _print(rows: list[dict[str, Any]]) -> None:
             out.print(f"! {row['directory']}: {problem}", style="yellow", soft_wrap=True)
 
 
-def _say(as_json: bool, where: str, text: str) -> None:
-    if as_json:
-        emit_one(Form.JSON, {"directory": where, "done": text})
-    else:
-        say(text)
+def _print_done(as_json: bool, where: str, text: str) -> None:
+    print_result(as_json, {"directory": where, "done": text}, text)
 
 
 def _inside(directory: str, name: str) -> str:

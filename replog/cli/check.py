@@ -8,38 +8,29 @@ from typing import Annotated
 import typer
 
 from replog.cli import values
-from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit, say
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.groups import Commands
+from replog.cli.options import Request
+from replog.cli.output import Form, emit, say
 from replog.errors import WrongClass
-from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.state_machine import MACHINE_HELP, load_application
 
-
-def register(root: typer.Typer) -> None:
-    """Add `check` to the command line."""
-    root.command(short_help="Check new application code against a cluster or a data directory.")(check)
+app = Commands()
 
 
+@app.command(short_help="Check new application code against a cluster or a data directory.")
 def check(
-    machine: Annotated[
-        list[str], typer.Argument(metavar="MACHINE...", parser=values.word, help=MACHINE_HELP, show_default=False)
-    ],
+    machine: Annotated[list[str], typer.Argument(metavar="MACHINE...", parser=values.word, help=MACHINE_HELP)],
     data_dir: Annotated[
         str | None,
         typer.Option(
             "--data-dir",
             parser=values.path,
             help="Check this data directory instead of a cluster. Its node may be running.",
-            show_default=False,
         ),
     ] = None,
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for warnings too.")] = False,
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 10.0,
-    as_json: bool = JSON_OPTION,
+    request: Request = Request(),
 ) -> None:
     """Check that new code for replicated objects can be deployed. Nothing is changed.
 
@@ -58,11 +49,13 @@ def check(
         if data_dir is not None:
             findings = check_directory(code, data_dir)
         else:
-            where = find_cluster(endpoints, directory, certificates)
-            checking = check_cluster(code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=timeout)
+            where = request.find()
+            checking = check_cluster(
+                code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=request.timeout
+            )
             findings = asyncio.run(checking)
     errors = sum(each.is_error for each in findings)
-    if as_json:
+    if request.as_json:
         emit(
             Form.JSON,
             [{"level": "error" if each.is_error else "warning", "message": each.message} for each in findings],
@@ -72,4 +65,4 @@ def check(
             say(each)
         say(f"{'incompatible' if errors else 'compatible'} (errors: {errors}, warnings: {len(findings) - errors})")
     if errors or (strict and findings):
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)

@@ -8,19 +8,15 @@ from typing import Annotated
 import typer
 
 from replog.cli import values
-from replog.cli.output import JSON_OPTION, Form, emit_one, say
+from replog.cli.groups import Commands
+from replog.cli.output import JSON_OPTION, print_result, say
 from replog.server.config_file import effective_values, load, render
 from replog.server.process import check, ignored_variables
 
-config = typer.Typer(name="config", help="Check a node's configuration.", no_args_is_help=True, rich_markup_mode=None)
+app = Commands(name="config", help="Check a node's configuration.")
 
 
-def register(root: typer.Typer) -> None:
-    """Add `config` to the command line."""
-    root.add_typer(config)
-
-
-@config.command(name="check")
+@app.command(name="check")
 def check_command(
     file: Annotated[
         str | None,
@@ -28,12 +24,9 @@ def check_command(
             metavar="[FILE]",
             parser=values.path,
             help="TOML configuration file. REPLOG_* environment variables override it, as for `serve`.",
-            show_default=False,
         ),
     ] = None,
-    config_file: Annotated[
-        str | None, typer.Option("--config", parser=values.path, help="The same as FILE.", show_default=False)
-    ] = None,
+    config_file: Annotated[str | None, typer.Option("--config", parser=values.path, help="The same as FILE.")] = None,
     skip_certificates: Annotated[
         bool,
         typer.Option(
@@ -55,8 +48,5 @@ def check_command(
     check(configuration, reads_certificates=not skip_certificates)
     for warning in ignored_variables(configuration):
         say(f"warning: {warning}", stderr=True)
-    if as_json:
-        emit_one(Form.JSON, effective_values(configuration))
-    else:
-        for line in render(effective_values(configuration)).splitlines():
-            say(line)
+    settings = effective_values(configuration)
+    print_result(as_json, settings, *render(settings).splitlines())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from functools import cache
 from typing import Annotated, Any, Final
 
@@ -14,8 +14,9 @@ import grpc.aio
 import typer
 
 from replog.cli import values
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Where, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit_one, say, say_progress
+from replog.cli.groups import Commands
+from replog.cli.options import ClusterOptions, Where
+from replog.cli.output import JSON_OPTION, Form, emit_one, print_progress, print_warning, say
 from replog.client.client import ReplogClient
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
@@ -26,62 +27,50 @@ from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import UserCopy, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.rpc.channel import channel_options, open_channel
-from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.system import platform
 from replog.validation import parsing
 
-app = typer.Typer(
-    name="etcd",
-    help="Migrate data from or to a running etcd.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-)
+app = Commands(name="etcd", help="Migrate data from or to a running etcd.")
 
 _MESSAGE_BYTES_MAX: Final = 2**31 - 1
 _SILENT_SECONDS: Final = 30.0
 """How long either side may be unresponsive. Long enough for a leader election."""
 
-Follow = Annotated[
-    bool,
-    typer.Option(
-        "--follow", help="Keep replicating new writes until Ctrl-C. Stop the source's clients before you press it."
-    ),
-]
-Replace = Annotated[
-    bool, typer.Option("--replace", help="Overwrite the target and delete its other keys. All keys get new revisions.")
-]
-Authority = Annotated[
-    str, typer.Option("--cacert", parser=values.path, help="CA certificate to verify etcd with (PEM).")
-]
-Certificate = Annotated[str, typer.Option("--cert", parser=values.path, help="Client certificate for etcd (PEM).")]
-Key = Annotated[str, typer.Option("--key", parser=values.path, help="Private key of --cert (PEM).")]
-User = Annotated[
-    str, typer.Option("--user", envvar="REPLOG_ETCD_USER", help="NAME:PASSWORD for etcd, if authentication is enabled.")
-]
-ReplogUser = Annotated[
-    str,
-    typer.Option("--replog-user", envvar="REPLOG_USER", help="NAME:PASSWORD for replog, if authentication is enabled."),
-]
 
-
-def register(root: typer.Typer) -> None:
-    """Add `etcd` to the command line."""
-    root.add_typer(app)
+@dataclass(frozen=True)
+class CopyOptions:
+    follow: Annotated[
+        bool,
+        typer.Option(
+            "--follow", help="Keep replicating new writes until Ctrl-C. Stop the source's clients before you press it."
+        ),
+    ] = False
+    replace: Annotated[
+        bool,
+        typer.Option("--replace", help="Overwrite the target and delete its other keys. All keys get new revisions."),
+    ] = False
+    cacert: Annotated[
+        str, typer.Option("--cacert", parser=values.path, help="CA certificate to verify etcd with (PEM).")
+    ] = ""
+    cert: Annotated[str, typer.Option("--cert", parser=values.path, help="Client certificate for etcd (PEM).")] = ""
+    key: Annotated[str, typer.Option("--key", parser=values.path, help="Private key of --cert (PEM).")] = ""
+    user: Annotated[
+        str,
+        typer.Option("--user", envvar="REPLOG_ETCD_USER", help="NAME:PASSWORD for etcd, if authentication is enabled."),
+    ] = ""
+    replog_user: Annotated[
+        str,
+        typer.Option(
+            "--replog-user", envvar="REPLOG_USER", help="NAME:PASSWORD for replog, if authentication is enabled."
+        ),
+    ] = ""
 
 
 @app.command("import", short_help="Copy a running etcd into a replog cluster.")
 def import_(
     source: Annotated[str, typer.Option("--from", help="Comma-separated etcd endpoints, as http://host:2379.")],
-    follow: Follow = False,
-    replace: Replace = False,
-    cacert: Authority = "",
-    cert: Certificate = "",
-    key: Key = "",
-    user: User = "",
-    replog_user: ReplogUser = "",
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
+    options: CopyOptions = CopyOptions(),
+    cluster: ClusterOptions = ClusterOptions(),
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Copy all keys, leases, users and roles from a running etcd into a replog cluster.
@@ -90,16 +79,16 @@ def import_(
     requires a target that is new or holds only an earlier copy. Both sides are compared at the end;
     exits with 1 if they differ. Run the command again to resume after an interruption.
     """
-    where = find_cluster(endpoints, directory, certificates)
+    where = cluster.find()
 
     async def copy() -> tuple[Copied, UserCopy | str]:
         async with (
-            _etcd(source, "--from", cacert, cert, key, user) as etcd,
-            _replog(where, replog_user) as nodes,
+            _etcd(source, "--from", options) as etcd,
+            _replog(where, options.replog_user) as nodes,
             KeyValueClient(ReplogClient(where.addresses, cluster_id=where.cluster_id, tls=where.tls)) as store,
         ):
-            into = Putting(nodes, replaces=True) if replace else Adopting(store, nodes)
-            return await _copy(etcd, nodes, Copying(etcd, nodes, into, _say), follow=follow)
+            into = Putting(nodes, replaces=True) if options.replace else Adopting(store, nodes)
+            return await _copy(etcd, nodes, Copying(etcd, nodes, into, _print_step), follow=options.follow)
 
     _report(asyncio.run(copy()), as_json=as_json)
 
@@ -107,16 +96,8 @@ def import_(
 @app.command(short_help="Copy a replog cluster into a running etcd.")
 def export(
     target: Annotated[str, typer.Option("--to", help="Comma-separated etcd endpoints, as http://host:2379.")],
-    follow: Follow = False,
-    replace: Replace = False,
-    cacert: Authority = "",
-    cert: Certificate = "",
-    key: Key = "",
-    user: User = "",
-    replog_user: ReplogUser = "",
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
+    options: CopyOptions = CopyOptions(),
+    cluster: ClusterOptions = ClusterOptions(),
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Copy all keys, leases, users and roles from a replog cluster into a running etcd.
@@ -125,11 +106,16 @@ def export(
     at the end; exits with 1 if they differ. After an interruption, run the command again with
     --replace.
     """
-    where = find_cluster(endpoints, directory, certificates)
+    where = cluster.find()
 
     async def copy() -> tuple[Copied, UserCopy | str]:
-        async with _etcd(target, "--to", cacert, cert, key, user) as etcd, _replog(where, replog_user) as nodes:
-            return await _copy(nodes, etcd, Copying(nodes, etcd, Putting(etcd, replaces=replace), _say), follow=follow)
+        async with _etcd(target, "--to", options) as etcd, _replog(where, options.replog_user) as nodes:
+            return await _copy(
+                nodes,
+                etcd,
+                Copying(nodes, etcd, Putting(etcd, replaces=options.replace), _print_step),
+                follow=options.follow,
+            )
 
     _report(asyncio.run(copy()), as_json=as_json)
 
@@ -137,10 +123,10 @@ def export(
 async def _copy(
     source: EtcdClient, target: EtcdClient, copying: Copying, *, follow: bool
 ) -> tuple[Copied, UserCopy | str]:
-    enough = asyncio.Event() if follow else None
-    if enough is not None:
-        platform.on_signals(asyncio.get_running_loop(), ("SIGINT", "SIGTERM"), lambda _: enough.set())
-    copied = await copying.run(enough)
+    stop = asyncio.Event() if follow else None
+    if stop is not None:
+        platform.on_signals(asyncio.get_running_loop(), ("SIGINT", "SIGTERM"), lambda _: stop.set())
+    copied = await copying.run(stop)
     try:
         return copied, await copy_users(source, target)
     except EtcdRefused as error:
@@ -175,19 +161,20 @@ def _report(result: tuple[Copied, UserCopy | str], *, as_json: bool) -> None:
             say("! then enable authentication, as on the source: etcdctl auth enable")
 
 
-def _say(step: str, done: int, total: int) -> None:
+def _print_step(step: str, done: int, total: int) -> None:
     """Report progress on stderr: one line per step, updated in place on a terminal."""
     is_over = done == total and step != FOLLOWING
     text = f"{step}: {done} of {total}" if total else step
-    say_progress(text, is_last=is_over)
+    print_progress(text, is_last=is_over)
 
 
-def _etcd(endpoints: str, option: str, cacert: str, cert: str, key: str, user: str) -> EtcdClient:
+def _etcd(endpoints: str, option: str, given: CopyOptions) -> EtcdClient:
     """Create the client for the external etcd. Raises `ConfigError`."""
+    cacert, cert, key = given.cacert, given.cert, given.key
     needs_tls = parsing.endpoints(option, endpoints)
     if bool(cert) != bool(key):
         raise ConfigError("--cert, --key", cert or key, "both or neither")
-    login = _login_of("--user", user)
+    login = _login_of("--user", given.user)
     options = channel_options(_MESSAGE_BYTES_MAX)
     channels: dict[str, Any] = {}
     credentials = grpc.ssl_channel_credentials(*(read_pem(path) if path else None for path in (cacert, key, cert)))
@@ -205,11 +192,11 @@ async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
     login = _login_of("--replog-user", user)
     tls = where.tls or None
     certificates = Certificates(tls, listens=False, asks_for=HTTP2) if tls is not None else None
-    say_once = cache(lambda problem: say(f"! {problem}", stderr=True))
+    warn_once = cache(print_warning)
     async with AsyncExitStack() as stack:
         channels = {
             address: await stack.enter_async_context(
-                verified_channel(address, _MESSAGE_BYTES_MAX, certificates, say_once)
+                verified_channel(address, _MESSAGE_BYTES_MAX, certificates, warn_once)
                 if certificates is not None and certificates.trust.revoked
                 else open_channel(address, _MESSAGE_BYTES_MAX, tls=tls)
             )

@@ -6,7 +6,7 @@ from typing import Final
 
 from replog.errors import ReplogError
 
-EXIT_DAMAGE: Final = 1
+EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 

@@ -7,7 +7,7 @@
     2    invalid usage or input; nothing was changed
     130  interrupted by Ctrl-C
 
-Each module in `MODULES` adds its commands through ``register(app)``.
+Each module in `MODULES` defines its commands as `app`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Final
 
 import typer
 
-from replog.cli.exit_codes import EXIT_DAMAGE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
+from replog.cli.exit_codes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
+from replog.cli.groups import Commands
 from replog.cli.output import say
 from replog.deprecated.imports import old_names
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
@@ -40,7 +41,6 @@ MODULES: Final = (
     "replog.cli.backup",
     "replog.cli.wal.commands",
 )
-"""Modules with a ``register(app: typer.Typer) -> None``."""
 
 _ABOUT: Final = "Run and operate a Raft cluster, its key-value store and its write-ahead log."
 
@@ -51,17 +51,15 @@ def make_app(word: str = "") -> typer.Typer:
     `word` is the first argument. If it names a module, only that module is imported, which shortens
     startup.
     """
-    app = typer.Typer(
+    app = Commands(
         name="replog",
         help=_ABOUT,
-        no_args_is_help=True,
-        rich_markup_mode=None,
         epilog="Start a local cluster with `replog up`. Other commands, such as `replog kv put` and `replog "
         "status`, find it when you run them in the same directory.",
     )
 
-    def show_version(asked: bool) -> None:
-        if asked:
+    def show_version(requested: bool) -> None:
+        if requested:
             say(f"replog {__version__}")
             raise typer.Exit
 
@@ -74,7 +72,7 @@ def make_app(word: str = "") -> typer.Typer:
         pass
 
     for module in [module for module in MODULES if word in module.split(".")] or MODULES:
-        import_module(module).register(app)
+        app.add_typer(import_module(module).app)
     return app
 
 
@@ -91,26 +89,26 @@ def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None
         imported()
         code = command.main(list(arguments), prog_name="replog", standalone_mode=False)
     except typer.Abort:
-        return _say("aborted, nothing was changed", EXIT_DAMAGE)
+        return _fail("aborted, nothing was changed", EXIT_FAILURE)
     except BrokenPipeError:
         # The reader of our output has gone. Python would complain once more when it flushes at
         # exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return EXIT_DAMAGE
+        return EXIT_FAILURE
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED  # needs no message
     except NegativeAnswer as error:
-        return _say(str(error), EXIT_DAMAGE)
+        return _fail(str(error), EXIT_FAILURE)
     except (CallerError, WrongArgument, WalMissing, WalExists, DirectoryLocked, DirectoryExposed) as error:
-        return _say(str(error), EXIT_USAGE)
+        return _fail(str(error), EXIT_USAGE)
     except ReplogError as error:
-        return _say(f"{error} ({type(error).__name__})", EXIT_DAMAGE)
+        return _fail(f"{error} ({type(error).__name__})", EXIT_FAILURE)
     except OSError as error:
-        return _say(f"{error.filename or 'input'}: {error.strerror or error}", EXIT_USAGE)
+        return _fail(f"{error.filename or 'input'}: {error.strerror or error}", EXIT_USAGE)
     except Exception as error:
         if not is_usage_error(error):
             raise
-        return say_usage_error(error)
+        return print_usage_error(error)
     return code if isinstance(code, int) else 0
 
 
@@ -119,7 +117,7 @@ def is_usage_error(error: Exception) -> bool:
     return isinstance(error, next(base for base in typer.BadParameter.__mro__ if base.__name__ == "ClickException"))
 
 
-def say_usage_error(error: Exception) -> int:
+def print_usage_error(error: Exception) -> int:
     """Print a usage error as one line, or the help if there were no arguments."""
     context = getattr(error, "ctx", None)
     message = str(getattr(error, "format_message", error.__str__)())
@@ -129,10 +127,10 @@ def say_usage_error(error: Exception) -> int:
         return EXIT_USAGE
     message = message.replace(" Value error, ", " ")  # pydantic's prefix, which typer passes on
     path = getattr(context, "command_path", "replog") if context is not None else "replog"
-    return _say(f"{' '.join(message.split())} (see {path} --help)", EXIT_USAGE)
+    return _fail(f"{' '.join(message.split())} (see {path} --help)", EXIT_USAGE)
 
 
-def _say(message: str, code: int) -> int:
+def _fail(message: str, code: int) -> int:
     say(f"replog: {message}", stderr=True)
     return code
 

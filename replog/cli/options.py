@@ -1,7 +1,8 @@
-"""Connection options shared by the commands that talk to a running cluster."""
+"""Options that several commands share, and the search for the cluster that they name."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Annotated, Final, Literal, NamedTuple
@@ -10,7 +11,7 @@ import typer
 
 from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
-from replog.cli.output import say
+from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.description import WARNING_DAYS, remaining, valid_until
@@ -27,7 +28,6 @@ Endpoints = Annotated[
         "-e",
         envvar="REPLOG_ENDPOINTS",
         help="Comma-separated node addresses (host:port). One reachable node is enough. Default: the cluster in --dir.",
-        show_default=False,
     ),
 ]
 Directory = Annotated[
@@ -44,7 +44,14 @@ ClientCertificates = Annotated[
         parser=values.path,
         help="Client certificate directory, from `replog cert client`; '' for plaintext. Default: that of the "
         "cluster in --dir.",
-        show_default=False,
+    ),
+]
+BackupRecipients = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--backup-recipient",
+        metavar="KEY",
+        help="Encrypt the continuous backup to this public age key. May be repeated.",
     ),
 ]
 NODES_DEFAULT: Final = 3
@@ -68,6 +75,26 @@ class Where(NamedTuple):
     """Empty accepts any cluster."""
     tls: CertificateFiles | Literal[""] = ""
     """Empty means plaintext."""
+
+
+@dataclass(frozen=True)
+class ClusterOptions:
+    """The option group that names a running cluster."""
+
+    endpoints: Endpoints = None
+    directory: Directory = DIRECTORY_DEFAULT
+    certificates: ClientCertificates = None
+
+    def find(self) -> Where:
+        return find_cluster(self.endpoints, self.directory, self.certificates)
+
+
+@dataclass(frozen=True)
+class Request(ClusterOptions):
+    """The option group of a command that sends a request and prints the response."""
+
+    timeout: Timeout = 10.0
+    as_json: AsJson = False
 
 
 def find_cluster(endpoints: str | None, directory: str, certificates: str | None) -> Where:
@@ -103,5 +130,5 @@ def _warned(found: CertificateFiles | None) -> CertificateFiles | Literal[""]:
     left = valid_until(found) - datetime.now(UTC)
     if left < timedelta(days=WARNING_DAYS):
         ends = "expires" if left > timedelta() else "expired"
-        say(f"! {found.certificate} {ends} {remaining(left)}: renew it (`replog cert renew`)", stderr=True)
+        print_warning(f"{found.certificate} {ends} {remaining(left)}: renew it (`replog cert renew`)")
     return found

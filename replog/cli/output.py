@@ -19,8 +19,10 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -43,15 +45,23 @@ class Form(Enum):
     YAML = "yaml"
 
 
-JSON_OPTION: Final = typer.Option(False, "--json", help="Print JSON, one object per line.")
-YAML_OPTION: Final = typer.Option(False, "--yaml", help="Print YAML.")
+_JSON_HELP: Final = "Print JSON, one object per line."
+JSON_OPTION: Final = typer.Option(False, "--json", help=_JSON_HELP)
+AsJson = Annotated[bool, typer.Option("--json", help=_JSON_HELP)]
 
 
-def form_of(as_json: bool, as_yaml: bool) -> Form:
-    """The output format selected by `--json` and `--yaml`."""
-    if as_json and as_yaml:
-        raise typer.BadParameter("--json and --yaml are mutually exclusive")
-    return Form.JSON if as_json else Form.YAML if as_yaml else Form.TABLE
+@dataclass(frozen=True)
+class FormOptions:
+    as_json: AsJson = False
+    as_yaml: Annotated[bool, typer.Option("--yaml", help="Print YAML.")] = False
+
+    def __post_init__(self) -> None:
+        if self.as_json and self.as_yaml:
+            raise typer.BadParameter("--json and --yaml are mutually exclusive")
+
+    @property
+    def form(self) -> Form:
+        return Form.JSON if self.as_json else Form.YAML if self.as_yaml else Form.TABLE
 
 
 def say(line: object, *, stderr: bool = False) -> None:
@@ -62,7 +72,20 @@ def say(line: object, *, stderr: bool = False) -> None:
     stream.flush()
 
 
-def say_progress(line: str, *, is_last: bool) -> None:
+def print_warning(text: object) -> None:
+    say(f"! {text}", stderr=True)
+
+
+def print_result(as_json: bool, result: Json, *lines: object) -> None:
+    """Print `result` for --json, and otherwise `lines`."""
+    if as_json:
+        emit(Form.JSON, [result])
+    else:
+        for line in lines:
+            say(line)
+
+
+def print_progress(line: str, *, is_last: bool) -> None:
     """Overwrite the current line on stderr. Without a terminal only the last one is printed."""
     if sys.stderr.isatty():
         sys.stderr.write(f"\r\x1b[K{escape(line)}" + ("\n" if is_last else ""))
@@ -126,6 +149,10 @@ def console(*, stderr: bool = False) -> Console:
     return made
 
 
+def format_number(value: int | None) -> str:
+    return "-" if value is None else f"{value:,}"
+
+
 def format_size(count: int) -> str:
     """Format a byte count with a binary unit."""
     value, unit = float(count), "B"
@@ -155,12 +182,7 @@ def progress(what: str, bytes_total: int) -> Iterator[Callable[[int], None] | No
         TimeRemainingColumn(),
     )
     with Progress(*columns, console=console(stderr=True), transient=True) as bar:
-        task = bar.add_task(what, total=bytes_total)
-
-        def advance(count: int) -> None:
-            bar.advance(task, count)
-
-        yield advance
+        yield partial(bar.advance, bar.add_task(what, total=bytes_total))
 
 
 def emit_one(form: Form, item: Json) -> None:

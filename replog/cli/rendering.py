@@ -14,6 +14,7 @@ from rich.text import Text
 
 from replog.text.escaping import escape
 
+ROLE_STYLES: Final = {"leader": "bold green", "learner": "cyan", "candidate": "yellow", "pre-candidate": "yellow"}
 _FOLDED_WIDTH_MIN: Final = 8
 _UNLIMITED: Final = 1 << 20
 

@@ -10,25 +10,22 @@ import typer
 
 from replog.backup.keys import parse_recipients
 from replog.cli import values
+from replog.cli.groups import Commands
+from replog.cli.options import BackupRecipients
 from replog.server.config_file import Configuration, load
 from replog.server.process import run
 from replog.server.state_machine import MACHINE_HELP, check_machine
 from replog.system.ownership import keeping_owner
 
-
-def register(root: typer.Typer) -> None:
-    """Add `serve` to the command line."""
-    root.command(short_help="Run one node until SIGTERM or Ctrl-C.")(serve)
+app = Commands()
 
 
+@app.command(short_help="Run one node until SIGTERM or Ctrl-C.")
 def serve(
     machine: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[MACHINE]...",
-            parser=values.word,
-            help=f"{MACHINE_HELP} Default: kv, the key-value store.",
-            show_default=False,
+            metavar="[MACHINE]...", parser=values.word, help=f"{MACHINE_HELP} Default: kv, the key-value store."
         ),
     ] = None,
     config: Annotated[
@@ -37,17 +34,11 @@ def serve(
             "--config",
             parser=values.path,
             help="TOML configuration file. REPLOG_* environment variables override it, or can be used instead.",
-            show_default=False,
         ),
     ] = None,
     certificates: Annotated[
         str | None,
-        typer.Option(
-            "--certificates",
-            metavar="PATH",
-            help="Node certificate directory, from `replog cert node`.",
-            show_default=False,
-        ),
+        typer.Option("--certificates", metavar="PATH", help="Node certificate directory, from `replog cert node`."),
     ] = None,
     backup_to: Annotated[
         str | None,
@@ -55,25 +46,15 @@ def serve(
             "--backup-to",
             metavar="LOCATION",
             help="Folder or s3://BUCKET/PREFIX for continuous backup. Use the same on every node.",
-            show_default=False,
         ),
     ] = None,
-    backup_recipient: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--backup-recipient",
-            metavar="KEY",
-            help="Encrypt the continuous backup to this public age key. May be repeated.",
-            show_default=False,
-        ),
-    ] = None,
+    backup_recipient: BackupRecipients = None,
     join: Annotated[
         list[str] | None,
         typer.Option(
             "--join",
             metavar="ADDRESSES",
             help="Seed addresses (host:port, separated by commas) at which an empty node finds its cluster.",
-            show_default=False,
         ),
     ] = None,
     expected_size: Annotated[
@@ -82,7 +63,6 @@ def serve(
             "--expected-size",
             metavar="NODES",
             help="Found a new cluster once this many empty nodes have met through --join.",
-            show_default=False,
         ),
     ] = None,
     insecure: Annotated[

@@ -18,6 +18,7 @@ import typer
 
 from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
+from replog.cli.groups import Commands
 from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
 from replog.cli.output import JSON_OPTION, Form, emit, say, write_data
 from replog.errors import ConfigError
@@ -39,11 +40,10 @@ _COLUMN_WIDTH_MAX: Final = 60
 """Longer values are printed in full, but do not widen their column."""
 
 
-def register(root: typer.Typer) -> None:
-    """Add `sql` to the command line."""
-    root.command(short_help="Run SQL on the SQL service, or import or export a database.")(sql)
+app = Commands()
 
 
+@app.command(short_help="Run SQL on the SQL service, or import or export a database.")
 def sql(
     statements: Annotated[str | None, typer.Argument(help="SQL, separated by semicolons.", show_default=False)] = None,
     script: Annotated[

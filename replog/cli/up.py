@@ -21,10 +21,17 @@ from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.cli import values
-from replog.cli.backup_restore import AllowUnencrypted, Force, Identity, ToIndex, ToTime, plan_of, restore_local_nodes
-from replog.cli.options import NODES_DEFAULT, Directory
+from replog.cli.backup_restore import (
+    Force,
+    KeyOptions,
+    PointOptions,
+    plan_of,
+    restore_local_nodes,
+)
+from replog.cli.groups import Commands
+from replog.cli.options import NODES_DEFAULT, BackupRecipients, Directory
 from replog.cli.output import console, format_size, say
-from replog.cli.rendering import styled
+from replog.cli.rendering import ROLE_STYLES, styled
 from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
@@ -45,20 +52,12 @@ from replog.types import NodeId
 
 REFRESH_SECONDS = 0.5
 _RENEW_SECONDS = 24 * 3600.0
-_ROLE_STYLES = {
-    "leader": "bold green",
-    "follower": "",
-    "learner": "cyan",
-    "candidate": "yellow",
-    "pre-candidate": "yellow",
-}
 
 
-def register(root: typer.Typer) -> None:
-    """Add `up` to the command line."""
-    root.command(short_help="Run a local cluster and show its status.")(up)
+app = Commands()
 
 
+@app.command(short_help="Run a local cluster and show its status.")
 def up(
     machine: Annotated[
         list[str] | None,
@@ -66,7 +65,6 @@ def up(
             metavar="[MACHINE]...",
             parser=values.word,
             help=f"{MACHINE_HELP} Default: what the cluster ran last, or kv.",
-            show_default=False,
         ),
     ] = None,
     nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="Number of nodes.")] = NODES_DEFAULT,
@@ -87,31 +85,17 @@ def up(
             "--backup-to",
             metavar="LOCATION",
             help="Folder or s3://BUCKET/PREFIX for continuous backup during this run.",
-            show_default=False,
         ),
     ] = "",
-    backup_recipient: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--backup-recipient",
-            metavar="KEY",
-            help="Encrypt the continuous backup to this public age key. May be repeated.",
-            show_default=False,
-        ),
-    ] = None,
+    backup_recipient: BackupRecipients = None,
     restore: Annotated[
         str | None,
         typer.Option(
-            "--restore",
-            metavar="SOURCE",
-            help="Start from a backup or an etcd snapshot; see `replog backup restore`.",
-            show_default=False,
+            "--restore", metavar="SOURCE", help="Start from a backup or an etcd snapshot; see `replog backup restore`."
         ),
     ] = None,
-    to_index: ToIndex = None,
-    to_time: ToTime = None,
-    identity: Identity = None,
-    allow_unencrypted: AllowUnencrypted = False,
+    point: PointOptions = PointOptions(),
+    keys: KeyOptions = KeyOptions(),
     force: Force = False,
 ) -> None:
     """Run a local cluster, one process per node, and show its status. Ctrl-C shuts it down.
@@ -124,16 +108,12 @@ def up(
         if app != "kv":
             raise typer.BadParameter("give either MACHINE or --app")
         check_machine("MACHINE", app := ",".join(machine))
-    if restore is None and (to_index is not None or to_time is not None or force):
+    if restore is None and (point != PointOptions() or force):
         raise typer.BadParameter("--to-index, --to-time and --force need --restore")
     if backup_to:
         open_store(parse_location("--backup-to", backup_to))  # report a mistake once, and not from each node
     parse_recipients("--backup-recipient", backup_recipient or [])
-    plan = (
-        plan_of(restore, to_index, to_time, identity=identity, allow_unencrypted=allow_unencrypted)
-        if restore is not None
-        else None
-    )
+    plan = plan_of(restore, point, keys) if restore is not None else None
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
         running = run_up(
             directory,
@@ -344,7 +324,7 @@ def status_table(
             continue
         cells: list[RenderableType] = [
             name if name == found["node_id"] else f"{found['node_id']} at {name}",
-            styled(found["role"], _ROLE_STYLES.get(found["role"], "")),
+            styled(found["role"], ROLE_STYLES.get(found["role"], "")),
             str(found["term"]),
             found["leader"] or "-",
             f"{found['committed_index']:,}",

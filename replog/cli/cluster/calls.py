@@ -6,20 +6,29 @@ The endpoints may be a subset of the nodes; the rest are discovered from the res
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
+import typer
+
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.options import Request
+from replog.cli.output import Form, console, emit_one, print_result, say
 from replog.client.admin import AdminClient, Unreachable
-from replog.client.cluster_report import Status, members
+from replog.client.cluster_report import Status, members, newest, report_of
+from replog.config import check_name
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, PeerRefused, ReplogError, Unavailable
 from replog.net.dial import machines_of
 from replog.security.discovery import Tls
+from replog.validation import parsing
 
 _T = TypeVar("_T")
 STATUS_SECONDS_MAX: Final = 2.0
 """A node that does not respond within this time is reported as unreachable."""
 _POLL_SECONDS: Final = 0.1
+_PROGRESS_SECONDS: Final = 1.0
 
 
 class ClusterCalls:
@@ -68,8 +77,8 @@ class ClusterCalls:
         found: dict[str, Status | str] = {}
         pending = await self._addresses()
         while pending:
-            answers = await asyncio.gather(*(self._status(address) for address in pending))
-            found.update(zip(pending, answers, strict=True))
+            responses = await asyncio.gather(*(self._status(address) for address in pending))
+            found.update(zip(pending, responses, strict=True))
             known = {status["node_id"] for status in found.values() if isinstance(status, dict)}
             pending = [
                 address
@@ -128,11 +137,72 @@ class ClusterCalls:
     async def at_each(self, call: Callable[[AdminClient], Awaitable[_T]]) -> dict[str, _T | ReplogError]:
         """Run `call` on every endpoint, and return each result or error by address."""
 
-        async def asked(address: str) -> _T | ReplogError:
+        async def attempt(address: str) -> _T | ReplogError:
             try:
                 return await call(self._client(address, max(0.05, self._remaining())))
             except ReplogError as error:
                 return error
 
-        answers = await asyncio.gather(*(asked(address) for address in self._endpoints))
-        return dict(zip(self._endpoints, answers, strict=True))
+        responses = await asyncio.gather(*(attempt(address) for address in self._endpoints))
+        return dict(zip(self._endpoints, responses, strict=True))
+
+
+def ask(request: Request, call: Callable[[ClusterCalls], Awaitable[_T]]) -> _T:
+    """Connect to the cluster, run `call` and return its result."""
+    where = request.find()
+
+    async def run() -> _T:
+        async with ClusterCalls(where.addresses, request.timeout, tls=where.tls) as calls:
+            return await call(calls)
+
+    return asyncio.run(run())
+
+
+def do_at_leader(
+    request: Request, call: Callable[[AdminClient], Awaitable[str]], *, watch: str = "", repeatable: bool = False
+) -> None:
+    """Run `call` on the leader and print the result.
+
+    `watch` names a node whose catch-up progress is shown meanwhile. For `repeatable`, see
+    `ClusterCalls.at_leader`.
+    """
+
+    async def done(calls: ClusterCalls) -> str:
+        progress = asyncio.create_task(_print_progress(calls, watch)) if watch and sys.stderr.isatty() else None
+        try:
+            return await calls.at_leader(call, repeatable=repeatable)
+        finally:
+            if progress is not None:
+                progress.cancel()
+
+    message = ask(request, done)
+    print_result(request.as_json, {"done": message}, message)
+
+
+def show_report(request: Request, show: Callable[..., None]) -> None:
+    """Query every node's status and print it with `show`. Exits with 1 if there is no leader."""
+    report = report_of(ask(request, ClusterCalls.statuses))
+    if request.as_json:
+        emit_one(Form.JSON, report.as_json())
+    else:
+        show(console(), report)
+    if report.leader is None:
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def checked_name(name: str) -> str:
+    """Trim and validate a node ID. Raises `ConfigError`."""
+    name = parsing.trim(name)
+    check_name("NODE", name)
+    return name
+
+
+async def _print_progress(calls: ClusterCalls, node: str) -> None:
+    """Print each second how much of the log `node` has."""
+    while True:
+        await asyncio.sleep(_PROGRESS_SECONDS)
+        best = newest((await calls.statuses()).values())
+        peers = best["peers"] if best is not None else ()
+        for peer in peers:
+            if best is not None and peer["node"] == node:
+                say(f"  {node} has {peer['match_index']:,} of {best['last_index']:,} entries", stderr=True)

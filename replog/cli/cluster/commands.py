@@ -6,121 +6,72 @@ the request and nothing was changed.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Annotated
 
 import typer
 
-from replog.cli.cluster import offline, reset
-from replog.cli.cluster.common import ask, checked_name, do_at_leader, show_report
+from replog.cli.cluster import offline
+from replog.cli.cluster.calls import ask, checked_name, do_at_leader, show_report
 from replog.cli.cluster.members import member
 from replog.cli.cluster.tables import print_status
-from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
-from replog.cli.output import JSON_OPTION, Form, emit_one, say
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.groups import Commands
+from replog.cli.options import Request
+from replog.cli.output import Form, emit_one, say
 from replog.client.admin import AdminClient
 from replog.errors import ReplogError
-from replog.security.discovery import DIRECTORY_DEFAULT
 
-snapshot = typer.Typer(
-    name="snapshot",
-    help="Take, verify, export and import snapshots.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-)
+app = Commands()
+snapshot = Commands(name="snapshot", help="Take, verify, export and import snapshots.")
+snapshot.add_typer(offline.snapshot)
+for _group in (offline.app, member, snapshot):
+    app.add_typer(_group)
 
 
-def register(root: typer.Typer) -> None:
-    """Add the commands to the command line."""
-    root.command()(status)
-    root.add_typer(member)
-    root.command(name="transfer-leader")(transfer_leader)
-    root.command()(scrub)
-    offline.register(root, snapshot)
-    root.command()(reset.reset)
-    root.add_typer(snapshot)
-
-
-# -- the cluster ---------------------------------------------------------------------------------
-
-
-def status(
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 5.0,
-    as_json: bool = JSON_OPTION,
-) -> None:
+@app.command()
+def status(request: Request = Request(timeout=5.0)) -> None:
     """Show each node's role and replication progress.
 
     Exits with 1 if there is no leader.
     """
-    show_report(find_cluster(endpoints, directory, certificates), timeout, as_json, print_status)
+    show_report(request, print_status)
 
 
+@app.command()
 def transfer_leader(
     node: Annotated[
         str, typer.Argument(metavar="NODE", help="The new leader. Default: the follower with the longest log.")
     ] = "",
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 10.0,
-    as_json: bool = JSON_OPTION,
+    request: Request = Request(),
 ) -> None:
     """Transfer leadership to another voter."""
     target = checked_name(node) if node else None
-    do_at_leader(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        as_json,
-        lambda admin: admin.transfer_leadership(target),
-    )
+    do_at_leader(request, lambda admin: admin.transfer_leadership(target))
 
 
-def scrub(
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 600.0,
-    as_json: bool = JSON_OPTION,
-) -> None:
+@app.command()
+def scrub(request: Request = Request(timeout=600.0)) -> None:
     """Verify the files of each endpoint now, and repair corruption from the other members.
 
     Exits with 1 if a node does not respond, or has corruption that is not repaired yet.
     """
-    where = find_cluster(endpoints, directory, certificates)
-    _print_each(ask(where, timeout, lambda calls: calls.at_each(AdminClient.scrub)), as_json)
-
-
-# -- snapshots -----------------------------------------------------------------------------------
+    _do_at_each(request, AdminClient.scrub)
 
 
 @snapshot.command()
-def take(
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 300.0,
-    as_json: bool = JSON_OPTION,
-) -> None:
+def take(request: Request = Request(timeout=300.0)) -> None:
     """Take a snapshot on each endpoint. Exits with 1 if any of them fails."""
-    answers = ask(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        lambda calls: calls.at_each(AdminClient.take_snapshot),
-    )
-    _print_each(answers, as_json)
+    _do_at_each(request, AdminClient.take_snapshot)
 
 
-def _print_each(answers: dict[str, str | ReplogError], as_json: bool) -> None:
-    for address, answer in answers.items():
-        failed = isinstance(answer, ReplogError)
-        if as_json:
-            emit_one(
-                Form.JSON,
-                {"address": address, "failed": str(answer)} if failed else {"address": address, "done": answer},
-            )
+def _do_at_each(request: Request, call: Callable[[AdminClient], Awaitable[str]]) -> None:
+    results = ask(request, lambda calls: calls.at_each(call))
+    for address, result in results.items():
+        failed = isinstance(result, ReplogError)
+        if request.as_json:
+            emit_one(Form.JSON, {"address": address, "failed" if failed else "done": str(result)})
         else:
-            say(f"{address}: {answer}", stderr=failed)
-    if any(isinstance(answer, ReplogError) for answer in answers.values()):
-        raise typer.Exit(EXIT_DAMAGE)
+            say(f"{address}: {result}", stderr=failed)
+    if any(isinstance(result, ReplogError) for result in results.values()):
+        raise typer.Exit(EXIT_FAILURE)

@@ -3,132 +3,95 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Annotated, Final
 
 import typer
 
 from replog.cli import values
-from replog.cli.cluster.common import checked_name, do_at_leader, show_report
+from replog.cli.cluster.calls import checked_name, do_at_leader, show_report
 from replog.cli.cluster.tables import print_members
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, Where, find_cluster
-from replog.cli.output import JSON_OPTION
+from replog.cli.groups import Commands
+from replog.cli.options import Request
 from replog.client.admin import AdminClient, add_learner, add_voter, demote, promote, remove, update_address
 from replog.errors import ConfigError, NotLeader
 from replog.rpc import admin_pb2 as pb
-from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.validation import parsing
 
-member = typer.Typer(
-    name="member",
-    help="List and change cluster membership.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-)
+member = Commands(name="member", help="List and change cluster membership.")
 
 CatchUpTimeout = Annotated[
     float,
     typer.Option(
-        "--timeout",
-        parser=values.duration(0.1),
-        metavar="DURATION",
-        help="Timeout. Run the command again to resume.",
+        "--timeout", parser=values.duration(0.1), metavar="DURATION", help="Timeout. Run the command again to resume."
     ),
 ]
 Force = Annotated[
     bool, typer.Option("--force", help="Proceed even if too few voters are reachable or a learner is behind.")
 ]
-NodeName = Annotated[str, typer.Argument(metavar="NODE", help="Node ID.", show_default=False)]
-Address = Annotated[
-    str, typer.Argument(metavar="ADDRESS", help="The host:port that peers connect to.", show_default=False)
-]
-CATCH_UP_SECONDS: Final = 3_600.0
+NodeName = Annotated[str, typer.Argument(metavar="NODE", help="Node ID.")]
+Address = Annotated[str, typer.Argument(metavar="ADDRESS", help="The host:port that peers connect to.")]
+_VERBS: Final[Mapping[str, Callable[..., pb.MemberChange]]] = {
+    "add-learner": add_learner,
+    "add-voter": add_voter,
+    "promote": promote,
+    "demote": demote,
+    "remove": remove,
+    "update": update_address,
+}
+
+
+@dataclass(frozen=True)
+class ResumableRequest(Request):
+    timeout: CatchUpTimeout = 3_600.0
 
 
 @member.command(name="list")
-def list_members(
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: Timeout = 5.0,
-    as_json: bool = JSON_OPTION,
-) -> None:
+def list_members(request: Request = Request(timeout=5.0)) -> None:
     """List voters and learners, with addresses and incarnations."""
-    show_report(find_cluster(endpoints, directory, certificates), timeout, as_json, print_members)
+    show_report(request, print_members)
 
 
 @member.command(name="add-learner")
 def add_learner_command(
     node: NodeName,
     address: Address,
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
     stays: Annotated[
         bool, typer.Option("--read-replica", help="Do not promote the node when it has caught up.")
     ] = False,
     force: Force = False,
-    timeout: Timeout = 30.0,
-    as_json: bool = JSON_OPTION,
+    request: Request = Request(timeout=30.0),
 ) -> None:
     """Add a node as a learner.
 
     Start the node without initial members. It waits for the leader to contact it, and is promoted
     to voter when it has caught up.
     """
-    _change(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        as_json,
-        [add_learner(checked_name(node), _checked_address(address), stays=stays)],
-        force,
-    )
+    _change(request, [add_learner(checked_name(node), _checked_address(address), stays=stays)], force)
 
 
-def _add_command(name: str, change: Callable[[str], pb.MemberChange], text: str) -> None:
+def _add_command(name: str, text: str) -> None:
     """Register a command that takes only a node ID. `text` is its help."""
 
     @member.command(name=name, help=text)
-    def command(
-        node: NodeName,
-        endpoints: Endpoints = None,
-        directory: Directory = DIRECTORY_DEFAULT,
-        certificates: ClientCertificates = None,
-        force: Force = False,
-        timeout: Timeout = 30.0,
-        as_json: bool = JSON_OPTION,
-    ) -> None:
-        where = find_cluster(endpoints, directory, certificates)
-        _change(where, timeout, as_json, [change(checked_name(node))], force)
+    def command(node: NodeName, force: Force = False, request: Request = Request(timeout=30.0)) -> None:
+        _change(request, [_VERBS[name](checked_name(node))], force)
 
 
-_add_command("promote", promote, "Promote a learner that has caught up to voter.")
-_add_command("demote", demote, "Demote a voter to learner, until it is promoted again.")
+_add_command("promote", "Promote a learner that has caught up to voter.")
+_add_command("demote", "Demote a voter to learner, until it is promoted again.")
 _add_command(
     "remove",
-    remove,
     "Remove a node from the cluster.\n\nThe node is notified and stops serving. A leader first transfers leadership.",
 )
 
 
 @member.command(name="update")
 def update_command(
-    node: NodeName,
-    address: Address,
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    force: Force = False,
-    timeout: Timeout = 30.0,
-    as_json: bool = JSON_OPTION,
+    node: NodeName, address: Address, force: Force = False, request: Request = Request(timeout=30.0)
 ) -> None:
     """Change a member's address."""
-    _change(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        as_json,
-        [update_address(checked_name(node), _checked_address(address))],
-        force,
-    )
+    _change(request, [update_address(checked_name(node), _checked_address(address))], force)
 
 
 @member.command(name="change")
@@ -139,36 +102,19 @@ def change_command(
             metavar="VERB=NODE[@ADDRESS]...",
             help="add-learner=n4@host:port, add-voter=n5@host:port, update=n3@host:port, "
             "promote=n4, demote=n2, remove=n1",
-            show_default=False,
         ),
     ],
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
     force: Force = False,
-    timeout: Timeout = 30.0,
-    as_json: bool = JSON_OPTION,
+    request: Request = Request(timeout=30.0),
 ) -> None:
     """Apply several membership changes atomically."""
-    _change(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        as_json,
-        [parse_change(text) for text in changes],
-        force,
-    )
+    _change(request, [parse_change(text) for text in changes], force)
 
 
 @member.command(name="set")
 def set_command(
-    members: Annotated[
-        list[str], typer.Argument(metavar="NODE=ADDRESS...", help="Every member to have.", show_default=False)
-    ],
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
-    timeout: CatchUpTimeout = 60.0,
-    as_json: bool = JSON_OPTION,
+    members: Annotated[list[str], typer.Argument(metavar="NODE=ADDRESS...", help="Every member to have.")],
+    request: ResumableRequest = ResumableRequest(timeout=60.0),
 ) -> None:
     """Add and remove members until the cluster has exactly these.
 
@@ -178,8 +124,7 @@ def set_command(
     wanted = parsing.members("NODE=ADDRESS", ",".join(members))
     for node in wanted:
         checked_name(node)
-    where = find_cluster(endpoints, directory, certificates)
-    do_at_leader(where, timeout, as_json, lambda admin: _set_members(admin, wanted), repeatable=True)
+    do_at_leader(request, lambda admin: _set_members(admin, wanted), repeatable=True)
 
 
 async def _set_members(admin: AdminClient, wanted: Mapping[str, str]) -> str:
@@ -203,22 +148,13 @@ async def _set_members(admin: AdminClient, wanted: Mapping[str, str]) -> str:
 
 @member.command(name="replace")
 def replace_command(
-    old: Annotated[str, typer.Argument(metavar="OLD", help="The member to remove.", show_default=False)],
-    new: Annotated[
-        str,
-        typer.Argument(
-            metavar="NEW", help="Its replacement. The same ID as OLD acts like `readmit`.", show_default=False
-        ),
-    ],
+    old: Annotated[str, typer.Argument(metavar="OLD", help="The member to remove.")],
+    new: Annotated[str, typer.Argument(metavar="NEW", help="Its replacement. The same ID as OLD acts like `readmit`.")],
     address: Annotated[
         str, typer.Argument(metavar="ADDRESS", help="host:port of NEW, unless it is a member already.")
     ] = "",
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
     force: Force = False,
-    timeout: CatchUpTimeout = CATCH_UP_SECONDS,
-    as_json: bool = JSON_OPTION,
+    request: ResumableRequest = ResumableRequest(),
 ) -> None:
     """Replace member OLD with NEW.
 
@@ -228,12 +164,7 @@ def replace_command(
     outgoing, incoming = checked_name(old), checked_name(new)
     where = _checked_address(address) if address else ""
     do_at_leader(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        as_json,
-        lambda admin: admin.replace(outgoing, incoming, where, force=force),
-        watch=incoming,
-        repeatable=True,
+        request, lambda admin: admin.replace(outgoing, incoming, where, force=force), watch=incoming, repeatable=True
     )
 
 
@@ -241,30 +172,19 @@ def replace_command(
 def readmit_command(
     node: NodeName,
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="New host:port, if the address has changed.")] = "",
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
     force: Force = False,
-    timeout: CatchUpTimeout = CATCH_UP_SECONDS,
-    as_json: bool = JSON_OPTION,
+    request: ResumableRequest = ResumableRequest(),
 ) -> None:
     """Readmit a node whose data was wiped or restored.
 
     The node rejoins as a learner first. It is safe to interrupt the command and run it again.
     """
     name, where = checked_name(node), _checked_address(address) if address else ""
-    do_at_leader(
-        find_cluster(endpoints, directory, certificates),
-        timeout,
-        as_json,
-        lambda admin: admin.readmit(name, where, force=force),
-        watch=name,
-        repeatable=True,
-    )
+    do_at_leader(request, lambda admin: admin.readmit(name, where, force=force), watch=name, repeatable=True)
 
 
-def _change(where: Where, timeout: float, as_json: bool, changes: list[pb.MemberChange], force: bool) -> None:
-    do_at_leader(where, timeout, as_json, lambda admin: admin.change_membership(changes, force=force))
+def _change(request: Request, changes: list[pb.MemberChange], force: bool) -> None:
+    do_at_leader(request, lambda admin: admin.change_membership(changes, force=force))
 
 
 def parse_change(text: str) -> pb.MemberChange:
@@ -278,24 +198,9 @@ def parse_change(text: str) -> pb.MemberChange:
             f"{text!r} is not a membership change; expected a form such as add-learner=n4@host:port or remove=n1"
         )
     node = checked_name(node)
-    if needs_address:
-        address = _checked_address(address)
-    match verb:
-        case "add-learner":
-            return add_learner(node, address)
-        case "add-voter":
-            return add_voter(node, address)
-        case "promote":
-            return promote(node)
-        case "demote":
-            return demote(node)
-        case "remove":
-            return remove(node)
-        case "update":
-            return update_address(node, address)
-    raise typer.BadParameter(
-        f"{verb!r} is not a membership change; expected one of add-learner, add-voter, promote, demote, remove, update"
-    )
+    if verb not in _VERBS:
+        raise typer.BadParameter(f"{verb!r} is not a membership change; expected one of {', '.join(_VERBS)}")
+    return _VERBS[verb](node, _checked_address(address)) if needs_address else _VERBS[verb](node)
 
 
 def _checked_address(address: str) -> str:

@@ -1,4 +1,4 @@
-"""Commands for stopped nodes: `snapshot list | verify | export | import`, `recover`, `moved`.
+"""For stopped nodes: `snapshot list | verify | export | import`, `recover`, `moved`, `reset`.
 
 Each takes the lock of the data directory. If the node is running, the error names its process ID.
 """
@@ -7,24 +7,40 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
+from rich.table import Table
 
 from replog import wal
 from replog.cli import values
-from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.output import JSON_OPTION, Form, Json, console, emit, emit_one, format_size, say
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.groups import Commands
+from replog.cli.output import (
+    JSON_OPTION,
+    Form,
+    Json,
+    console,
+    emit,
+    emit_one,
+    format_size,
+    print_result,
+    print_warning,
+    say,
+)
+from replog.cli.rendering import print_table
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotCorrupt, StorageFailed, UnknownNode
-from replog.filesystem import OS_FILE_SYSTEM, join
+from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, join
+from replog.server.reset import parts_of, reset_directory
 from replog.storage import hard_state as hard_state_file
 from replog.storage import migration
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
+from replog.storage.files import storage_error
 from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, claim_copy, lock_directory
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
 from replog.storage.snapshots.files import read_header
@@ -39,23 +55,20 @@ from replog.validation import parsing
 _FS: Final = OS_FILE_SYSTEM
 _KEEP_ALL: Final = 100
 
-Directory = Annotated[
-    str, typer.Argument(metavar="DIR", parser=values.path, help="Data directory of a stopped node.", show_default=False)
-]
+app, snapshot = Commands(), Commands()
+
+Yes = Annotated[bool, typer.Option("--yes", help="Confirm. Without it, nothing is changed.")]
+Directory = Annotated[str, typer.Argument(metavar="DIR", parser=values.path, help="Data directory of a stopped node.")]
 IndexOption = Annotated[
-    int | None,
-    typer.Option("--index", min=1, help="The index of the snapshot. Default: the newest.", show_default=False),
+    int | None, typer.Option("--index", min=1, help="The index of the snapshot. Default: the newest.")
 ]
 
 
-def register(root: typer.Typer, snapshot: typer.Typer) -> None:
-    """Add `recover` to the command line and the offline commands to `snapshot`."""
-    snapshot.command(name="list")(list_snapshots)
-    snapshot.command(name="verify")(verify)
-    snapshot.command(name="export")(export)
-    snapshot.command(name="import")(import_)
-    root.command()(recover)
-    root.command()(moved)
+@contextmanager
+def _locked(directory: str) -> Iterator[None]:
+    with keeping_owner(directory), ExitStack() as stack:
+        stack.callback(lock_directory(_FS, directory).release)
+        yield
 
 
 @contextmanager
@@ -69,34 +82,31 @@ def _stopped(directory: str) -> Iterator[str]:
         raise ConfigError(
             "DIR", directory, "the data directory of a node (it has a file hard_state, or a directory snapshots)"
         )
-    with keeping_owner(directory):
-        lock = lock_directory(_FS, directory)
-        try:
-            migration.resume(_FS, directory)
-            yield join(directory, SNAPSHOT_DIRECTORY)
-        finally:
-            lock.release()
+    with _locked(directory):
+        migration.resume(_FS, directory)
+        yield join(directory, SNAPSHOT_DIRECTORY)
 
 
 # -- snapshots -----------------------------------------------------------------------------------
 
 
+@snapshot.command("list")
 def list_snapshots(directory: Directory, as_json: bool = JSON_OPTION) -> None:
     """List the snapshots in a data directory. Reads only headers."""
     _report(directory, as_json, whole=False)
 
 
+@snapshot.command()
 def verify(directory: Directory, as_json: bool = JSON_OPTION) -> None:
     """Verify the checksums of all snapshots. Exits with 1 if one is corrupt."""
     _report(directory, as_json, whole=True)
 
 
 def _report(directory: str, as_json: bool, *, whole: bool) -> None:
-    rows: list[Json] = []
     with _stopped(directory) as snapshots:
         names = sorted(_FS.list(snapshots)) if _FS.exists(snapshots) else []
         names = [name for name in names if parse_snapshot_name(name.removesuffix(CORRUPT_SUFFIX)) is not None]
-        rows += [_inspect(join(snapshots, name), name, whole=whole) for name in names]
+        rows = [_inspect(join(snapshots, name), name, whole=whole) for name in names]
     if as_json:
         emit(Form.JSON, rows)
     elif not rows:
@@ -104,7 +114,7 @@ def _report(directory: str, as_json: bool, *, whole: bool) -> None:
     else:
         _print_rows(rows, whole=whole)
     if any(row["damage"] for row in rows):
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 def _inspect(path: str, name: str, *, whole: bool) -> Json:
@@ -129,23 +139,16 @@ def _inspect(path: str, name: str, *, whole: bool) -> Json:
 
 
 def _header(path: str) -> SnapshotHeader:
-    file = _FS.open(path)
-    try:
+    with closing(_FS.open(path)) as file:
         return read_header(file)
-    finally:
-        file.close()
 
 
 def _print_rows(rows: list[Json], *, whole: bool) -> None:
-    from rich.table import Table
-
-    from replog.cli.rendering import print_table
-
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for name in ("index", "term", "size", "voters"):
         table.add_column(name, justify="left" if name == "voters" else "right", no_wrap=name != "voters")
     table.add_column("verified" if whole else "header", no_wrap=True)
-    damaged = [row for row in rows if row["damage"]]
+    corrupt = [row for row in rows if row["damage"]]
     for row in rows:
         if not row["damage"]:
             membership = row["membership"]
@@ -158,37 +161,32 @@ def _print_rows(rows: list[Json], *, whole: bool) -> None:
                 " ".join(membership["voters"]),
                 "ok",
             )
-    if len(damaged) < len(rows):
+    if len(corrupt) < len(rows):
         print_table(console(), table)
-    for row in damaged:
+    for row in corrupt:
         console().print(f"! {row['file']}: {row['damage']}", style="red", soft_wrap=True)
 
 
+@snapshot.command()
 def export(
     directory: Directory,
-    file: Annotated[
-        str, typer.Argument(metavar="FILE", parser=values.path, help="Output file; must not exist.", show_default=False)
-    ],
+    file: Annotated[str, typer.Argument(metavar="FILE", parser=values.path, help="Output file; must not exist.")],
     index: IndexOption = None,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Verify a snapshot and copy it to a file."""
     if os.path.lexists(file):
         raise ConfigError("FILE", file, "a path that does not exist yet")
-    with _stopped(directory) as snapshots:
-        store = SnapshotStore.open(_FS, snapshots, _KEEP_ALL)
-        try:
-            meta = _chosen(store, directory, index)
-            if meta.is_checkpoint:
-                raise ConfigError(
-                    "DIR",
-                    directory,
-                    f"a directory with a full snapshot. At index {meta.index} it has only a checkpoint of a state that"
-                    " is kept on disk: run `replog snapshot take` before stopping the node, or use `replog backup`",
-                )
-            store.export(meta, file)
-        finally:
-            store.close()
+    with _stopped(directory) as snapshots, closing(SnapshotStore.open(_FS, snapshots, _KEEP_ALL)) as store:
+        meta = _chosen(store, directory, index)
+        if meta.is_checkpoint:
+            raise ConfigError(
+                "DIR",
+                directory,
+                f"a directory with a full snapshot. At index {meta.index} it has only a checkpoint of a state that"
+                " is kept on disk: run `replog snapshot take` before stopping the node, or use `replog backup`",
+            )
+        store.export(meta, file)
     _print_done(as_json, meta, f"exported the snapshot of index {meta.index} to {file}, {format_size(meta.size_bytes)}")
 
 
@@ -204,25 +202,17 @@ def _chosen(store: SnapshotStore, directory: str, index: int | None) -> Snapshot
     raise ConfigError("--index", index, "one of " + ", ".join(str(meta.index) for meta in metas))
 
 
+@snapshot.command("import")
 def import_(
     directory: Directory,
     file: Annotated[
-        str,
-        typer.Argument(
-            metavar="FILE", parser=values.path, help="A file from `replog snapshot export`.", show_default=False
-        ),
+        str, typer.Argument(metavar="FILE", parser=values.path, help="A file from `replog snapshot export`.")
     ],
     node_id: Annotated[
-        str,
-        typer.Option(
-            "--node-id", parser=values.word, help="Node ID; required for a new directory.", show_default=False
-        ),
+        str, typer.Option("--node-id", parser=values.word, help="Node ID; required for a new directory.")
     ] = "",
     cluster_id: Annotated[
-        str,
-        typer.Option(
-            "--cluster-id", parser=values.word, help="Cluster ID; required for a new directory.", show_default=False
-        ),
+        str, typer.Option("--cluster-id", parser=values.word, help="Cluster ID; required for a new directory.")
     ] = "",
     as_json: bool = JSON_OPTION,
 ) -> None:
@@ -249,7 +239,7 @@ def import_(
         if is_restore:  # no leader will send what followed the snapshot
             execute_lost_quorum_recovery(plan_lost_quorum_recovery(directory))
     if is_new and platform.is_root() and "SUDO_UID" in os.environ:
-        say(f"! the new directory belongs to root; for another user: chown -R USER {quote(directory)}", stderr=True)
+        print_warning(f"the new directory belongs to root; for another user: chown -R USER {quote(directory)}")
     message = f"{directory}: the state is now the snapshot of index {meta.index}, {format_size(meta.size_bytes)}"
     if is_restore:
         message += f"; {node.node_id} is its only voter, so it was recovered as by `replog recover`"
@@ -278,25 +268,19 @@ def _identity(directory: str, node_id: str, cluster_id: str) -> tuple[ClusterCon
 
 
 def _print_done(as_json: bool, meta: SnapshotMeta, message: str) -> None:
-    if as_json:
-        emit_one(Form.JSON, {"done": message, "index": meta.index, "term": meta.term, "size_bytes": meta.size_bytes})
-    else:
-        say(message)
+    print_result(
+        as_json, {"done": message, "index": meta.index, "term": meta.term, "size_bytes": meta.size_bytes}, message
+    )
 
 
 # -- lost quorum ---------------------------------------------------------------------------------
 
 
+@app.command()
 def recover(
     directory: Directory,
     address: Annotated[
-        str,
-        typer.Option(
-            "--address",
-            parser=values.address,
-            help="New host:port of this node. Default: unchanged.",
-            show_default=False,
-        ),
+        str, typer.Option("--address", parser=values.address, help="New host:port of this node. Default: unchanged.")
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Apply the recovery. Without it, only print the plan.")] = False,
     as_json: bool = JSON_OPTION,
@@ -327,25 +311,22 @@ def recover(
         for line in plan.describe().splitlines():
             say(line)
     if not yes:
-        if as_json:
-            emit_one(Form.JSON, {**plan.as_dict(), "executed": False})
-        else:
-            say("nothing was changed; pass --yes to recover")
+        print_result(as_json, {**plan.as_dict(), "executed": False}, "nothing was changed; pass --yes to recover")
         return
     with keeping_owner(directory):
         done = execute_lost_quorum_recovery(plan)
-    if as_json:
-        emit_one(Form.JSON, {**plan.as_dict(), "executed": True, "membership_index": done.index})
-    else:
-        say(
-            f"done: start {plan.node_id} again, wipe the others' directories (replog reset), and add them as learners "
-            "(replog member add-learner)"
-        )
+    print_result(
+        as_json,
+        {**plan.as_dict(), "executed": True, "membership_index": done.index},
+        f"done: start {plan.node_id} again, wipe the others' directories (replog reset), and add them as learners "
+        "(replog member add-learner)",
+    )
 
 
 # -- a directory that was moved ------------------------------------------------------------------
 
 
+@app.command()
 def moved(
     directory: Directory,
     addresses: Annotated[
@@ -354,10 +335,9 @@ def moved(
             "--addresses",
             metavar="NAME=HOST:PORT,...",
             help="The new address of every member. Give the same list on each node.",
-            show_default=False,
         ),
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Confirm. Without it, nothing is changed.")] = False,
+    yes: Yes = False,
     as_json: bool = JSON_OPTION,
 ) -> None:
     """Confirm a moved data directory, or change the addresses of a stopped cluster.
@@ -409,3 +389,54 @@ def _move_addresses(directory: str, addresses: str, *, yes: bool) -> dict[str, t
         raise ConfigError("DIR", directory, "the data directory of a node (it has a file hard_state)")
     with keeping_owner(directory):
         return record_move(directory, parsing.members("--addresses", addresses), dry_run=not yes)
+
+
+# -- reset ----------------------------------------------------------------------------------------
+
+
+@app.command()
+def reset(
+    directory: Directory,
+    yes: Yes = False,
+    delete: Annotated[bool, typer.Option("--delete", help="Delete the old files instead of keeping them.")] = False,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Empty a stopped node's data directory in place.
+
+    At its next start the node rejoins as a learner, and gets the data from the leader. Do this only
+    while a majority of the other voters has the data. The old files move to DIR/discarded-N, so
+    this also works on a mount point.
+    """
+    has_data = _has_data(directory)
+    kept = None
+    if has_data:
+        with _locked(directory):
+            kept = reset_directory(directory, keep=not delete) if yes else None
+    if not has_data:
+        message = f"{directory}: already empty; nothing was changed"
+    elif not yes:
+        message = (
+            f"{directory}: a reset {'deletes' if delete else 'sets aside'} this node's log, snapshots and vote, so a "
+            "majority of the other voters must have the data; nothing was changed, pass --yes to reset it"
+        )
+    else:
+        old = f"the old files are in {kept}" if kept else "the old files were deleted"
+        message = f"{directory}: reset; {old}. Start the node, and it rejoins as a learner"
+    print_result(as_json, {"executed": has_data and yes, "kept_in": kept}, message)
+
+
+def _has_data(directory: str) -> bool:
+    """Whether there is anything to reset. Raises `ConfigError` for any other kind of directory."""
+    allowed = "the data directory of a node (it has a file hard_state, or segments in wal)"
+    path = Path(directory)
+    if not path.is_dir():
+        raise ConfigError("DIR", directory, allowed)
+    try:
+        if (path / "hard_state").exists() or any(path.glob("wal/*.wal")) or any(path.glob("snapshots/*.snap")):
+            return True
+        is_ours = (path / LOCK_NAME).is_file() or all(each.name == "lost+found" for each in path.iterdir())
+        if not is_ours:
+            raise ConfigError("DIR", directory, allowed)
+        return bool(parts_of(directory))
+    except OSError as error:
+        raise storage_error(error, f"{directory}: reading the data directory") from error

@@ -6,19 +6,19 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from replog.cli.rendering import print_table, styled
+from replog.cli.output import format_number
+from replog.cli.rendering import ROLE_STYLES, print_table, styled
 from replog.client.cluster_report import ClusterReport, duration
 
 _GROUPED_MAX = 10_000_000
 """From here on, five columns of numbers with separators are wider than 80 characters."""
-_ROLE_STYLES = {"leader": "bold green", "learner": "cyan", "candidate": "yellow", "pre-candidate": "yellow"}
 
 
 def print_status(console: Console, report: ClusterReport) -> None:
     """The nodes, the membership in one line, the notes."""
     console.print(_headline(report), soft_wrap=True)
     largest = max((row.last_index or 0 for row in report.nodes), default=0)
-    number = _number if largest < _GROUPED_MAX else _plain_number
+    number = format_number if largest < _GROUPED_MAX else _plain_number
     table = _table(
         *("node", "role", "term", "commit", "applied", "last", "snapshot", "lag"),
         left=("node", "role"),
@@ -30,16 +30,12 @@ def print_status(console: Console, report: ClusterReport) -> None:
                 row.node if row.node != "?" else row.address, styled("no answer", "red"), *[""] * 5, number(row.lag)
             )
             continue
-        role = (
-            "fenced"
-            if row.fenced_by_epoch or row.fenced
-            else row.role
-            if row.member != "none"
-            else "removed"
-            if row.removed
-            else "no member"
-        )
-        style = _ROLE_STYLES.get(row.role or "", "")
+        role = row.role
+        if row.fenced_by_epoch or row.fenced:
+            role = "fenced"
+        elif row.member == "none":
+            role = "removed" if row.removed else "no member"
+        style = ROLE_STYLES.get(row.role or "", "")
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
@@ -61,14 +57,9 @@ def print_members(console: Console, report: ClusterReport) -> None:
     for row in report.nodes:
         now = row.role or "no answer"
         kind = "read replica" if row.stays_learner else row.member
-        style = "red" if not row.answers else _ROLE_STYLES.get(now, "")
+        style = "red" if not row.answers else ROLE_STYLES.get(now, "")
         table.add_row(
-            row.node,
-            kind,
-            row.address,
-            str(row.incarnation or "-"),
-            _number(row.lag),
-            styled(now, style),
+            row.node, kind, row.address, str(row.incarnation or "-"), format_number(row.lag), styled(now, style)
         )
     print_table(console, table)
     _print_notes(console, report)
@@ -112,10 +103,6 @@ def _table(*names: str, left: tuple[str, ...], narrow: bool = False) -> Table:
     for name in names:
         table.add_column(name, justify="left" if name in left else "right", no_wrap=name != "node", overflow="fold")
     return table
-
-
-def _number(value: int | None) -> str:
-    return "-" if value is None else f"{value:,}"
 
 
 def _plain_number(value: int | None) -> str:

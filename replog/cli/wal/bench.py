@@ -17,7 +17,7 @@ from rich.table import Table
 from rich.text import Text
 
 from replog.cli import values as parsers
-from replog.cli.output import JSON_OPTION, YAML_OPTION, Form, Json, console, emit, form_of
+from replog.cli.output import Form, FormOptions, Json, console, emit
 from replog.cli.rendering import print_table
 from replog.cli.wal import measure as wal_measure
 from replog.cli.wal.measure import MIB, Bench, Values
@@ -148,16 +148,14 @@ def bench(
         help="Log size for the open-and-verify benchmark; a bare number is in MiB.",
     ),
     full: bool = typer.Option(False, "--full", help=f"Open and verify {_FULL_MIB} MiB."),
-    as_json: bool = JSON_OPTION,
-    as_yaml: bool = YAML_OPTION,
+    output: FormOptions = FormOptions(),
 ) -> None:
     """Benchmark the log on this machine against raw writes and syncs from the same run."""
-    form = form_of(as_json, as_yaml)
     figures = measure(directory, rounds, _FULL_MIB * MIB if full else size)
-    if form is Form.TABLE:
+    if output.form is Form.TABLE:
         print_figures(figures, rounds, str(Path(directory).resolve()))
     else:
-        emit(form, (figure.as_json() for figure in figures))
+        emit(output.form, (figure.as_json() for figure in figures))
 
 
 def measure(directory: str, rounds: int, open_bytes: int) -> list[Figure]:
@@ -175,7 +173,7 @@ def measure(directory: str, rounds: int, open_bytes: int) -> list[Figure]:
     found: list[Values] = []
     columns = (TextColumn("measuring"), BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}"))
     with (
-        wal_measure.bench_directory(directory, open_bytes) as place,
+        wal_measure.bench_directory(directory, open_bytes) as workspace,
         Progress(*columns, console=console(stderr=True), transient=True, disable=not sys.stderr.isatty()) as bar,
     ):
         task = bar.add_task("", total=rounds * len(works) + 1)
@@ -183,11 +181,11 @@ def measure(directory: str, rounds: int, open_bytes: int) -> list[Figure]:
             values: Values = {}
             for work in works:
                 bar.update(task, description=work.__name__.removeprefix("measure_"))
-                values |= work(place)
+                values |= work(workspace)
                 bar.advance(task)
             found.append(values)
         bar.update(task, description="open")
-        opened = wal_measure.measure_open(place)
+        opened = wal_measure.measure_open(workspace)
         bar.advance(task)
     for values in found:
         values |= opened

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Iterator
-from dataclasses import replace
-from enum import StrEnum
-from typing import Final
+from contextlib import ExitStack
+from dataclasses import asdict, replace
+from typing import Final, Literal, get_args
 
 import typer
 
 from replog import wal
 from replog.cli import values
-from replog.cli.exit_codes import EXIT_DAMAGE
-from replog.cli.output import JSON_OPTION, YAML_OPTION, Form, Json, emit, emit_one, form_of, progress, say
+from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.groups import Commands
+from replog.cli.output import Form, FormOptions, Json, emit, emit_one, progress, say
 from replog.cli.wal import bench as wal_bench
 from replog.cli.wal import render as wal_render
 from replog.cli.wal import report as wal_report
@@ -33,36 +34,14 @@ from replog.wal.segment import segment_firsts, segment_name
 
 _FS: Final = OS_FILE_SYSTEM
 
-app = typer.Typer(
-    name="wal",
-    help="Create, inspect, repair and benchmark write-ahead logs.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-)
+app = Commands(name="wal", help="Create, inspect, repair and benchmark write-ahead logs.")
 
 
-def register(root: typer.Typer) -> None:
-    """Add `wal` to the command line."""
-    root.add_typer(app)
-
-
-class Encoding(StrEnum):
-    """Names of the length encodings."""
-
-    UINT16 = "uint16"
-    UINT32 = "uint32"
-    UINT64 = "uint64"
-    UVARINT = "uvarint"
-
-
-class Checksum(StrEnum):
-    """Names of the checksum types."""
-
-    CRC32 = "crc32"
-    CRC64 = "crc64"
-
-
-DIRECTORY = typer.Argument(..., help="The log's directory.", show_default=False, parser=values.path)
+Encoding = Literal["uint16", "uint32", "uint64", "uvarint"]
+Checksum = Literal["crc32", "crc64"]
+_ENCODING: Final = values.choice(get_args(Encoding))
+_CHECKSUM: Final = values.choice(get_args(Checksum))
+DIRECTORY = typer.Argument(..., help="The log's directory.", parser=values.path)
 LIMIT = typer.Option(
     "64MiB",
     "--entry-limit",
@@ -76,15 +55,9 @@ LIMIT = typer.Option(
 def init(
     directory: str = DIRECTORY,
     length_encoding: Encoding = typer.Option(
-        Encoding.UINT32, "--length-encoding", "-e", parser=values.member_of(Encoding), help="Encoding of entry lengths."
+        "uint32", "--length-encoding", "-e", parser=_ENCODING, help="Encoding of entry lengths."
     ),
-    checksum: Checksum = typer.Option(
-        Checksum.CRC32,
-        "--checksum",
-        "-c",
-        parser=values.member_of(Checksum),
-        help="Checksum of each entry.",
-    ),
+    checksum: Checksum = typer.Option("crc32", "--checksum", "-c", parser=_CHECKSUM, help="Checksum of each entry."),
     preallocate: int = typer.Option(
         "64MiB",
         "--preallocate",
@@ -95,48 +68,37 @@ def init(
     first_sequence: int = typer.Option(
         0, "--first-sequence", min=0, max=SEQUENCE_MAX - 1, help="Sequence number of the first entry."
     ),
-    as_json: bool = JSON_OPTION,
-    as_yaml: bool = YAML_OPTION,
+    output: FormOptions = FormOptions(),
 ) -> None:
     """Create an empty log and its directory."""
-    form = form_of(as_json, as_yaml)
     options = WalOptions(
-        length_encoding=LengthEncoding[length_encoding.name],
-        checksum_type=ChecksumType[checksum.name],
+        length_encoding=LengthEncoding[length_encoding.upper()],
+        checksum_type=ChecksumType[checksum.upper()],
         preallocate_bytes=preallocate,
         first_sequence=first_sequence,
     )
     with keeping_owner(directory):
         wal.create(directory, options)
     report = wal_report.describe(_FS, directory, options)
-    if form is Form.TABLE:
-        say(
-            f"created an empty log in {directory}: "
-            f"{length_encoding.value}, {checksum.value}, first sequence {first_sequence}"
-        )
+    if output.form is Form.TABLE:
+        say(f"created an empty log in {directory}: {length_encoding}, {checksum}, first sequence {first_sequence}")
     else:
-        emit_one(form, report.as_json())
+        emit_one(output.form, report.as_json())
 
 
 @app.command(short_help="Show segments, settings, ranges and sizes.")
-def describe(
-    directory: str = DIRECTORY, limit: int = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
-) -> None:
+def describe(directory: str = DIRECTORY, limit: int = LIMIT, output: FormOptions = FormOptions()) -> None:
     """Show segments, settings, ranges and sizes. Reads only the headers and the last segment."""
-    form = form_of(as_json, as_yaml)
-    _finish(form, wal_report.describe(_FS, directory, WalOptions(entry_bytes_max=limit)))
+    _finish(output, wal_report.describe(_FS, directory, WalOptions(entry_bytes_max=limit)))
 
 
 @app.command()
-def verify(
-    directory: str = DIRECTORY, limit: int = LIMIT, as_json: bool = JSON_OPTION, as_yaml: bool = YAML_OPTION
-) -> None:
+def verify(directory: str = DIRECTORY, limit: int = LIMIT, output: FormOptions = FormOptions()) -> None:
     """Verify every entry and report the location of any corruption."""
-    form = form_of(as_json, as_yaml)
     options = WalOptions(entry_bytes_max=limit)
     with progress("verifying", _size(directory)) as on_bytes:
         report = wal_report.verify(_FS, directory, options, on_bytes)
-    _finish(form, report)
+    _finish(output, report)
 
 
 @app.command()
@@ -146,22 +108,20 @@ def dump(
         False, "--data", help="Include entry data: a preview in the table, base64 in JSON and YAML."
     ),
     first: int = typer.Option(0, "--from", min=0, help="First sequence number."),
-    last: int | None = typer.Option(None, "--to", min=0, help="Last sequence number.", show_default=False),
+    last: int | None = typer.Option(None, "--to", min=0, help="Last sequence number."),
     limit: int = LIMIT,
-    as_json: bool = JSON_OPTION,
-    as_yaml: bool = YAML_OPTION,
+    output: FormOptions = FormOptions(),
 ) -> None:
     """List entries with their sequence, segment, offset and length."""
-    form = form_of(as_json, as_yaml)
     walk = Walk(_FS, directory, limit)
     batches = walk.batches(first, last)
-    if form is Form.TABLE:
+    if output.form is Form.TABLE:
         wal_render.print_batches(batches, with_data=data)
     else:
-        emit(form, _entry_objects(batches, with_data=data))
+        emit(output.form, _entry_objects(batches, with_data=data))
     if not walk.is_whole:
         _explain(directory, walk.next_sequence, limit)
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 @app.command(short_help="Truncate a corrupt log, keeping what is removed.")
@@ -169,58 +129,39 @@ def repair(
     directory: str = DIRECTORY,
     yes: bool = typer.Option(False, "--yes", help="Apply the repair. Without it, only print the plan."),
     limit: int = LIMIT,
-    as_json: bool = JSON_OPTION,
-    as_yaml: bool = YAML_OPTION,
+    output: FormOptions = FormOptions(),
 ) -> None:
     """Truncate a log at the first corruption. Removed data is saved in `broken-...` files."""
-    form = form_of(as_json, as_yaml)
-    name, options = directory, WalOptions(entry_bytes_max=limit)
-    segment_firsts_or_reset(name)
-    with keeping_owner(name):
-        lock = lock_log(_FS, name)
-        try:
-            with progress("reading", _size(name)) as on_bytes:
-                inspection = inspect.inspect(_FS, name, options, on_bytes)
-            plan = offline_repair.plan_repair(_FS, inspection)
-            if yes and plan.steps:
-                offline_repair.repair(_FS, plan, offline_repair.settings_of(inspection, options))
-                plan = replace(plan, done=True)
-                assert not offline_repair.plan_repair(_FS, inspect.inspect(_FS, name, options)).steps, (
-                    "the repaired log does not verify"
-                )
-        finally:
-            lock.release()
-    if form is Form.TABLE:
+    options = WalOptions(entry_bytes_max=limit)
+    if not wal.exists(directory):
+        segment_firsts(_FS, directory)  # raises WalMissing, which says more than a failure to lock
+    with keeping_owner(directory), ExitStack() as stack:
+        stack.callback(lock_log(_FS, directory).release)
+        with progress("reading", _size(directory)) as on_bytes:
+            inspection = inspect.inspect(_FS, directory, options, on_bytes)
+        plan = offline_repair.plan_repair(_FS, inspection)
+        if yes and plan.steps:
+            offline_repair.repair(_FS, plan, offline_repair.settings_of(inspection, options))
+            plan = replace(plan, done=True)
+            remaining = offline_repair.plan_repair(_FS, inspect.inspect(_FS, directory, options))
+            assert not remaining.steps, "the repaired log does not verify"
+    if output.form is Form.TABLE:
         wal_render.print_plan(plan)
     else:
-        emit_one(form, plan.as_json())
+        emit_one(output.form, plan.as_json())
     if plan.steps and not plan.done:
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 @app.command(short_help="Copy a log with different settings.")
 def rewrite(
-    source: str = typer.Argument(
-        ..., parser=values.path, help="The log to read; it is not changed.", show_default=False
-    ),
-    target: str = typer.Argument(
-        ..., parser=values.path, help="The new log's directory; must not exist, or be empty.", show_default=False
-    ),
+    source: str = typer.Argument(..., parser=values.path, help="The log to read; it is not changed."),
+    target: str = typer.Argument(..., parser=values.path, help="The new log's directory; must not exist, or be empty."),
     length_encoding: Encoding | None = typer.Option(
-        None,
-        "--length-encoding",
-        "-e",
-        parser=values.member_of(Encoding),
-        help="Encoding of entry lengths. Default: the source's.",
-        show_default=False,
+        None, "--length-encoding", "-e", parser=_ENCODING, help="Encoding of entry lengths. Default: the source's."
     ),
     checksum: Checksum | None = typer.Option(
-        None,
-        "--checksum",
-        "-c",
-        parser=values.member_of(Checksum),
-        help="Checksum of each entry. Default: the source's.",
-        show_default=False,
+        None, "--checksum", "-c", parser=_CHECKSUM, help="Checksum of each entry. Default: the source's."
     ),
     segment_size: int = typer.Option(
         "64MiB",
@@ -234,18 +175,14 @@ def rewrite(
         "0", "--preallocate", parser=values.size(), metavar="SIZE", help="Disk space to preallocate for each segment."
     ),
     limit: int = LIMIT,
-    as_json: bool = JSON_OPTION,
-    as_yaml: bool = YAML_OPTION,
+    output: FormOptions = FormOptions(),
 ) -> None:
     """Copy a log's entries to a new directory with different settings."""
-    form = form_of(as_json, as_yaml)
     firsts = segment_firsts(_FS, source)
     described = wal_report.describe(_FS, source, WalOptions(entry_bytes_max=limit)).segments[-1]
     options = WalOptions(
-        length_encoding=LengthEncoding[
-            (length_encoding.value if length_encoding else described.length_encoding or "uint32").upper()
-        ],
-        checksum_type=ChecksumType[(checksum.value if checksum else described.checksum or "crc32").upper()],
+        length_encoding=LengthEncoding[(length_encoding or described.length_encoding or "uint32").upper()],
+        checksum_type=ChecksumType[(checksum or described.checksum or "crc32").upper()],
         segment_bytes_max=segment_size,
         preallocate_bytes=preallocate,
         entry_bytes_max=limit,
@@ -254,22 +191,22 @@ def rewrite(
     )
     with keeping_owner(source), progress("rewriting", 2 * _size(source)) as on_bytes:
         result = wal_rewrite.rewrite(_FS, source, target, options, limit, on_bytes)
-    if form is Form.TABLE:
+    if output.form is Form.TABLE:
         wal_render.print_rewritten(result)
     else:
-        emit_one(form, result.as_json())
+        emit_one(output.form, asdict(result))
 
 
 app.command(short_help="Benchmark the log against raw writes and syncs.")(wal_bench.bench)
 
 
-def _finish(form: Form, report: wal_report.LogReport) -> None:
-    if form is Form.TABLE:
+def _finish(output: FormOptions, report: wal_report.LogReport) -> None:
+    if output.form is Form.TABLE:
         wal_render.print_report(report)
     else:
-        emit_one(form, report.as_json())
+        emit_one(output.form, report.as_json())
     if not report.is_intact:
-        raise typer.Exit(EXIT_DAMAGE)
+        raise typer.Exit(EXIT_FAILURE)
 
 
 def _entry_objects(batches: Iterator[Batch], *, with_data: bool) -> Iterator[Json]:
@@ -287,26 +224,14 @@ def _entry_objects(batches: Iterator[Batch], *, with_data: bool) -> Iterator[Jso
 
 
 def _explain(directory: str, reached: int, entry_limit: int) -> None:
-    """Say on stderr why a dump ended before the end of the log."""
+    """Report on stderr why a dump ended before the end of the log."""
     report = wal_report.verify(_FS, directory, WalOptions(entry_bytes_max=entry_limit))
     for finding in report.findings:
         if finding.severity != "note":
             where = f"{finding.segment}: offset {finding.offset}, sequence {finding.sequence}"
             say(f"replog: {finding.severity}: {where}: {finding.detail}", stderr=True)
             return
-    say(
-        f"replog: {directory}: the log changed while it was read; entries up to {reached - 1} were dumped",
-        stderr=True,
-    )
-
-
-def segment_firsts_or_reset(directory: str) -> None:
-    """Raise WalMissing where there is no log.
-
-    It is called before a lock is taken, so that the error is about the log and not about the lock.
-    """
-    if not wal.exists(directory):
-        segment_firsts(_FS, directory)
+    say(f"replog: {directory}: the log changed while it was read; entries up to {reached - 1} were dumped", stderr=True)
 
 
 def _size(directory: str) -> int:

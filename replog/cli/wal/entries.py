@@ -7,6 +7,7 @@ the end. `replog.wal.recovery.inspect` diagnoses the cause.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing
 from typing import Final, NamedTuple
 
 from replog.filesystem import File, FileSystem, join
@@ -53,13 +54,11 @@ class Walk:
             if last is not None and self.firsts[at] > last:
                 break
             name = segment_name(self.firsts[at])
-            file = self._fs.open(join(self._directory, name))
-            try:
+            with closing(self._fs.open(join(self._directory, name))) as file:
+                is_last = at == len(self.firsts) - 1
                 is_clean = yield from self._segment(
-                    file, name, self.firsts[at], is_last=at == len(self.firsts) - 1, first=first, last=last
+                    file, name, self.firsts[at], is_last=is_last, first=first, last=last
                 )
-            finally:
-                file.close()
             if not is_clean:
                 return
         self.is_whole = True

@@ -255,7 +255,7 @@ def measure_throughput(bench: Bench) -> Values:
     """Throughput of durable 1 KiB entries, and of the same bytes in blocks of 1 MiB.
 
     They alternate, and each is first as often as the other, because a disk that was busy a moment
-    ago answers sooner. The results are medians, because single syncs of a shared disk may take a
+    ago responds sooner. The results are medians, because single syncs of a shared disk may take a
     hundred times as long.
     """
     block = os.urandom(_BLOCK_BYTES)
@@ -280,7 +280,7 @@ def measure_throughput(bench: Bench) -> Values:
     return {name: _BLOCK_BYTES / median(seconds) for name, seconds in taken.items()}
 
 
-def measure_open(bench: Bench, advance: Callable[[int], None] | None = None) -> Values:
+def measure_open(bench: Bench) -> Values:
     """Throughput of opening, which verifies everything, and the memory that reading takes."""
     directory = bench.directory()
     block = os.urandom(_BLOCK_BYTES)
@@ -290,8 +290,6 @@ def measure_open(bench: Bench, advance: Callable[[int], None] | None = None) -> 
     with wal.open(directory, options, sync=wal.NoSync()) as log:
         for _ in range(bench.open_bytes // _BLOCK_BYTES):
             log.append_many(datas)
-            if advance is not None:
-                advance(_BLOCK_BYTES)
         size = log.size_bytes
     seconds = []
     for _ in range(3):
@@ -299,6 +297,6 @@ def measure_open(bench: Bench, advance: Callable[[int], None] | None = None) -> 
         wal.open(directory, options, sync=wal.NoSync()).close()
         seconds.append(perf_counter() - began)
     # In a process of its own, because this one has memory to spare from what was measured before.
-    told = subprocess.run([sys.executable, "-c", _MEMORY_PROGRAM, directory], capture_output=True, check=True)  # noqa: S603  # our own program
+    child = subprocess.run([sys.executable, "-c", _MEMORY_PROGRAM, directory], capture_output=True, check=True)  # noqa: S603  # our own program
     rmtree(directory)
-    return {"open and verify": size / sorted(seconds)[1], "memory while reading": float(int(told.stdout) * 1024)}
+    return {"open and verify": size / median(seconds), "memory while reading": float(int(child.stdout) * 1024)}

@@ -10,22 +10,17 @@ from rich.box import SIMPLE_HEAD
 from rich.table import Table
 from rich.text import Text
 
-from replog.cli.output import console, format_size
+from replog.cli.output import console, format_number, format_size
 from replog.cli.rendering import print_table, styled
 from replog.cli.wal.entries import Batch
-from replog.cli.wal.report import CLEAN, DAMAGED, NOT_READ, LogReport, SegmentReport
+from replog.cli.wal.report import CLEAN, CORRUPT, NOT_READ, LogReport, SegmentReport
 from replog.cli.wal.rewrite import Rewritten
 from replog.storage.corruption.offline_repair import CUT, RepairPlan
 from replog.text.escaping import quote
 
-_STYLES = {CLEAN: "green", DAMAGED: "bold red", NOT_READ: "dim", "torn": "yellow"}
+_STYLES = {CLEAN: "green", CORRUPT: "bold red", NOT_READ: "dim", "torn": "yellow"}
 _SEVERITY_STYLES = {"damage": "bold red", "torn": "yellow", "unfinished": "yellow", "note": "dim"}
 _PREVIEW_BYTES: Final = 24
-
-
-def number(value: int | None) -> str:
-    """A number with thousands separators, or a dash for None."""
-    return "-" if value is None else f"{value:,}"
 
 
 def print_report(report: LogReport) -> None:
@@ -38,7 +33,7 @@ def print_report(report: LogReport) -> None:
     used = format_size(report.used_bytes) if report.used_bytes is not None else "?"
     out.print(f"  encoding / checksum  {', '.join(settings) or '?'}")
     following = "-" if report.next_sequence is None else report.next_sequence
-    out.print(f"  entries              {number(report.entries)} ({span}), the next one is {following}")
+    out.print(f"  entries              {format_number(report.entries)} ({span}), the next one is {following}")
     count = len(report.segments)
     out.print(f"  size                 {used} used of {format_size(report.size_bytes)} in {count} segment{_s(count)}")
     print_table(out, _segment_table(report.segments))
@@ -70,7 +65,7 @@ def _segment_table(segments: Iterable[SegmentReport]) -> Table:
             segment.segment,
             str(segment.first_sequence),
             "-" if last is None or empty else str(last),
-            number(segment.entries),
+            format_number(segment.entries),
             "-" if segment.used_bytes is None else format_size(segment.used_bytes),
             format_size(segment.size_bytes),
             styled(segment.state, style=_STYLES.get(segment.state, "")),
@@ -80,7 +75,7 @@ def _segment_table(segments: Iterable[SegmentReport]) -> Table:
 
 def _verdict(report: LogReport) -> Text:
     if report.is_intact and report.verified:
-        return styled(f"ok: {number(report.entries)} entries read and verified", style="green")
+        return styled(f"ok: {format_number(report.entries)} entries read and verified", style="green")
     if report.is_intact:
         return styled("only headers and the last segment were read; `replog wal verify` reads everything", style="dim")
     worst = [finding.severity for finding in report.findings]
@@ -122,14 +117,14 @@ def print_plan(plan: RepairPlan) -> None:
     for step in plan.steps:
         what = f"cut at offset {step.offset}" if step.action == CUT else step.action
         kept = f", kept as {step.kept_as}" if step.kept_as else ""
-        readable = f", {number(step.entries)} readable entries" if step.entries else ""
+        readable = f", {format_number(step.entries)} readable entries" if step.entries else ""
         out.print(styled(f"  {step.segment}: {what} ({format_size(step.bytes)}{readable}){kept}"), soft_wrap=True)
         out.print(styled(f"    because: {step.reason}", style="dim"), soft_wrap=True)
     if plan.next_sequence == plan.first_sequence:
         end = "is empty" if plan.done else "would then be empty"
     else:
         end = f"{'ends' if plan.done else 'would then end'} with sequence {plan.next_sequence - 1}"
-    entries = f"{number(lost)} readable entr{'y' if lost == 1 else 'ies'}"
+    entries = f"{format_number(lost)} readable entr{'y' if lost == 1 else 'ies'}"
     gone = f"; {entries} after the corruption {'removed' if plan.done else 'would be removed'}" if lost else ""
     out.print(f"the log {end}{gone}", soft_wrap=True)
     if not plan.done:
@@ -141,7 +136,7 @@ def print_rewritten(result: Rewritten) -> None:
     out = console()
     out.print(styled(result.target, style="bold"), soft_wrap=True)
     span = "none" if not result.entries else f"{result.first_sequence} to {result.next_sequence - 1}"
-    out.print(f"  entries   {number(result.entries)} ({span}), the same in both, compared one by one")
+    out.print(f"  entries   {format_number(result.entries)} ({span}), the same in both, compared one by one")
     out.print(f"  segments  {result.segments_before} before, {result.segments_after} now")
     out.print(f"  size      {format_size(result.size_bytes_before)} before, {format_size(result.size_bytes_after)} now")
 

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import asdict, dataclass
+from functools import partial
 from typing import Final
 
 from replog.cli.output import Json
-from replog.filesystem import FileSystem, join
+from replog.filesystem import File, FileSystem, join
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
 from replog.wal.recovery.decisions import Action, Found
-from replog.wal.recovery.inspect import Finding, Inspection
+from replog.wal.recovery.inspect import Finding
 from replog.wal.segment import SegmentScan, is_zero, scan_segment, segment_firsts, segment_name
 
 CLEAN: Final = "clean"
 TORN: Final = "torn"
-DAMAGED: Final = "damaged"
+CORRUPT: Final = "damaged"
 NOT_READ: Final = "not read"
 
 _SEVERITIES: Final = {
@@ -94,50 +96,24 @@ def describe(fs: FileSystem, directory: str, options: WalOptions) -> LogReport:
     It is quick for a log of any size, but misses corruption in sealed segments.
     """
     firsts = segment_firsts(fs, directory)
-    scans: list[SegmentScan] = []
-    for at, first in enumerate(firsts):
-        path = join(directory, segment_name(first))
-        file = fs.open(path)
-        try:
-            if at == len(firsts) - 1:
-                scans.append(scan_segment(file, path, first, options.entry_bytes_max))
-            else:
-                scan = SegmentScan(file.size())
-                decoded = decode_header(file.pread(HEADER_BYTES, 0))
-                if isinstance(decoded, Header):
-                    scan.header = decoded
-                else:
-                    scan.fault, scan.fault_text = decoded
-                scans.append(scan)
-        finally:
-            file.close()
-    segments = []
-    findings: list[FindingReport] = []
-    for at, (first, scan) in enumerate(zip(firsts, scans, strict=True)):
-        following = firsts[at + 1] if at + 1 < len(firsts) else None
+    segments, findings = [], []
+    for first, following in zip(firsts, [*firsts[1:], None], strict=True):
         name = segment_name(first)
-        state = NOT_READ
-        if scan.header is None or scan.header.first_sequence != first:
-            state = DAMAGED
-            detail = (
-                scan.fault_text
-                if scan.header is None
-                else f"the header says first sequence {scan.header.first_sequence}, the name {first}"
-            )
-            findings.append(
-                FindingReport(severity="damage", error=None, segment=name, offset=0, sequence=first, detail=detail)
-            )
-        elif scan.segment is not None:
-            following = scan.segment.next_sequence
-            state = _end_state(fs, join(directory, name), scan)
-            if state != CLEAN:
-                detail = "invalid bytes follow the last valid entry; run `replog wal verify` for details"
-                offset = scan.segment.end_offset
-                findings.append(
-                    FindingReport(
-                        severity=TORN, error=None, segment=name, offset=offset, sequence=following, detail=detail
-                    )
-                )
+        finding = partial(FindingReport, error=None, segment=name)
+        with closing(fs.open(path := join(directory, name))) as file:
+            scan = scan_segment(file, path, first, options.entry_bytes_max) if following is None else _scan_header(file)
+            state = NOT_READ
+            if scan.header is None or scan.header.first_sequence != first:
+                state, detail = CORRUPT, scan.fault_text
+                if scan.header is not None:
+                    detail = f"the header says first sequence {scan.header.first_sequence}, the name {first}"
+                findings.append(finding(severity="damage", offset=0, sequence=first, detail=detail))
+            elif scan.segment is not None:
+                following, end = scan.segment.next_sequence, scan.segment.end_offset
+                state = CLEAN if is_zero(file, end, scan.size_bytes) else TORN
+                if state == TORN:
+                    detail = "invalid bytes follow the last valid entry; run `replog wal verify` for details"
+                    findings.append(finding(severity=TORN, offset=end, sequence=following, detail=detail))
         used = scan.segment.end_offset if scan.segment is not None else scan.size_bytes if state == NOT_READ else None
         segments.append(_segment_report(name, first, following, scan, used, state))
     return _log_report(directory, segments, findings, verified=False)
@@ -147,17 +123,13 @@ def verify(
     fs: FileSystem, directory: str, options: WalOptions, on_bytes: Callable[[int], None] | None = None
 ) -> LogReport:
     """Read the whole log, and report what opening it would find. Raises WalMissing, OSError."""
-    return report_of(fs, inspect.inspect(fs, directory, options, on_bytes))
-
-
-def report_of(fs: FileSystem, inspection: Inspection) -> LogReport:
-    """The results of an inspection, as text and as JSON."""
+    inspection = inspect.inspect(fs, directory, options, on_bytes)
     firsts = segment_firsts(fs, inspection.directory) if inspection.scans else []
     findings = [_finding_report(finding) for finding in inspection.findings if finding.row.action is not Action.OPEN]
     worst: dict[str, str] = {}
     for finding in findings:
-        state = DAMAGED if finding.severity == "damage" else TORN
-        if worst.get(finding.segment) != DAMAGED:
+        state = CORRUPT if finding.severity == "damage" else TORN
+        if worst.get(finding.segment) != CORRUPT:
             worst[finding.segment] = state
     segments = []
     for first, scan in zip(firsts, inspection.scans, strict=True):
@@ -168,13 +140,13 @@ def report_of(fs: FileSystem, inspection: Inspection) -> LogReport:
     return _log_report(inspection.directory, segments, findings, verified=True)
 
 
-def _end_state(fs: FileSystem, path: str, scan: SegmentScan) -> str:
-    assert scan.segment is not None
-    file = fs.open(path)
-    try:
-        return CLEAN if is_zero(file, scan.segment.end_offset, scan.size_bytes) else TORN
-    finally:
-        file.close()
+def _scan_header(file: File) -> SegmentScan:
+    scan, decoded = SegmentScan(file.size()), decode_header(file.pread(HEADER_BYTES, 0))
+    if isinstance(decoded, Header):
+        scan.header = decoded
+    else:
+        scan.fault, scan.fault_text = decoded
+    return scan
 
 
 def _segment_report(
@@ -217,7 +189,7 @@ def _log_report(
         if segment.first_sequence != reached:
             break
         reached = segment.next_sequence
-        if segment.state == DAMAGED:
+        if segment.state == CORRUPT:
             break
     known = [segment for segment in segments if segment.used_bytes is not None]
     return LogReport(

@@ -11,10 +11,10 @@ import hashlib
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from replog import wal
-from replog.cli.output import Json
 from replog.cli.wal.entries import Walk
 from replog.errors import CallerError
 from replog.filesystem import LOCK_NAME, FileSystem, join
@@ -47,10 +47,6 @@ class Rewritten:
     size_bytes_before: int
     size_bytes_after: int
 
-    def as_json(self) -> Json:
-        """The output of `--json`."""
-        return {name: getattr(self, name) for name in self.__slots__}
-
 
 def check_target(fs: FileSystem, target: str) -> None:
     """Raise RewriteRefused unless nothing, or an empty directory, is at the target."""
@@ -80,11 +76,7 @@ def rewrite(
     target is then as before.
     """
     source_real, target_real = os.path.realpath(source), os.path.realpath(target)
-    if (
-        source_real == target_real
-        or target_real.startswith(source_real + os.sep)
-        or source_real.startswith(target_real + os.sep)
-    ):
+    if Path(target_real).is_relative_to(source_real) or Path(source_real).is_relative_to(target_real):
         raise RewriteRefused(f"{target}: overlaps the source; a log is never rewritten in place")
     check_target(fs, target)
     lock = lock_log(fs, source)

@@ -3,7 +3,7 @@
 import pytest
 import typer
 
-from replog.cli.kv_common import lease_of
+from replog.cli.kv import lease_of
 
 
 @pytest.mark.parametrize(
