@@ -21,9 +21,9 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections import ChainMap, Counter, deque
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
-from copy import copy, deepcopy
+from copy import deepcopy
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Union
@@ -33,19 +33,24 @@ import msgspec
 from replog.cluster_version import VERSION_5
 from replog.deprecated.aliases import warn, warn_about
 from replog.errors import WrongClass
-from replog.objects.encoding import records, scalars, tags
+from replog.objects.encoding import tags
 from replog.objects.encoding.annotations import (
-    Variables,
-    check_keys,
-    has_floats,
-    has_sets,
     method_types,
     type_variables,
 )
+from replog.objects.encoding.canonical import (
+    encode_in_order,
+    encode_loosely,
+    encode_numbers,
+    round_trips,
+    round_trips_tagged,
+    subsumes,
+    with_sorted_sets,
+)
 from replog.objects.encoding.conversion import result_upgrader
 from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Mismatch
-from replog.objects.encoding.shapes import Command, shape_of
-from replog.objects.encoding.survey import PLAIN, field_names
+from replog.objects.encoding.records import Variables
+from replog.objects.encoding.shapes import Command
 from replog.objects.encoding.values import Codec, decode_extension, describe
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
 from replog.validation.arguments import WrongArgument
@@ -57,9 +62,6 @@ _CONVERTIBLE: Final = frozenset(
     ("int", "bytes", "bytearray", *(cls.__name__ for cls in (*ORDERED, *UNORDERED, *MAPPINGS)))
 )
 """The type tags of the values that a plain call converts without losing content."""
-_UNCHANGED: Final = PLAIN - {float}
-_WHOLE_MAX: Final = 2.0**53
-"""Floats represent all integers up to this exactly."""
 _UNENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError)
 """msgspec's errors are among these."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
@@ -90,19 +92,16 @@ class Method:
         parameters = list(self._signature.parameters.values())[1:]
         fields: list[tuple[str, Any]] = []
         command = Command(noted.since)
-        self.infos: dict[str, msgspec.inspect.Type] = {}
-        """The type of each parameter."""
-        self._codecs: list[Codec] = []
+        self.codecs: list[Codec] = []
+        """One for each parameter."""
         for parameter in parameters:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise WrongClass(f"{where}: `*{parameter.name}` cannot be encoded; name each parameter, or take a list")
             hint = hints.get(parameter.name, Any)
-            of_parameter = f"{where}: parameter `{parameter.name}`"
-            self._codecs.append(codec := Codec(of_parameter, hint))
-            known = self.infos[parameter.name] = codec.info
+            self.codecs.append(codec := Codec(f"{where}: parameter `{parameter.name}`", hint))
             if noted.kind == "command":
-                check_keys(of_parameter, known)
-            shape = shape_of(known)
+                codec.model.check_keys()
+            shape = codec.model.shape()
             if parameter.kind is parameter.KEYWORD_ONLY:
                 command.named[parameter.name] = shape
             else:
@@ -127,7 +126,7 @@ class Method:
         self.exact_arguments: type[msgspec.Struct] = msgspec.defstruct(
             function.__name__, [], bases=(self.arguments,), tag=self._exact_tag
         )
-        self.is_native = all(each.is_native for each in self._codecs)
+        self.is_native = all(each.is_native for each in self.codecs)
         """Whether msgspec supports the types of all parameters."""
         self._given = self.arguments
         if not keywords and any(parameter.default is not parameter.empty for parameter in parameters):
@@ -137,15 +136,16 @@ class Method:
         """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
         self._result = Codec(f"{where}: the result", result, "result" if noted.kind == "command" else "response")
-        known = self.result_info = self._result.info
-        self._upgrade_result = result_upgrader(shape_of(known, with_declarations=True))
+        model = self._result.model
+        self.result_shape = model.shape(with_declarations=True)
+        self._upgrade_result = result_upgrader(self.result_shape)
         self._encode_plain_result: Callable[[Any], bytes] = encode if self._result.is_native else self._result.encode
-        if noted.kind == "command" and self._result.is_native and (has_sets(known) or has_floats(known)):
+        if noted.kind == "command" and self._result.is_native and (model.has_sets or model.has_floats):
             # A command's result must encode identically on all nodes, which compare them.
-            self._encode_plain_result = encode_in_order if has_sets(known) else encode_numbers
+            self._encode_plain_result = encode_in_order if model.has_sets else encode_numbers
         self._converting_codecs = [
             codec.converting(partial(self._convert_argument, at), partial(self._warn_of_misfit, at))
-            for at, codec in enumerate(self._codecs)
+            for at, codec in enumerate(self.codecs)
         ]
         self._converting_result = self._result.converting(partial(self._convert_result, function))
         if self.is_native:
@@ -165,7 +165,7 @@ class Method:
     def _convert_result(self, function: Callable[..., Any], value: Any, refusal: Mismatch) -> bytes | None:
         """Encode a result as for a plain call, provided that the caller can decode it."""
         try:
-            data = self._encode_plain_result(rebuilt(value, _sorted_sets))
+            data = self._encode_plain_result(with_sorted_sets(value))
             self._result.decode(data)
         except _UNENCODABLE:
             return None
@@ -201,10 +201,10 @@ class Method:
 
     def _convert_argument(self, at: int, value: Any, refusal: Mismatch) -> bytes | None:
         """Encode what a plain call would deliver for `value`; None if it would refuse `value`."""
-        codec = self._codecs[at]
+        codec = self.codecs[at]
         try:
             delivered = codec.decode(given := encode(value))
-            if not brings_back(encode(delivered), given):
+            if not round_trips(encode(delivered), given):
                 return None
             data = codec.encode(delivered)
         except _UNENCODABLE:
@@ -220,13 +220,13 @@ class Method:
         """The inverse of decoding."""
         if type(call) is self.arguments and self.is_native:
             return encode(call)
-        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call), self._codecs)
+        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call), self.codecs)
 
     def decode_arguments(self, arguments: Sequence[bytes | msgspec.Raw], *, exact: bool) -> msgspec.Struct:
         """Decode each argument with its codec. Raises `msgspec.DecodeError`."""
-        if len(arguments) != len(self._codecs):
-            raise msgspec.ValidationError(f"Expected {len(self._codecs)} arguments, got {len(arguments)}")
-        values = [codec.decode(each) for codec, each in zip(self._codecs, arguments, strict=True)]
+        if len(arguments) != len(self.codecs):
+            raise msgspec.ValidationError(f"Expected {len(self.codecs)} arguments, got {len(arguments)}")
+        values = [codec.decode(each) for codec, each in zip(self.codecs, arguments, strict=True)]
         return (self.exact_arguments if exact else self.arguments)(*values)
 
     def encode_compatibly(self, *args: Any, **kwargs: Any) -> bytes:
@@ -241,13 +241,13 @@ class Method:
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
         if not self.is_native:  # no earlier release has such a method
-            return self._encode_values(self.tag, self._bind(args, kwargs), self._codecs)
+            return self._encode_values(self.tag, self._bind(args, kwargs), self.codecs)
         try:
             if self._has_names:
                 args, kwargs = self.arranged(args, kwargs), {}
             payload = encode(self._given(*args, **kwargs))
             read = self._decode(payload)
-            if not brings_back(encode(read), payload):
+            if not round_trips(encode(read), payload):
                 raise TypeError(self._lost(read, payload))  # noqa: TRY301 - wrapped below like the others
         except msgspec.ValidationError as error:
             raise TypeError(f"{self.name}: {self.explain(error)}") from None
@@ -262,14 +262,14 @@ class Method:
         """Raise `WrongArgument` for the parameter whose integer exceeds 64 bits."""
         for name, value in zip(self.parameters, values, strict=True):
             try:
-                _encode_loosely(value)
+                encode_loosely(value)
             except OverflowError:
                 raise WrongArgument(f"{self.name}: `{name}`", value, "numbers from -2**63 to 2**64 - 1") from None
 
     def _lost(self, read: msgspec.Struct, payload: bytes) -> str:
         """Describe the argument that would lose data when decoded."""
         both = zip(self.parameters, plain(read)[1:], msgspec.msgpack.decode(payload)[1:], strict=True)
-        name, now, before = next(each for each in both if not holds(each[1], each[2]))
+        name, now, before = next(each for each in both if not subsumes(each[1], each[2]))
         hint = inspect.formatannotation(self.arguments.__annotations__[name])
         return f"`{name}` is {before!r:.200}, and as {hint} the nodes would get {now!r:.200}; change its annotation"
 
@@ -282,13 +282,13 @@ class Method:
     def explain(self, error: msgspec.ValidationError) -> str:
         """The error with the parameter's name in place of its position."""
 
-        def place(found: re.Match[str]) -> str:
+        def with_name(found: re.Match[str]) -> str:
             number = int(found[1]) - 1
             hint = inspect.formatannotation(msgspec.structs.fields(self.arguments)[number].type)
             of_class = "`object" in found.string and not found[2]  # msgspec does not say which
             return f" - in `{self.parameters[number]}{found[2]}`" + of_class * f", which must be {hint}"
 
-        return _POSITION.sub(place, str(error))
+        return _POSITION.sub(with_name, str(error))
 
     def read_foreign(
         self, arguments: list[Any], names: Sequence[str] = (), *, exact: bool = True
@@ -312,30 +312,30 @@ class Method:
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
         (_, *read) = msgspec.msgpack.decode(encode(call))
-        return call if holds(read, values) else None
+        return call if subsumes(read, values) else None
 
     def _read_tagged(self, given: dict[str, Any], *, exact: bool) -> msgspec.Struct | None:
         """`read_foreign` for arguments by name, as `tags.parse` returns them."""
         try:
             encoded = [
                 tags.write(given[name]) if name in given else codec.encode(self._default(name))
-                for name, codec in zip(self.parameters, self._codecs, strict=True)
+                for name, codec in zip(self.parameters, self.codecs, strict=True)
             ]
             call = self.decode_arguments(encoded, exact=exact)
-            again = [codec.encode(each) for codec, each in zip(self._codecs, _as_tuple(call), strict=True)]
+            again = [codec.encode(each) for codec, each in zip(self.codecs, _as_tuple(call), strict=True)]
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
-        return call if all(map(brings_back_tagged, again, encoded)) else None
+        return call if all(map(round_trips_tagged, again, encoded)) else None
 
     def _default(self, name: str) -> Any:
         if name not in self.defaults:
             raise TypeError(f"`{name}` is missing")
         return self.defaults[name]
 
-    def decode_result(self, answer: bytes) -> Any:
+    def decode_result(self, data: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""
         try:
-            return self._result.decode(answer if self._upgrade_result is None else self._upgrade_result(answer))
+            return self._result.decode(data if self._upgrade_result is None else self._upgrade_result(data))
         except msgspec.DecodeError as error:
             raise TypeError(
                 f"{self.name} was applied, but its result does not match its annotation: {error}"
@@ -422,36 +422,6 @@ def _field(parameter: inspect.Parameter, hint: Any) -> Any:
     return parameter.name, hint, default
 
 
-def encode_in_order(value: Any) -> bytes:
-    """Encode `value` canonically, so that sets and floats give the same bytes in every process."""
-    return encode(rebuilt(value, _sorted))
-
-
-def comparable(value: Any) -> bytes:
-    """Like `encode_in_order`, for every supported type. The result cannot be decoded."""
-    return _encode_loosely(rebuilt(value, _sorted))
-
-
-def _stand_in(value: Any) -> Any:
-    """A value that msgspec can encode, for one that only a `Codec` can."""
-    cls = type(value)
-    if cls in scalars.REGISTERED:
-        return rebuilt(scalars.REGISTERED[cls].encode(value), _sorted)
-    if cls is deque or records.is_model(cls):
-        return rebuilt(list(value) if cls is deque else dict(records.values_of(value)), _sorted)
-    if cls in scalars.BY_CLASS or cls.__module__.startswith("pydantic"):
-        return str(value)
-    raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
-
-
-_encode_loosely: Final = msgspec.msgpack.Encoder(enc_hook=_stand_in).encode
-
-
-def encode_numbers(value: Any) -> bytes:
-    """Like `encode_in_order`, for a value without sets. Dicts keep their order."""
-    return encode(rebuilt(value, _whole))
-
-
 def is_of_result(error: BaseException) -> bool:
     """Whether `error` came from encoding the result rather than from the command's own code.
 
@@ -461,56 +431,6 @@ def is_of_result(error: BaseException) -> bool:
     encoders = (encode_in_order.__code__, encode_numbers.__code__, Codec.encode.__code__)
     is_encoder = below is None or below.tb_frame.f_code in encoders
     return is_encoder and isinstance(error, TypeError | ValueError | OverflowError)
-
-
-def rebuilt(value: Any, make: Callable[[type, Any], Any]) -> Any:
-    """Copy `value`, rebuilding each set, dict and float with `make(type, content)`.
-
-    Lists of other plain values are shared, not copied.
-    """
-    kind: Any = type(value)
-    if kind in _UNCHANGED:
-        return value
-    if kind is float:
-        return make(kind, value)
-    if isinstance(value, set | frozenset):
-        return make(kind, [rebuilt(item, make) for item in value])
-    if isinstance(value, dict):
-        return make(dict, [(rebuilt(key, make), rebuilt(part, make)) for key, part in value.items()])
-    if isinstance(value, list | tuple):
-        if _UNCHANGED.issuperset(map(type, value)):
-            return value
-        parts = [rebuilt(part, make) for part in value]
-        return parts if isinstance(value, list) else getattr(kind, "_make", tuple)(parts)
-    names = field_names(kind)
-    if not names:
-        return value
-    changed = copy(value)
-    put = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
-    for name in names:
-        put(changed, name, rebuilt(getattr(value, name), make))
-    return changed
-
-
-def _whole(kind: type, items: Any) -> Any:
-    """Turn whole floats into ints: a restarted node may hold 0.0 or -0.0 where others hold 0."""
-    return int(items) if kind is float and items.is_integer() and abs(items) <= _WHOLE_MAX else kind(items)
-
-
-def _sorted(kind: type, items: Any) -> Any:
-    """Canonicalize a set as a tuple, which encodes the same way, or a dict as a sorted dict.
-
-    Items are sorted by their encoding, because they may not be comparable.
-    """
-    if kind is float:
-        return _whole(kind, items)
-    if kind is dict:
-        return dict(sorted(items, key=lambda item: _encode_loosely(item[0])))
-    return tuple(sorted(items, key=_encode_loosely))
-
-
-def _sorted_sets(kind: type, items: Any) -> Any:
-    return kind(items) if kind in (float, dict) else _sorted(kind, items)
 
 
 def plain(value: Any) -> Any:
@@ -526,43 +446,3 @@ def _by_name(function: Callable[..., Any], keywords: list[str]) -> Callable[...,
         return function(instance, *values[:-count], **dict(zip(keywords, values[-count:], strict=True)))
 
     return run
-
-
-def brings_back(again: bytes, encoded: bytes) -> bool:
-    """Whether `again`, the result of decoding and re-encoding `encoded`, has lost nothing.
-
-    Set order is ignored: it differs between processes, and all nodes must agree on the answer.
-    """
-    if again == encoded:
-        return True
-    try:
-        return holds(msgspec.msgpack.decode(again), msgspec.msgpack.decode(encoded))
-    except msgspec.DecodeError:  # a dict has object keys, which only their class can decode
-        return Counter(again) == Counter(encoded)
-
-
-def brings_back_tagged(again: bytes, encoded: bytes) -> bool:
-    """Like `brings_back`, for the output of a `Codec`."""
-    return again == encoded or brings_back(tags.untagged(again), tags.untagged(encoded))
-
-
-def holds(read: Any, given: Any) -> bool:
-    """Whether `read` contains all of `given`. It may have additional parameters and fields."""
-    if isinstance(read, dict) and isinstance(given, dict):
-        if not given.keys() <= read.keys():  # there may be sets in the keys
-            read, given = ({_in_any_order(key): value for key, value in each.items()} for each in (read, given))
-        return all(key in read and holds(read[key], value) for key, value in given.items())
-    if isinstance(read, list) and isinstance(given, list):
-        in_order = len(read) >= len(given) and all(map(holds, read, given))
-        return in_order or _in_any_order(read) == _in_any_order(given)  # they may have been sets
-    return bool(read == given or given != given)
-
-
-def _in_any_order(value: Any) -> str:
-    """Equal for values that differ in the order of sets, or in 1 and 1.0."""
-    if isinstance(value, list | tuple):
-        return f"[{', '.join(sorted(map(_in_any_order, value)))}]"
-    if isinstance(value, dict):
-        parts = (f"{_in_any_order(key)}: {_in_any_order(part)}" for key, part in value.items())
-        return f"{{{', '.join(sorted(parts))}}}"
-    return repr(float(value) if type(value) is int and abs(value) <= 2**53 else value)

@@ -103,7 +103,7 @@ class Changes:
             while True:
                 for command in self._page:
                     try:
-                        change = _plain(command) if self._calls is None else self._calls.read(command)
+                        change = _undecoded(command) if self._calls is None else self._calls.read(command)
                     except _UnknownSignature as unknown:
                         assert self._calls is not None
                         self._page = iter([command, *self._page])  # the wait may be cancelled
@@ -119,10 +119,6 @@ class Changes:
                     self._page, self._upto = iter(page.commands), page.upto
         finally:
             self._is_waiting = False
-
-
-def _plain(command: Applied) -> Change:
-    return Change(command.index, command.time, command.payload, "", _NO_ARGUMENTS)
 
 
 _ANY: Final = Codec("an argument", Any)
@@ -180,9 +176,8 @@ class _Calls:
         parameters = None
         if reader is not None and self._query is not None:
             with suppress(QueryFailed):  # an earlier release records none
-                parameters = msgspec.msgpack.decode(await self._query(VERSIONS_QUERY), type=Versions).parameters.get(
-                    tag
-                )
+                versions = msgspec.msgpack.decode(await self._query(VERSIONS_QUERY), type=Versions)
+                parameters = versions.parameters.get(tag)
         self._foreign[tag] = (reader, names_in(parameters) if parameters is not None else None)
 
 
@@ -202,3 +197,7 @@ def _commands_of(instance: Replicated) -> list[Method]:
 def _change(command: Applied, method: Method, call: msgspec.Struct) -> Change:
     arguments = dict(zip(method.parameters, msgspec.structs.astuple(call), strict=True))
     return Change(command.index, command.time, command.payload, method.name, arguments)
+
+
+def _undecoded(command: Applied) -> Change:
+    return Change(command.index, command.time, command.payload, "", _NO_ARGUMENTS)

@@ -27,7 +27,7 @@ from replog.objects.encoding import tags
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import current_name, differences, members
 from replog.objects.encoding.shapes import Shape
-from replog.objects.encoding.values import Codec, parts
+from replog.objects.encoding.values import Codec
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation, Lineage
 from replog.objects.evolution.versions import Record, Versions
@@ -257,8 +257,7 @@ def _encode_leniently(codec: Codec, value: Any) -> msgspec.Raw:
         return msgspec.Raw(codec.encode(value))
     except ValueError:
         data = _ANY.encode(value)
-        has_labels = any(isinstance(each, msgspec.inspect.StructType) for each in parts(codec.info))
-        if has_labels or not {"datetime", "time"}.isdisjoint(tags.tag_names(tags.parse(data))):
+        if codec.model.has_structs or not {"datetime", "time"}.isdisjoint(tags.tag_names(tags.parse(data))):
             raise
         return msgspec.Raw(data)
 

@@ -14,7 +14,6 @@ from replog.errors import SnapshotDamaged, WrongClass
 from replog.objects.binding import Applying, Binding
 from replog.objects.calls import CallDecoder, Method, methods_of
 from replog.objects.encoding import tags
-from replog.objects.encoding.annotations import has_floats
 from replog.objects.encoding.survey import has_more_values
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.rollback.copying import Copier
@@ -142,9 +141,7 @@ class Hosted:
             )
 
     def _difference(self, state: Attributes) -> str:
-        """Describe how `state`, left by a rerun, differs from the object's; empty if it does
-        not.
-        """
+        """How `state`, left by a rerun, differs from the object's; empty if it does not."""
         changed = self.state.first_change(self.instance, state)
         if changed is None:
             return ""
@@ -276,7 +273,7 @@ class Hosted:
                 self.shadow.undo()
             else:
                 self.shadow.undo_before_version_4()
-        except Exception:  # the node would answer an error of the whole batch by applying it again
+        except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
 
@@ -285,7 +282,7 @@ class Hosted:
 
         A node that has restored such a snapshot holds 0.0 where the others may still hold 0.
         """
-        if any(map(has_floats, self.state.infos.values())):
+        if any(codec.model.has_floats for codec in self.state.codecs.values()):
             with suppress(TypeError, SnapshotDamaged):  # then no node has a snapshot of this state
                 attributes = self.state.encode(self.instance)
                 self.state.check_restored(self.state.survey(self.instance), attributes)
@@ -305,13 +302,7 @@ class Hosted:
 
     def replace(self, state: Attributes) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `SnapshotDamaged`."""
-        try:
-            attributes = self.state.decode(state)
-        except SnapshotDamaged as error:
-            raise SnapshotDamaged(
-                f"{error}. If a new version of the application has changed the type, restart the old one, and give the"
-                " changed attribute another name"
-            ) from error
+        attributes = self.state.decode(state)
         copy = self.state.decode(state) if self.shadow is not None else None
 
         def put() -> None:

@@ -62,9 +62,9 @@ _STEPS_BYTES_MAX: Final = 256 * 1024
 _PAUSE_MS: Final = 1_000
 _STEP_BYTES: Final = 64
 """The minimum size charged per step. Shadow copies catch up after `_STEPS_BYTES_MAX` of steps."""
-_EVERYWHERE: Final = (LOCKS_NAME, BARRIERS_NAME)  # objects that every cluster has
+_BUILT_IN: Final = (LOCKS_NAME, BARRIERS_NAME)
 Objects = Replicated | Sequence[Replicated | Declaration] | Mapping[str, Replicated | Declaration]
-_MISTAKES: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
+_BUGS: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
 """Exceptions that indicate a bug, and are logged with a traceback. Any other `Exception`, such as
 `ValueError("sold out")`, is a regular outcome.
 """
@@ -73,7 +73,7 @@ _as_tuple: Final = msgspec.structs.astuple
 
 def no_object(name: str, known: Collection[str]) -> UnknownCall:
     """The error for a call to an object that is not in `known`."""
-    there = ", ".join(sorted(set(known) - set(_EVERYWHERE))) or "none"
+    there = ", ".join(sorted(set(known) - set(_BUILT_IN))) or "none"
     return UnknownCall(
         f"no object is called {name!r:.100}; there are: {there}. If one of these is meant, make yours with"
         " replog.named('its name', ...)"
@@ -94,9 +94,9 @@ class ObjectMachine(VersionedStateMachine):
         """
         self.thread = 0
         """The ID of the thread that is applying commands; 0 for none."""
-        self.changed: Callable[[], None] = _nothing
+        self.changed: Callable[[], None] = lambda: None
         """Called after commands were applied, or time has passed."""
-        self.announced: Callable[[], None] = _nothing
+        self.announced: Callable[[], None] = lambda: None
         """Called after an announcement has been applied."""
         self.cluster_version = VERSION_2
         """Selects the rules of replog's own objects (`replog.cluster_version`)."""
@@ -104,7 +104,7 @@ class ObjectMachine(VersionedStateMachine):
         removed: list[str] = []
         everything = {**dict(_named(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
         self.code = Code([Lineage(name, instance, self) for name, instance in everything.items()], removed)
-        self.own_objects = [instance for name, instance in everything.items() if name not in _EVERYWHERE]
+        self.own_objects = [instance for name, instance in everything.items() if name not in _BUILT_IN]
         """The application's objects, without the built-in ones."""
         self.hosted: dict[str, Hosted] = {}
         """The objects that hold the state. Before a migration, one may be of a previous class."""
@@ -130,7 +130,7 @@ class ObjectMachine(VersionedStateMachine):
         if hosted == self.hosted:
             return
         self.hosted = hosted
-        self.own_hosted = [each for name, each in hosted.items() if name not in _EVERYWHERE]
+        self.own_hosted = [each for name, each in hosted.items() if name not in _BUILT_IN]
         self._methods = {
             call_type: (each, method)
             for each in hosted.values()
@@ -205,9 +205,9 @@ class ObjectMachine(VersionedStateMachine):
         hosted.undo(method)
         if is_of_result(error):
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
-        is_answer = isinstance(error, Exception) and not isinstance(error, _MISTAKES)
+        is_outcome = isinstance(error, Exception) and not isinstance(error, _BUGS)
         message = with_details(error, method.scope) if type(call) is method.exact_arguments else readable(error)
-        return (Declined if is_answer else CommandError)(type(error).__name__, message, error)
+        return (Declined if is_outcome else CommandError)(type(error).__name__, message, error)
 
     def _refusal(self, tag: str) -> CommandError:
         """The error for a command that is not admitted.
@@ -293,7 +293,7 @@ class ObjectMachine(VersionedStateMachine):
     @property
     def description(self) -> str:
         classes = {name: type(each.newest.hosted.instance) for name, each in self.code.lineages.items()}
-        return describe_objects({name: cls.__name__ for name, cls in classes.items() if name not in _EVERYWHERE})
+        return describe_objects({name: cls.__name__ for name, cls in classes.items() if name not in _BUILT_IN})
 
     def set_cluster_version(self, version: int) -> None:
         if self.cluster_version < VERSION_4 <= version and self.versions.admitted:
@@ -546,7 +546,3 @@ def _named(objects: Any, removed: list[str]) -> Iterator[tuple[str, Replicated]]
             )
         seen.add(name)
         yield name, instance
-
-
-def _nothing() -> None:
-    pass

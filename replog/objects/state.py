@@ -18,8 +18,9 @@ from typing import Any, Final
 import msgspec
 
 from replog.errors import SnapshotDamaged, WrongClass
-from replog.objects.calls import brings_back, brings_back_tagged, comparable, encode
-from replog.objects.encoding.annotations import attribute_types, check_constants, check_no_cache, type_variables
+from replog.objects.calls import encode
+from replog.objects.encoding.annotations import attribute_types, check_constants, type_variables
+from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.encoding.survey import Survey, difference, survey
 from replog.objects.encoding.tags import is_extension
@@ -51,11 +52,8 @@ class StateCodec:
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
         self.codecs = {name: Codec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
-        self.infos = {name: codec.info for name, codec in self.codecs.items()}
-        """The type of each attribute."""
-        for name, info in self.infos.items():
-            check_no_cache(f"{self._class}.{name}", info)
-        self.names = frozenset(hints)
+        for codec in self.codecs.values():
+            codec.model.check_no_cache()
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())
         """Preserves the attribute order, because a command may iterate over `vars(self)`."""
         self._factories = {
@@ -80,7 +78,7 @@ class StateCodec:
         """Encode each attribute. Raises `TypeError`, naming one that cannot be encoded."""
         encoded, may_tag = {}, self._may_tag()
         for name, value in sorted(vars(instance).items()):
-            if name not in self.names:
+            if name not in self.codecs:
                 raise TypeError(self._unknown(name))
             codec = self.codecs[name]
             try:
@@ -141,10 +139,10 @@ class StateCodec:
     def _encodes_to(self, name: str, value: Any, encoded: bytes) -> bool:
         codec = self.codecs[name]
         with suppress(TypeError, ValueError):
-            if codec.is_native and brings_back(encode(value), encoded):
+            if codec.is_native and round_trips(encode(value), encoded):
                 return True
         with suppress(TypeError, ValueError):
-            return brings_back_tagged(codec.encode(value), encoded)
+            return round_trips_tagged(codec.encode(value), encoded)
         return False
 
     def check_small(self, instance: Replicated) -> bool:
@@ -185,7 +183,7 @@ class StateCodec:
     def check_names(self, instance: Replicated) -> None:
         """Raise `TypeError` if a command has set a new attribute, or deleted one."""
         now = vars(instance).keys()
-        for name in now - self.names:
+        for name in now - self.codecs.keys():
             raise TypeError(self._unknown(name))
         for name in self._initial.keys() - now:
             raise TypeError(f"{self._class}.{name} was deleted by a command; set it to None instead")

@@ -32,8 +32,8 @@ from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 from replog.client import ReplogClient
 from replog.node.node import Node
 from replog.objects.binding import method_of
-from replog.objects.calls import comparable
 from replog.objects.encoding import tags
+from replog.objects.encoding.canonical import comparable
 from replog.objects.machine import ObjectMachine, Objects
 from replog.statemachine import StateMachine
 from replog.testing.machines.hooks import StateMachineFault

@@ -1,4 +1,4 @@
-"""Resolves the types of parameters, results and attributes, and checks that they can be encoded.
+"""Finds the annotations of parameters, results and attributes.
 
 Attributes are usually annotated in `__init__`, as in `self.flags: dict[str, bool] = {}`. Python
 discards such annotations, so they are parsed from the source. Without source, as in an interactive
@@ -13,16 +13,11 @@ import inspect
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from functools import cached_property
 from textwrap import dedent
 from typing import Any, ClassVar, Final, get_origin, get_type_hints
 
-from msgspec import inspect as types
-
 from replog.errors import WrongClass
-from replog.objects.encoding.records import Variables as Variables
-from replog.objects.encoding.records import class_variables, is_frozen, substitute
-from replog.objects.encoding.values import name_of, parts
+from replog.objects.encoding.records import Variables, class_variables, substitute
 from replog.objects.replicated import Replicated
 
 _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
@@ -170,45 +165,3 @@ def _type_of(cls: type, name: str, value: object) -> Any:
 
 def _example(value: object) -> str:
     return "dict[str, int]" if isinstance(value, dict) else f"{type(value).__name__}[str]"
-
-
-def check_no_cache(where: str, hint: types.Type) -> None:
-    """Raise `WrongClass` if a mutable record class has a `cached_property`.
-
-    Snapshots do not include the cached value, so it would differ between nodes.
-    """
-    for part in parts(hint):
-        cls: Any = (get_origin(part.cls) or part.cls) if isinstance(part, types.DataclassType) else None
-        if cls is None or is_frozen(cls):
-            continue
-        for name in dir(cls):
-            if isinstance(inspect.getattr_static(cls, name, None), cached_property):
-                raise WrongClass(
-                    f"{where}: {name_of(cls)}.{name} is a cached_property; make it a method, or {name_of(cls)} frozen"
-                )
-
-
-def check_keys(where: str, hint: types.Type) -> None:
-    """Raise `WrongClass` if a dict's keys are objects that msgpack encodes as maps.
-
-    Only their own class can decode such keys. Another application version lacks that class, and
-    would reject a call that the other nodes apply.
-    """
-    keys = (part.key_type for part in parts(hint) if isinstance(part, types.DictType))
-    for part in (part for key in keys for part in parts(key)):
-        is_list = isinstance(part, types.StructType) and part.array_like
-        if isinstance(part, types.StructType | types.DataclassType) and not is_list:
-            raise WrongClass(
-                f"{where}: {name_of(part.cls)} is the key of a dict, which another application version could not"
-                f" decode; make {name_of(part.cls)} a NamedTuple, or take a list of pairs"
-            )
-
-
-def has_sets(hint: types.Type) -> bool:
-    """Whether a value of this type may have a set in it, whose order differs between processes."""
-    return any(isinstance(part, types.SetType | types.FrozenSetType | types.AnyType) for part in parts(hint))
-
-
-def has_floats(hint: types.Type) -> bool:
-    """Whether a value of this type may contain a float, which may be an int on some nodes."""
-    return any(isinstance(part, types.FloatType) for part in parts(hint))

@@ -13,9 +13,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from enum import Enum, EnumType
 from hashlib import blake2b
-from typing import Any, Final, get_origin
-
-import msgspec
+from typing import Any, Final
 
 from replog.objects.encoding import records, scalars
 
@@ -44,9 +42,8 @@ def field_defaults(hint: Any, containers: Collection[str]) -> dict[str, Any]:
 
     Other factories are not called, because they are often clocks or counters.
     """
-    found = records.declared_defaults(hint)
+    found = {name: each.value for name, each in records.defaults_of(hint).items() if each.factory is None}
     for name, make in _factories(hint).items():
-        found.pop(name, None)
         with suppress(Exception):  # it may need arguments
             if name in containers and isinstance(make, type) and records.is_record(make):
                 found[name] = _Unmodified()
@@ -80,17 +77,7 @@ class _Unmodified:
 
 
 def _factories(hint: Any) -> dict[str, Callable[[], Any]]:
-    cls: Any = get_origin(hint) or hint
-    found: dict[str, Any]
-    if issubclass(cls, msgspec.Struct):
-        found = {each.name: each.default_factory for each in msgspec.structs.fields(hint)}
-    elif records.is_model(cls):
-        found = {name: each.default_factory for name, each in cls.model_fields.items()}
-    elif dataclasses.is_dataclass(cls):
-        found = {each.name: each.default_factory for each in dataclasses.fields(cls)}
-    else:
-        found = {each.name: getattr(each.default, "factory", None) for each in getattr(cls, "__attrs_attrs__", ())}
-    return {name: make for name, make in found.items() if callable(make)}
+    return {name: each.factory for name, each in records.defaults_of(hint).items() if each.factory is not None}
 
 
 def _text(default: Any) -> str:

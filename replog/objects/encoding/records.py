@@ -30,6 +30,19 @@ class Field(NamedTuple):
     encoded_name: str
 
 
+class Default(NamedTuple):
+    """The default of a field: a value, or else a factory."""
+
+    value: Any
+    factory: Callable[..., Any] | None = None
+    takes_self: bool = False
+
+    def make(self, record: object) -> Any:
+        if self.factory is None:
+            return self.value
+        return self.factory(record) if self.takes_self else self.factory()
+
+
 def cached_per_class(function: Callable[[Any], _R]) -> Callable[[Any], _R]:
     return lru_cache(maxsize=1_000)(function)
 
@@ -103,7 +116,7 @@ def fields_of(hint: Any) -> list[Field]:
     elif is_named_tuple(cls):
         required = {name: name not in cls._field_defaults for name in cls._fields}
     else:
-        required = {name: name not in _defaults(cls) for name in field_names(cls)}
+        required = {name: name not in defaults_of(cls) for name in field_names(cls)}
         hints = {**{each.name: each.type for each in getattr(cls, "__attrs_attrs__", ()) if each.type}, **hints}
     variables = class_variables(cls, hint if get_args(hint) else None)
     return [Field(name, substitute(hints.get(name, Any), variables), each, name) for name, each in required.items()]
@@ -127,32 +140,27 @@ def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
 
 
 @cached_per_class
-def _defaults(cls: Any) -> dict[str, Callable[[Any], Any]]:
-    """For each optional field of a dataclass or attrs class, its default given the instance."""
-    found: dict[str, Callable[[Any], Any]] = {}
-    for field in getattr(cls, "__attrs_attrs__", None) or dataclasses.fields(cls):
-        default = field.default
-        factory: Any = getattr(field, "default_factory", None) or getattr(default, "factory", dataclasses.MISSING)
-        if getattr(default, "takes_self", False):
-            found[field.name] = factory
-        elif factory is not dataclasses.MISSING:
-            found[field.name] = lambda _, make=factory: make()  # type: ignore[misc]  # binds the loop variable
-        elif default is not dataclasses.MISSING and repr(default) != "NOTHING":
-            found[field.name] = lambda _, value=default: value  # type: ignore[misc]  # as above
-    return found
-
-
-def declared_defaults(hint: Any) -> dict[str, Any]:
-    """The `default` of each field as its library stores it, which may be a marker for none."""
-    cls = get_origin(hint) or hint
+def defaults_of(hint: Any) -> dict[str, Default]:
+    """The defaults of the optional fields of a record or `NamedTuple` class."""
+    cls: Any = get_origin(hint) or hint
+    fields: dict[str, Any]
     if issubclass(cls, msgspec.Struct):
-        return {each.name: each.default for each in msgspec.structs.fields(hint)}
-    if is_model(cls):
-        return {name: each.default for name, each in cls.model_fields.items()}
-    if not is_record(cls):
-        return dict(getattr(cls, "_field_defaults", {}))
-    fields = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else cls.__attrs_attrs__
-    return {each.name: each.default for each in fields if repr(each.default) != "NOTHING"}
+        fields = {each.name: each for each in msgspec.structs.fields(hint) if not each.required}
+    elif is_model(cls):
+        fields = {name: each for name, each in cls.model_fields.items() if not each.is_required()}
+    elif is_record(cls):
+        fields = {each.name: each for each in getattr(cls, "__attrs_attrs__", None) or dataclasses.fields(cls)}
+    else:
+        return {name: Default(value) for name, value in getattr(cls, "_field_defaults", {}).items()}
+    found = {}
+    for name, field in fields.items():
+        # attrs wraps a factory in the default, and marks the lack of both with `NOTHING`.
+        factory = getattr(field, "default_factory", getattr(field.default, "factory", None))
+        if callable(factory):
+            found[name] = Default(None, factory, getattr(field.default, "takes_self", False))
+        elif field.default is not dataclasses.MISSING and repr(field.default) != "NOTHING":
+            found[name] = Default(field.default)
+    return found
 
 
 def values_of(record: Any) -> Mapping[str, Any]:
@@ -183,7 +191,7 @@ def build(cls: Any, values: dict[str, Any]) -> Any:
         return _build_model(cls, values)
     record = object.__new__(cls)
     for name in field_names(cls):
-        object.__setattr__(record, name, values[name] if name in values else _defaults(cls)[name](record))
+        object.__setattr__(record, name, values[name] if name in values else defaults_of(cls)[name].make(record))
     hook = post_init(cls)
     if hook is not None:
         hook(record)

@@ -13,15 +13,13 @@ from __future__ import annotations
 import datetime
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from functools import lru_cache
 from itertools import chain, islice
 from operator import attrgetter
 from sys import getrefcount
 from typing import Any, Final
 
-from replog.objects.encoding.converters import PLAIN as PLAIN
-from replog.objects.encoding.records import field_names as field_names
-from replog.objects.encoding.records import is_frozen, is_record
+from replog.objects.encoding.converters import PLAIN
+from replog.objects.encoding.records import cached_per_class, field_names, is_frozen, is_record
 from replog.objects.encoding.scalars import REGISTERED
 
 Survey = dict[str, set[object]]
@@ -33,7 +31,7 @@ _SEQUENCES: Final = (list, tuple, deque, *_UNORDERED)
 _ZONED: Final = (datetime.datetime, datetime.time)
 _DEPTH_MAX: Final = 250
 """Python can decode about three times this depth."""
-_TOGETHER: Final = 1_000
+_BATCH: Final = 1_000
 """Values inspected per batch, which fits into the CPU cache."""
 _PLAIN_ENOUGH: Final = 10_000
 """A path is no longer inspected after this many values, if all were plain.
@@ -57,32 +55,32 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
     """Path, depth, container type and the remaining values."""
     count = 0
     while todo:
-        place, depth, holder, rest = todo[-1]
-        values: list[Any] = list(islice(rest, _TOGETHER))
+        path, depth, holder, rest = todo[-1]
+        values: list[Any] = list(islice(rest, _BATCH))
         kinds: set[Any] = set(map(type, values))
-        types = found.setdefault(place, set())
+        types = found.setdefault(path, set())
         types |= kinds
-        seen[place] += len(values)
+        seen[path] += len(values)
         count += len(values)
         if values_max is not None and count > values_max:
             return None
-        is_enough = seen[place] >= _PLAIN_ENOUGH and types <= PLAIN and holder not in _UNORDERED
-        if len(values) < _TOGETHER or is_enough:
+        is_enough = seen[path] >= _PLAIN_ENOUGH and types <= PLAIN and holder not in _UNORDERED
+        if len(values) < _BATCH or is_enough:
             todo.pop()
         for kind in kinds - PLAIN:
             same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
             if _can_change(kind):
                 # An immutable container may itself be aliased, so its items' counts prove nothing.
-                _check_shared(place, same, UNSHARED + (same is not values) if _can_change(holder) else 0, shared)
-                if seen[place] <= _PLAIN_ENOUGH:
-                    _check_fields(place, kind, same)
+                _check_shared(path, same, UNSHARED + (same is not values) if _can_change(holder) else 0, shared)
+                if seen[path] <= _PLAIN_ENOUGH:
+                    _check_fields(path, kind, same)
             if issubclass(kind, _ZONED):
                 types.update(getattr(value.tzinfo, "key", value.tzinfo) for value in same)
             if depth == _DEPTH_MAX:
-                raise TypeError(f"{place[:80]}...: values are nested more than {_DEPTH_MAX} deep")
+                raise TypeError(f"{path[:80]}...: values are nested more than {_DEPTH_MAX} deep")
             for part, inside in _parts(kind, same):
-                if seen[place + part] < _PLAIN_ENOUGH or not found[place + part] <= PLAIN or kind in _UNORDERED:
-                    todo.append((place + part, depth + 1, kind, inside))
+                if seen[path + part] < _PLAIN_ENOUGH or not found[path + part] <= PLAIN or kind in _UNORDERED:
+                    todo.append((path + part, depth + 1, kind, inside))
     return found
 
 
@@ -98,12 +96,12 @@ def has_more_values(attributes: Mapping[str, object], values_max: int) -> bool:
 
 def difference(now: Survey, restored: Survey) -> str | None:
     """Describe the first path at which the restored state differs, or return None."""
-    for place in sorted(now):
-        here, there = now[place], restored.get(place, set())
+    for path in sorted(now):
+        here, there = now[path], restored.get(path, set())
         if float in there:  # `self.total: float = 0` is common, and the same number
             here, there = ({float if kind is int else kind for kind in kinds} for kinds in (here, there))
         if here != there:
-            return f"{place}: found {_names(here - there)}, but a snapshot would restore {_names(there - here)}"
+            return f"{path}: found {_names(here - there)}, but a snapshot would restore {_names(there - here)}"
     return None
 
 
@@ -116,7 +114,7 @@ UNSHARED: Final = reference_counts([[]])[0] + 1
 """The count for a value that is referenced once by the state and once by `values`."""
 
 
-def _check_shared(place: str, values: list[Any], once: int, shared: dict[int, str]) -> None:
+def _check_shared(path: str, values: list[Any], once: int, shared: dict[int, str]) -> None:
     """Raise `TypeError` if one of `values` was seen before.
 
     Only values with more than `once` references can be aliased, so only those are recorded.
@@ -129,22 +127,22 @@ def _check_shared(place: str, values: list[Any], once: int, shared: dict[int, st
             continue
         other = shared.get(id(value))
         if other is not None:
-            where = f"twice in {place}" if other == place else f"in {other} and in {place}"
+            where = f"twice in {path}" if other == path else f"in {other} and in {path}"
             raise TypeError(
                 f"the same {type(value).__name__} is stored {where}, but a snapshot would restore two separate objects."
                 " Store a copy or a key, or make the value immutable"
             )
-        shared[id(value)] = place
+        shared[id(value)] = path
 
 
-def _check_fields(place: str, kind: Any, values: list[Any]) -> None:
+def _check_fields(path: str, kind: Any, values: list[Any]) -> None:
     """Raise `TypeError` if one of `values` has an attribute that is no field."""
     fields_of = field_names(kind)
     if fields_of and hasattr(values[0], "__dict__"):
         others = set().union(*map(vars, values)).difference(fields_of, ("__orig_class__",))
         if others:
             raise TypeError(
-                f"{place}.{min(others)} is not a field of {kind.__name__}, so a snapshot would lose it; declare it"
+                f"{path}.{min(others)} is not a field of {kind.__name__}, so a snapshot would lose it; declare it"
             )
 
 
@@ -160,7 +158,7 @@ def _parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any
             yield f".{name}", map(attrgetter(name), values)
 
 
-@lru_cache(maxsize=1_000)
+@cached_per_class
 def _can_change(kind: Any) -> bool:
     if issubclass(kind, list | dict | set | bytearray | deque):
         return True

@@ -444,8 +444,7 @@ def _wrong_version(lineage: Lineage, version: int) -> str:
 
 def _initial_values(versions: Versions, name: str, generation: Generation, skipped: set[str]) -> Iterator[str]:
     """A node that replays the log must start each attribute as the other nodes did."""
-    record, own = versions.recorded[name], generation.schema
-    shapes = {attribute: shape for attribute, _, shape in own.state[2:]}
+    record, own, shapes = versions.recorded[name], generation.schema, generation.shapes
     for attribute, _, shape in record.state[2:]:
         now = current_name(own.state, attribute)
         if (

@@ -13,9 +13,8 @@ from typing import Any, Final
 
 from msgspec import Raw
 
-from replog.objects.calls import comparable
 from replog.objects.encoding import tags
-from replog.objects.encoding.annotations import has_sets
+from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.conversion import downgrader, upgrader
 from replog.objects.encoding.schema import bare
 from replog.objects.encoding.shapes import Shape
@@ -35,7 +34,7 @@ class InitialValue:
         self.record = b""
         """Empty if the value cannot be compared."""
         self._encoded = codec.encode(value)
-        is_recorded = len(self._encoded) <= _VALUE_BYTES_MAX and not has_sets(codec.info)
+        is_recorded = len(self._encoded) <= _VALUE_BYTES_MAX and not codec.model.has_sets
         with suppress(TypeError, ValueError):
             self.record = self._digest(value) + (self._encoded if is_recorded else b"")
 

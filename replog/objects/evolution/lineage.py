@@ -42,7 +42,7 @@ from replog.objects.encoding.conversion import (
     upgrader,
 )
 from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
-from replog.objects.encoding.shapes import Shape, default_limits, shape_of
+from replog.objects.encoding.shapes import Shape, default_limits
 from replog.objects.evolution import remedies
 from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.evolution.versions import Stored
@@ -62,10 +62,9 @@ class CallReader:
         declaration = declared(inspect.getattr_static(cls, split(method.tag)[1]))
         parameters: Shape = ["Map", declaration.limits(method.name, {name: name for name in method.parameters})]
         parameters[1] |= default_limits(method.defaults)
-        for at, (name, info) in enumerate(method.infos.items()):
-            parameters.append([name, at not in method.command.optional, shape_of(info, with_declarations=True)])
-        result = shape_of(method.result_info, with_declarations=True)
-        self.schema = MethodSchema(method.tag, parameters, result, list(declaration.former))
+        for name, codec in zip(method.parameters, method.codecs, strict=True):
+            parameters.append([name, name not in method.defaults, codec.model.shape(with_declarations=True)])
+        self.schema = MethodSchema(method.tag, parameters, method.result_shape, list(declaration.former))
 
     @cached_property
     def _upgrade(self) -> Convert:
@@ -102,9 +101,9 @@ class Generation:
         if self.base not in self.migrations and min(self.migrations, default=top) < self.base:
             raise WrongClass(f"{cls.__name__}: the migration to version {self.base} is missing")
         self.methods = {split(each.tag)[1]: each for each in hosted.methods.values()}
-        infos = dict(sorted(hosted.state.infos.items()))
-        state: Shape = ["Map", declaration.limits(cls.__name__, {name: name for name in infos})]
-        state += [[name, False, shape_of(info, with_declarations=True)] for name, info in infos.items()]
+        codecs = dict(sorted(hosted.state.codecs.items()))
+        state: Shape = ["Map", declaration.limits(cls.__name__, {name: name for name in codecs})]
+        state += [[name, False, codec.model.shape(with_declarations=True)] for name, codec in codecs.items()]
         self._readers = {name: CallReader(cls, method) for name, method in self.methods.items()}
         methods = {name: each.schema for name, each in self._readers.items()}
         _check_unique(cls.__name__, {name: each.former for name, each in methods.items()})
@@ -114,6 +113,7 @@ class Generation:
         removed = sorted(set(declaration.removed) - set(methods))
         self.schema = _as_decoded(ObjectSchema(top, state, initial, methods, list(former), removed))
         self.state = bare(self.schema.state)
+        self.shapes: dict[str, Shape] = {name: shape for name, _, shape in self.schema.state[2:]}
 
     def method(self, tag: str) -> Method | None:
         """The method of the same kind that takes over the calls with `tag`."""
@@ -131,7 +131,7 @@ class Generation:
         if stored == self.state:
             return attributes
         state, found, problems = self.schema.state, {}, []
-        shapes = {name: shape for name, _, shape in state[2:]}
+        shapes = self.shapes
         for name, raw in attributes.items():
             now, path = current_name(state, name), f"{self.hosted.name}.{name}"
             if now != name and (now in attributes or now in found):
@@ -209,8 +209,7 @@ class Lineage:
         try:
             put = generation.hosted.replace(attributes)
         except SnapshotDamaged as error:
-            cause = error.__cause__ if isinstance(error.__cause__, SnapshotDamaged) else error
-            raise IncompatibleSchema([remedies.unreadable(str(cause), generation.schema.version)]) from error
+            raise IncompatibleSchema([remedies.unreadable(str(error), generation.schema.version)]) from error
 
         def install() -> None:
             put()
@@ -278,8 +277,7 @@ class Lineage:
 
 def _carried_over(old: Generation, new: Generation, attributes: Attributes, keeps: Keeps) -> Attributes:
     """The attributes that `new` can take from `old` as they are, or under a declared name."""
-    shapes = {name: shape for name, _, shape in new.schema.state[2:]}
-    found = {}
+    shapes, found = new.shapes, {}
     for name, _, shape in old.state[2:]:
         now = current_name(new.schema.state, name)
         if name in attributes and now in shapes and accepts(shapes[now], shape):

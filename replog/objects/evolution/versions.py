@@ -115,10 +115,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
         admitted = {name: dict(tags) for name, tags in self.admitted.items()}
-        parts = (self.schemas, self.parameters, self.recorded, self.state_versions)
-        found = Versions(self.announced, self.members, admitted, *(each.copy() for each in parts))  # type: ignore[arg-type]  # in field order
-        found.cluster_version = self.cluster_version
-        return found
+        copies = {name: dict(getattr(self, name)) for name in ("schemas", "parameters", "recorded", "state_versions")}
+        return msgspec.structs.replace(self, admitted=admitted, **copies)
 
     def announce(self, news: Announcement) -> None:
         if self.schemas and not news.schemas:

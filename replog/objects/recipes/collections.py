@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
-from replog.objects.calls import comparable
+from replog.objects.encoding.canonical import comparable
 from replog.objects.replicated import Replicated, command, query
 
 _K = TypeVar("_K")

@@ -7,8 +7,8 @@ from hashlib import blake2b
 from typing import Final
 
 from replog.cluster_version import NEWEST_VERSION
-from replog.objects.calls import comparable
 from replog.objects.encoding import tags
+from replog.objects.encoding.canonical import comparable
 from replog.objects.evolution.compatibility import decode_call
 from replog.objects.evolution.versions import name_of
 from replog.objects.machine import ObjectMachine, Objects

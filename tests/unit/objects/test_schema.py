@@ -159,7 +159,7 @@ def test_each_change_of_a_type_is_classified(old, new, kinds):
 
 
 def state_shape(hint):
-    return shape_of(Codec("value", hint, "state").info, with_declarations=True)
+    return Codec("value", hint, "state").model.shape(with_declarations=True)
 
 
 def with_default(kind, hint, make):

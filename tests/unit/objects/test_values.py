@@ -45,8 +45,8 @@ def check(hint, value):
         data = codec.encode(value)
         assert exact(codec.decode(data)) == exact(value)
     if hint is not Access:  # its shape lists the single flags only
-        msgspec.msgpack.decode(tags.untagged(data), type=type_of(shape_of(codec.info)))
-    assert shape_of(codec.info) == shape_of(codec._root.info)
+        msgspec.msgpack.decode(tags.untagged(data), type=type_of(codec.model.shape()))
+    assert codec.model.shape() == shape_of(codec.model.root.info)
 
 
 @pytest.mark.parametrize("hint", LEAVES, ids=str)
@@ -192,7 +192,7 @@ def test_record_keys_survive_next_to_tagged_values():
 
 
 def test_a_generic_class_inside_itself_is_not_taken_for_recursion():
-    assert "Same" not in repr(shape_of(Codec("x", Box[Box[Path]]).info))
+    assert "Same" not in repr(Codec("x", Box[Box[Path]]).model.shape())
 
 
 class Cat(pydantic.BaseModel, frozen=True):
@@ -261,4 +261,4 @@ def test_the_order_of_fields_in_a_shape_is_frozen_because_command_tags_hash_it(o
     record = make_dataclass("record", [("b", int, 0), ("a", other)], kw_only=True)
 
     for hint in (keyed, record):
-        assert [field[0] for field in shape_of(Codec("x", hint).info)[2:]] == order
+        assert [field[0] for field in Codec("x", hint).model.shape()[2:]] == order
