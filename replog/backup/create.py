@@ -52,13 +52,11 @@ class Export(NamedTuple):
 class OpenExport(Protocol):
     def __call__(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]:
         """`fresh`: take a new snapshot, instead of using the latest one and the log after it."""
-        ...
 
 
 async def create_backup(
     open_export: OpenExport, destination: str | PurePath, progress: Progress | None, recipients: Sequence[str] = ()
 ) -> Backup:
-    """See `replog.Node.create_backup`."""
     location = parse_location("DEST", destination)
     keys = parse_recipients("recipients", recipients)
     store = open_store(location)

@@ -19,11 +19,9 @@ class Upload(Protocol):
 
     def commit(self) -> None:
         """Publish the file atomically and durably."""
-        ...
 
     def abort(self) -> None:
         """Discard the file, unless it was committed. Never raises."""
-        ...
 
 
 class Store(Protocol):
@@ -31,27 +29,21 @@ class Store(Protocol):
 
     def describe(self, name: str = "") -> str:
         """The path or URL of `name`, for messages."""
-        ...
 
     def locate(self, name: str) -> str:
         """As `describe`, with the options that are needed to open it."""
-        ...
 
     def children(self) -> tuple[dict[str, int], list[str]]:
         """The files (with their sizes) and the folders directly in the store."""
-        ...
 
     def is_folder(self) -> bool:
         """Whether the location exists as a folder."""
-        ...
 
     def files(self, folder: str, after: str = "", before: str = LAST_NAME) -> dict[str, int]:
         """The sizes of the files in `folder` between two names, by their base name."""
-        ...
 
     def size(self, name: str) -> int | None:
         """The size of a file; None if there is no such file."""
-        ...
 
     def read(self, name: str, offset: int, length: int) -> bytes: ...
 
@@ -60,11 +52,9 @@ class Store(Protocol):
 
         `size_hint` estimates the size of a very large file.
         """
-        ...
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete files. A missing one is not an error."""
-        ...
 
 
 def join(*names: str) -> str:

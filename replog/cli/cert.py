@@ -30,7 +30,7 @@ from replog.security.description import describe, remaining, shown
 from replog.security.discovery import DIRECTORY_DEFAULT, directories_with
 from replog.security.identity import Role
 from replog.security.revocation import revoke as revoke_certificates
-from replog.server.local_certificates import certify
+from replog.server.local_files import certify
 from replog.system.ownership import keeping_owner
 from replog.validation import parsing
 

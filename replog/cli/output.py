@@ -38,8 +38,6 @@ Json = Mapping[str, object]
 
 
 class Form(Enum):
-    """Output format."""
-
     TABLE = "table"
     JSON = "json"
     YAML = "yaml"

@@ -259,8 +259,7 @@ def etcdctl_variables(addresses: Sequence[str], tls: CertificateFiles | None) ->
     """Shell variable assignments that point etcdctl at the cluster."""
     variables = {"API": "3", "ENDPOINTS": ",".join(addresses)}
     if tls is not None:
-        scheme = "https://"
-        variables["ENDPOINTS"] = ",".join(scheme + address for address in addresses)
+        variables["ENDPOINTS"] = ",".join(f"https://{address}" for address in addresses)
         variables |= {"CACERT": tls.authority, "CERT": tls.certificate, "KEY": tls.key}
     return " ".join(f"ETCDCTL_{name}={quote(value)}" for name, value in variables.items())
 
@@ -302,22 +301,16 @@ async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
         await _pause(stop)
 
 
-def status_table(
-    statuses: Mapping[str, Mapping[str, Any] | None],
-    *,
-    rates: Mapping[str, float] | None = None,
-    title: str | None = None,
-) -> Table:
+def status_table(statuses: Mapping[str, Mapping[str, Any] | None], rates: Mapping[str, float]) -> Table:
     """Build a table with one row per node. A status of None means the node is unreachable.
 
     `rates` gives applied entries per second.
     """
-    table = Table(title=title, title_justify="left", box=None, pad_edge=False, padding=(0, 1, 0, 0))
+    table = Table(box=None, pad_edge=False, padding=(0, 1, 0, 0))
     for name in ("node", "role", "term", "leader", "commit", "applied", "log", "log size"):
         left = name in ("node", "role", "leader", "log")
         table.add_column(name, justify="left" if left else "right", no_wrap=name != "log", min_width=len(name))
-    if rates is not None:
-        table.add_column("applied/s", justify="right", no_wrap=True)
+    table.add_column("applied/s", justify="right", no_wrap=True)
     for name, found in statuses.items():
         if found is None:
             table.add_row(name, styled("no answer", "red"))
@@ -332,7 +325,7 @@ def status_table(
             f"{found['first_index']:,} .. {found['last_index']:,}",
             format_size(found["log_bytes"]),
         ]
-        table.add_row(*cells, *([f"{rates.get(name, 0.0):,.0f}"] if rates is not None else []))
+        table.add_row(*cells, f"{rates.get(name, 0.0):,.0f}")
     return table
 
 

@@ -8,8 +8,7 @@ from pathlib import Path
 
 from replog.server.config_file import render
 from replog.server.local import LocalCluster
-from replog.server.local_certificates import certify
-from replog.server.local_files import LocalNode, write_atomically
+from replog.server.local_files import LocalNode, certify, write_atomically
 
 
 def choose_transport_security(cluster: LocalCluster, *, insecure: bool) -> bool:

@@ -11,12 +11,7 @@ from typing import Any, Final, Literal, NoReturn, ParamSpec, TypeVar, get_args
 
 from replog.config import check_choice
 from replog.deprecated import attributes
-from replog.errors import (
-    CommandFailed,
-    QueryFailed,
-    UnknownCall,
-    UpgradePending,
-)
+from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
 from replog.objects.binding import method_of
 from replog.objects.calls import EXACT, Method
 from replog.objects.changes import Changes
@@ -267,11 +262,7 @@ class ObjectAccess(ABC):
         """An index at or after every acknowledged command, and before every future one."""
 
     def options(
-        self,
-        *,
-        timeout: float | None = None,
-        consistency: Consistency = "linearizable",
-        max_age: float | None = None,
+        self, *, timeout: float | None = None, consistency: Consistency = "linearizable", max_age: float | None = None
     ) -> Caller:
         """Return a `Caller` with custom options: `node.options(timeout=2).call(flags.put, ...)`.
 

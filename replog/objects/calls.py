@@ -34,10 +34,7 @@ from replog.cluster_version import VERSION_5
 from replog.deprecated.aliases import warn, warn_about
 from replog.errors import WrongClass
 from replog.objects.encoding import tags
-from replog.objects.encoding.annotations import (
-    method_types,
-    type_variables,
-)
+from replog.objects.encoding.annotations import method_types, type_variables
 from replog.objects.encoding.canonical import (
     encode_in_order,
     encode_loosely,

@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 
 from replog.backup import Catalog, archive, encryption
 from replog.backup.keys import IdentityArgument, load_identities
-from replog.backup.location import parse_location
+from replog.backup.location import Location, parse_location
 from replog.backup.manifest import format_time
 from replog.cluster_version import VERSION_2, VERSION_3
 from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotCorrupt
@@ -39,8 +39,6 @@ class Source:
     kind: str
     path: str
     snapshot: SnapshotMeta
-    backup = ""
-    """The name of the backup among those at the location."""
     cluster_id = ""
     state_machine = ""
     time: datetime | None = None
@@ -76,12 +74,8 @@ class Source:
 
 def is_snapshot_file(location: str) -> bool:
     """Whether it is a file from `replog snapshot export` or `etcdctl snapshot save`."""
-    parsed = parse_location("SOURCE", location)
-    if parsed.bucket or not os.path.isfile(parsed.path):
-        return False
-    with _opened(parsed.path) as file:
-        start = file.pread(64, 0)
-    return start.startswith(snapshot_format.MAGIC) or is_bolt(start)
+    start = _first_bytes(parse_location("SOURCE", location))
+    return start is not None and (start.startswith(snapshot_format.MAGIC) or is_bolt(start))
 
 
 def open_source(
@@ -96,10 +90,7 @@ def open_source(
 ) -> Source:
     """The source at `location`, recognized by its contents. Raises as `plan_restore`."""
     parsed = parse_location("SOURCE", location)
-    start = None
-    if not parsed.bucket and os.path.isfile(parsed.path):
-        with _opened(parsed.path) as file:
-            start = file.pread(64, 0)
+    start = _first_bytes(parsed)
     if start is None or start.startswith((archive.MAGIC, encryption.MAGIC)):
         catalog = Catalog(location, identities=identities, allow_unencrypted=allow_unencrypted)
         return _Backup(catalog, index, time, backup)
@@ -121,6 +112,14 @@ def open_source(
             "a point-in-time restore needs a backup with a log"
         )
     return source
+
+
+def _first_bytes(location: Location) -> bytes | None:
+    """None unless it is a local file."""
+    if location.bucket or not os.path.isfile(location.path):
+        return None
+    with _opened(location.path) as file:
+        return file.pread(64, 0)
 
 
 @contextmanager
@@ -152,7 +151,7 @@ class _Backup(Source):
                 "were not uploaded, or whose files were deleted, are missing"
             )
             self.notes += (f"! the backup has no entry after {format_time(end.last_time)}: {doubt}",)
-        self.path, self.backup, self.snapshot, self.time = backup.path, point.backup, point.snapshot, point.time
+        self.path, self.snapshot, self.time = backup.path, point.snapshot, point.time
         self.cluster_id, self.state_machine = point.source.cluster_id, point.source.state_machine
         self.later_entries = end.last_index - point.index
         if backup.is_continuous and index is None:

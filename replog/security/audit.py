@@ -36,8 +36,6 @@ _CHARACTERS_MAX: Final = 300
 
 
 class AuditLog:
-    """The audit log of one node."""
-
     def __init__(self, node_id: str = "", clock: Callable[[], float] = time.monotonic) -> None:
         self.refusals = 0
         """Since the start."""

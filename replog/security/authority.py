@@ -100,7 +100,9 @@ class Authority:
         """
         names = [_host_name(host) for host in dict.fromkeys((*_LOCAL_HOSTS, *hosts))]
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-        return self._certify_new(directory, node_id, [*names, _uri(node_uri(node_id))], purposes, days)
+        return self._certify_new(
+            directory, node_id, [*names, x509.UniformResourceIdentifier(node_uri(node_id))], purposes, days
+        )
 
     def certify_client(
         self, directory: str, user: str, role: Role, *, hosts: Iterable[str] = (), days: float = CERTIFICATE_DAYS
@@ -116,7 +118,9 @@ class Authority:
             if names and name.lower() == CERTIFIED_NAME:
                 raise ConfigError(field, name, "another name: this one is reserved for nodes")
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])]
-        return self._certify_new(directory, user, [*names, _uri(client_uri(user, role))], purposes, days)
+        return self._certify_new(
+            directory, user, [*names, x509.UniformResourceIdentifier(client_uri(user, role))], purposes, days
+        )
 
     def renew_if_due(self, directory: str) -> bool:
         """Renew a certificate if it expires soon or the CA has changed. Returns whether it did."""
@@ -153,7 +157,11 @@ class Authority:
 
     def _renewable(self, files: CertificateFiles) -> tuple[x509.Certificate, Key]:
         """A certificate that may be signed again, and its key. Raises `ConfigError`."""
-        certificate, key = _own(files)
+        certificate, key = read_certificates(files.certificate)[0], read_keys(files.key)[0]
+        if identity_in(certificate) is None:
+            raise ConfigError("certificate", files.certificate, "one for a node or a client of replog")
+        if not fits(key, certificate):
+            raise ConfigError("certificate", files.certificate, f"one that matches the key {files.key}")
         advice = "delete it and its key, and make a new one"
         # Former CAs are not accepted: they may have been rotated out after a compromise.
         if signer_of([certificate], self._certificates) is None:
@@ -293,18 +301,13 @@ def _new_authority(key: Key, days: float) -> x509.Certificate:
     usage = x509.KeyUsage(
         key_cert_sign=True,
         crl_sign=True,
-        **dict.fromkeys(
-            (
-                "digital_signature",
-                "content_commitment",
-                "key_encipherment",
-                "data_encipherment",
-                "key_agreement",
-                "encipher_only",
-                "decipher_only",
-            ),
-            False,
-        ),
+        digital_signature=False,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
     )
     builder = _builder(name, name, key, days, is_authority=True).add_extension(usage, critical=True)
     return builder.sign(key, _hash(key))
@@ -326,16 +329,6 @@ def _builder(
         .add_extension(x509.BasicConstraints(ca=is_authority, path_length=0 if is_authority else None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
-
-
-def _own(files: CertificateFiles) -> tuple[x509.Certificate, Key]:
-    """A certificate that can be renewed, and its key. Raises `ConfigError`."""
-    certificate, key = read_certificates(files.certificate)[0], read_keys(files.key)[0]
-    if identity_in(certificate) is None:
-        raise ConfigError("certificate", files.certificate, "one for a node or a client of replog")
-    if not fits(key, certificate):
-        raise ConfigError("certificate", files.certificate, f"one that matches the key {files.key}")
-    return certificate, key
 
 
 def _length(certificate: x509.Certificate) -> timedelta:
@@ -369,7 +362,3 @@ def _host_name(host: str) -> x509.GeneralName:
                 "host", host, "a name or an address without a port, as n1.example.org or 10.0.0.1"
             ) from None
         return x509.DNSName(host)
-
-
-def _uri(uri: str) -> x509.GeneralName:
-    return x509.UniformResourceIdentifier(uri)

@@ -11,8 +11,6 @@ from typing import Final
 
 from replog.security.identity import Identity
 
-_STRANGERS: Final = ""
-
 
 @dataclass(frozen=True, slots=True)
 class Caller:
@@ -30,7 +28,7 @@ class Caller:
         """
         if self.identity is not None:
             return f"{self.identity.kind} {self.identity.name}"
-        return address.rpartition(":")[0] if self.is_trusted else _STRANGERS
+        return address.rpartition(":")[0] if self.is_trusted else ""
 
 
 STRANGER: Final = Caller()

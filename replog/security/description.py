@@ -45,7 +45,7 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
     now = now or datetime.now(UTC)
     problems: list[str] = []
     try:
-        if not any(fits(key, certificate) for key in read_keys(files.key)[:1]):
+        if not fits(read_keys(files.key)[0], certificate):
             problems.append(f"{files.key} is the key of another certificate")
     except ConfigError as error:
         problems.append(str(error))
@@ -76,20 +76,14 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
 
 
 def valid_until(files: CertificateFiles) -> datetime:
-    """Expiry of the certificate or its CA, whichever is earlier.
-
-    Raises `ConfigError` if a file cannot be read.
-    """
+    """Expiry of the certificate or its CA, whichever is earlier. Raises `ConfigError`."""
     own, authorities = read_certificates(files.certificate), read_certificates(files.authority)
     signer = signer_of(own, authorities)
     return min(each.not_valid_after_utc for each in (*own, *([signer] if signer is not None else [])))
 
 
 def is_signed(files: CertificateFiles) -> bool:
-    """Whether the certificate chains to a trusted CA.
-
-    Raises `ConfigError` if a file cannot be read.
-    """
+    """Whether the certificate chains to a trusted CA. Raises `ConfigError`."""
     return signer_of(read_certificates(files.certificate), read_certificates(files.authority)) is not None
 
 
@@ -157,7 +151,4 @@ def _alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternative
 
 def _hosts(certificate: x509.Certificate) -> tuple[str, ...]:
     names = _alternative_names(certificate)
-    return (
-        *names.get_values_for_type(x509.DNSName),
-        *map(str, names.get_values_for_type(x509.IPAddress)),
-    )
+    return (*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress)))

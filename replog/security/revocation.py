@@ -30,8 +30,6 @@ _CERTIFICATE: Final = "tls.crt"
 
 @dataclass(frozen=True, slots=True)
 class Revocation:
-    """What `revoke` has done."""
-
     path: str
     """The revocation list to copy to the nodes."""
     warnings: tuple[str, ...]

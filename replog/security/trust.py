@@ -37,7 +37,6 @@ from replog.validation.parsing import decode
 DISTINCTIVE_DIGITS: Final = 16
 """A hexadecimal word of this length is no name or date. "ada" is hexadecimal, too."""
 KEY_DIGITS: Final = 64
-_MARK: Final = re.compile(r"[0-9A-Fa-f]{2,64}")
 _LABEL: Final = re.compile(
     r"""(?ix) ^ [\s"'*-]* (?: serial (?:[ _-]?n(?:umber|o))? | (?:sha-?(?:1|256)\ )? (?:finger|thumb)print | sha256 )
     ["']? (?: \s*[=:]\s* | \s+ | $ ) (?: \d+ \s+ \( (?=0x) )?"""
@@ -78,11 +77,7 @@ def read_shown(certificate: bytes) -> tuple[Identity | None, Credential]:
         shown = x509.load_der_x509_certificate(certificate)
         shown.issuer.public_bytes()  # it is parsed lazily, and must not fail later
         credential = Credential(
-            serial_of(shown),
-            key_mark(shown),
-            shown,
-            shown.not_valid_after_utc.timestamp(),
-            marks_of(shown),
+            serial_of(shown), key_mark(shown), shown, shown.not_valid_after_utc.timestamp(), marks_of(shown)
         )
         return identity_in(shown), credential
     except (x509.InvalidVersion, UnsupportedAlgorithm) as error:
@@ -164,11 +159,6 @@ class Trust:
         return next(
             (ca for (name, _), ca in self.authorities.items() if name == issuer and has_signed(ca, shown)), None
         )
-
-
-def is_mark(text: str) -> bool:
-    """Whether `text` may be a serial number or the SHA-256 of a key."""
-    return _MARK.fullmatch(text) is not None
 
 
 def marks_in(line: str) -> tuple[list[str], str]:

@@ -230,13 +230,13 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     node = _section("node", NodeConfig, document, path, environment)
     node.check_seeds(cluster)
     listed = cluster.initial_members.get(node.node_id)
-    is_bound = "bind_address" in document.get("node", {}) or PREFIX + "BIND_ADDRESS" in environment
-    if listed is not None and not is_bound:
+
+    def is_given(name: str) -> bool:
+        return name in document.get("node", {}) or PREFIX + name.upper() in environment
+
+    if listed is not None and not is_given("bind_address"):
         node = replace(node, bind_address=listed)  # the address that its peers dial
-    if (
-        "memory_limit_from_cgroup" not in document.get("node", {})
-        and PREFIX + "MEMORY_LIMIT_FROM_CGROUP" not in environment
-    ):
+    if not is_given("memory_limit_from_cgroup"):
         node = replace(node, memory_limit_from_cgroup=True)
     process = _section("process", ProcessConfig, document, path, environment)
     etcd = _section("etcd", EtcdOptions, document, path, environment)
@@ -375,12 +375,7 @@ def _field_kinds(section_type: type) -> dict[str, type]:
 
 
 def _check_required(
-    name: str,
-    section_type: type,
-    values: Mapping[str, Any],
-    path: str | None,
-    *,
-    is_plain_text: bool,
+    name: str, section_type: type, values: Mapping[str, Any], path: str | None, *, is_plain_text: bool
 ) -> None:
     """Raise `ConfigError` that names all missing required settings."""
     missing = [

@@ -13,9 +13,8 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self
 
 from replog.client.admin import AdminClient
@@ -23,9 +22,18 @@ from replog.client.client import ReplogClient
 from replog.config import CertificateFiles
 from replog.errors import OperatorError, ReplogError, UnknownNode
 from replog.filesystem import private
-from replog.security.discovery import CLUSTER_FILE, Tls
-from replog.server.local_certificates import certify, client_files, renew
-from replog.server.local_files import LocalNode, free_ports, plan_nodes, read_cluster, write_cluster, write_node
+from replog.security.discovery import CLUSTER_FILE
+from replog.server.local_files import (
+    LocalNode,
+    certify,
+    client_files,
+    free_ports,
+    plan_nodes,
+    read_cluster,
+    renew,
+    write_cluster,
+    write_node,
+)
 from replog.system import platform
 from replog.types import NodeId
 
@@ -34,7 +42,7 @@ SERVE: Final = (sys.executable, "-m", "replog_program", "serve")
 START_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 15.0
 _POLL_SECONDS = 0.02
-ANSWER_SECONDS_MAX = 1.0
+_STATUS_SECONDS = 1.0
 
 
 class NodeNotStarted(OperatorError):
@@ -60,7 +68,7 @@ class LocalCluster:
         self._processes: dict[NodeId, subprocess.Popen[bytes]] = {}
         self._unstarted: dict[NodeId, str] = {}
         """Why a process could not be spawned."""
-        self._poller = StatusPoller(lambda: self.certificate_files or "")
+        self._admins: dict[str, AdminClient] = {}
 
     # -- making and finding -----------------------------------------------------------------------
 
@@ -116,7 +124,7 @@ class LocalCluster:
                 stdin=subprocess.PIPE,
                 stdout=self.stdout,
                 stderr=log,
-                env=self._child_environment(),
+                env={name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")},
                 **platform.OWN_PROCESS_GROUP,  # Ctrl-C is for the launcher, which stops its nodes in order
             )
 
@@ -193,9 +201,7 @@ class LocalCluster:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def _reap(self, node_id: NodeId) -> int:
@@ -206,10 +212,6 @@ class LocalCluster:
                 with contextlib.suppress(BrokenPipeError):
                     pipe.close()
         return code
-
-    def _child_environment(self) -> dict[str, str]:
-        """This process's environment, without this shell's own REPLOG_ settings of a node."""
-        return {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
 
     # -- looking ----------------------------------------------------------------------------------
 
@@ -246,21 +248,17 @@ class LocalCluster:
         Raises `NodeNotStarted` as soon as one of them ends.
         """
         deadline = time.monotonic() + START_SECONDS_MAX
-        pending = list(node_ids or self.nodes)
-        while pending:
-            node_id = pending[0]
-            if self.is_serving(node_id):
-                pending.pop(0)
-                continue
-            if node_id in self._unstarted:
-                raise NodeNotStarted(f"{node_id} could not be started: {self._unstarted[node_id]}")
-            code, log_path = self.process(node_id).poll(), self.nodes[node_id].log_path
-            if code is not None:
-                last_line = self.last_log_line(node_id)
-                raise NodeNotStarted(f"{node_id} exited with code {code}: {last_line} ({log_path})")
-            if time.monotonic() > deadline:
-                raise NodeNotStarted(f"{node_id} is not serving after {START_SECONDS_MAX:.0f} s ({log_path})")
-            await asyncio.sleep(_POLL_SECONDS)
+        for node_id in node_ids or list(self.nodes):
+            while not self.is_serving(node_id):
+                if node_id in self._unstarted:
+                    raise NodeNotStarted(f"{node_id} could not be started: {self._unstarted[node_id]}")
+                code, log_path = self.process(node_id).poll(), self.nodes[node_id].log_path
+                if code is not None:
+                    last_line = self.last_log_line(node_id)
+                    raise NodeNotStarted(f"{node_id} exited with code {code}: {last_line} ({log_path})")
+                if time.monotonic() > deadline:
+                    raise NodeNotStarted(f"{node_id} is not serving after {START_SECONDS_MAX:.0f} s ({log_path})")
+                await asyncio.sleep(_POLL_SECONDS)
 
     async def wait_started(self) -> dict[NodeId, str]:
         """Wait until each node serves or has failed. Returns why, for those that have failed."""
@@ -299,12 +297,22 @@ class LocalCluster:
         Fields as in `replog.node.status.NodeStatus`.
         """
         chosen = list(among if among is not None else self.nodes)
-        answers = await self._poller.statuses(self.nodes[node_id].address for node_id in chosen)
-        return dict(zip(chosen, answers, strict=True))
+        statuses = await asyncio.gather(*(self._status(self.nodes[node_id].address) for node_id in chosen))
+        return dict(zip(chosen, statuses, strict=True))
+
+    async def _status(self, address: str) -> dict[str, Any] | None:
+        if address not in self._admins:
+            self._admins[address] = AdminClient(address, timeout=_STATUS_SECONDS, tls=self.certificate_files or "")
+        try:
+            return await self._admins[address].status()
+        except ReplogError:
+            return None
 
     async def disconnect(self) -> None:
         """Close the connections of `statuses`. Call it before the loop ends."""
-        await self._poller.close()
+        admins, self._admins = self._admins, {}
+        for admin in admins.values():
+            await admin.close()
 
     def last_log_line(self, node_id: NodeId) -> str:
         try:
@@ -315,40 +323,3 @@ class LocalCluster:
 
 
 __all__ = ["CLUSTER_FILE", "LocalCluster", "LocalNode", "NodeNotStarted", "free_ports"]
-
-
-class StatusPoller:
-    """The statuses of nodes by address (fields as in `replog.node.status.NodeStatus`).
-
-    Close it on the loop on which it was used.
-    """
-
-    def __init__(self, tls: Callable[[], Tls] = lambda: None) -> None:
-        """`tls`: as for `AdminClient`; asked for each new connection."""
-        self._tls = tls
-        self._clients: dict[str, AdminClient] = {}
-
-    async def status(self, address: str) -> dict[str, Any] | None:
-        """The status of the node at `address`; None when it does not answer within a second."""
-        client = self._clients.get(address)
-        if client is None:
-            client = self._clients[address] = AdminClient(address, timeout=ANSWER_SECONDS_MAX, tls=self._tls())
-        try:
-            return await client.status()
-        except ReplogError:
-            return None
-
-    async def statuses(self, addresses: Iterable[str]) -> list[dict[str, Any] | None]:
-        """Query all `addresses` concurrently, and return the statuses in order."""
-        return list(await asyncio.gather(*map(self.status, addresses)))
-
-    async def close(self) -> None:
-        clients, self._clients = self._clients, {}
-        for client in clients.values():
-            await client.close()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()

@@ -9,7 +9,8 @@
       n1/node.json      written by the node when it serves: process id and addresses
       n1/node.log       its standard error
       n1/data/          its data directory
-      n1/certificates/  its certificate and key; there are more in certificates/
+      n1/certificates/  its certificate and key
+      certificates/     the CA in authority/, and in client/ the admin certificate for commands
 """
 
 from __future__ import annotations
@@ -20,15 +21,17 @@ import os
 import random
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Final
 
-from replog.config import CertificateFiles, is_loopback
+from replog.config import AUTHORITY_FILE, CertificateFiles, is_loopback
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM, private
+from replog.security.authority import KEY_FILE, Authority
 from replog.security.discovery import CLUSTER_FILE
+from replog.security.identity import Role
 from replog.server.config_file import load, render
 from replog.server.state_machine import KEY_VALUE, SQL
 from replog.system import platform
@@ -44,8 +47,6 @@ moment when it was found free and the start of the node.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalNode:
-    """One node of a local cluster."""
-
     node_id: NodeId
     address: str
     directory: str
@@ -89,9 +90,7 @@ def plan_nodes(directory: str, count: int, port: int = 0) -> list[LocalNode]:
         raise ConfigError("directory", str(root), "a path in UTF-8, as the nodes' TOML files cannot hold another one")
     return [
         LocalNode(
-            node_id=f"n{number + 1}",
-            address=f"127.0.0.1:{ports[number]}",
-            directory=str(root / f"n{number + 1}"),
+            node_id=f"n{number + 1}", address=f"127.0.0.1:{ports[number]}", directory=str(root / f"n{number + 1}")
         )
         for number in range(count)
     ]
@@ -136,12 +135,7 @@ def write_node(
         process = {"insecure": True, **process}
     sections = {
         "cluster": {"cluster_id": cluster_id, **cluster},
-        "node": {
-            "node_id": local.node_id,
-            "data_dir": local.data_dir,
-            "bind_address": local.address,
-            **node,
-        },
+        "node": {"node_id": local.node_id, "data_dir": local.data_dir, "bind_address": local.address, **node},
         "process": {"ready_file": local.ready_path, "stop_with_stdin": True, **process},
     }
     write_atomically(local.config_path, render(sections))
@@ -261,3 +255,33 @@ def write_atomically(path: str, text: str) -> None:
         file.flush()
         os.fsync(file.fileno())
     platform.replace(path + ".tmp", path)
+
+
+def client_files(root: str) -> CertificateFiles | None:
+    """The client certificate of the cluster in `root`, or None if it uses plaintext."""
+    files = CertificateFiles.in_directory(f"{root}/certificates/client")
+    return files if Path(files.certificate).exists() else None
+
+
+def certify(root: str, nodes: Iterable[LocalNode]) -> None:
+    """Create the CA and the client and node certificates, if missing. Raises `ConfigError`."""
+    where = f"{root}/certificates/authority"
+    authority = (Authority.open if Path(where, AUTHORITY_FILE).exists() else Authority.create)(where)
+    if client_files(root) is None:
+        authority.certify_client(f"{root}/certificates/client", "local", Role.ADMIN)
+    for local in nodes:
+        if not local.has_certificates:
+            authority.certify_node(local.certificates, local.node_id)
+
+
+def renew(root: str, nodes: Iterable[LocalNode]) -> None:
+    """Renew certificates that expire soon, and replace those deleted by `replog cert revoke`.
+
+    Does nothing if the CA key is absent. Raises `ConfigError`.
+    """
+    where = f"{root}/certificates/authority"
+    if Path(where, KEY_FILE).exists():
+        authority, known = Authority.open(where), list(nodes)
+        certify(root, known)
+        for directory in (f"{root}/certificates/client", *(local.certificates for local in known)):
+            authority.renew_if_due(directory)

@@ -19,6 +19,7 @@ import importlib.util
 import json
 import logging
 import os
+import socket
 import stat
 import sys
 import time
@@ -50,7 +51,6 @@ from replog.server.local_files import write_atomically
 from replog.server.logs import log_to_stderr, print_always
 from replog.server.reload import Reloader
 from replog.server.state_machine import KEY_VALUE, make_machine
-from replog.server.systemd import notify
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
@@ -282,3 +282,17 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
     if node._endpoints is not None and node._endpoints.bound_http_address:
         content["http_address"] = node._endpoints.bound_http_address
     write_atomically(path, json.dumps(content) + "\n")
+
+
+def notify(state: str) -> None:
+    """Send `state`, such as ``READY=1``, to a systemd unit of `Type=notify`; see sd_notify(3)."""
+    path = os.environ.get("NOTIFY_SOCKET")
+    if not path:
+        return
+    try:
+        platform.require_posix("systemd notification")
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.setblocking(False)
+            manager.sendto(state.encode(), "\0" + path[1:] if path.startswith("@") else path)
+    except OSError as error:
+        logger.warning("could not send %s to NOTIFY_SOCKET=%s: %s", state, path, error)

@@ -30,13 +30,11 @@ class WrongArgument(TypeError, ValueError):
 
 
 def check_type(name: str, value: object, kind: type) -> None:
-    """Raise `WrongArgument` unless `value` is a `kind`."""
     if not isinstance(value, kind):
         raise WrongArgument(name, value, kind.__name__)
 
 
 def check_bytes(name: str, value: object) -> None:
-    """Raise `WrongArgument` unless `value` is `bytes`."""
     if not isinstance(value, bytes):
         copy = f"; bytes({name}) makes a copy" if isinstance(value, (bytearray, memoryview)) else ""
         raise WrongArgument(name, value, f"bytes{copy}")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from replog.server.systemd import notify
+from replog.server.process import notify
 from tests import ROOT
 
 UNIT = ROOT / "cluster/systemd/replog.service"

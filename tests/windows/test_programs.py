@@ -20,7 +20,7 @@ from replog.kv.commands import encode_put
 from replog.security.pem import normalized_file
 from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
-from replog.server.systemd import notify
+from replog.server.process import notify
 from replog.testing.machines.determinism import compare_processes
 from tests import ROOT
 from tests.test_examples import SAYS

@@ -35,7 +35,7 @@ _FULL_MIB: Final = 1024
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line of the table: what is measured, its targets, and the figure of a Go library.
+    """One line of the table: what is measured, its target, and the figure of a Go library.
 
     The Go library was measured on another machine.
     """
@@ -96,18 +96,16 @@ class Figure:
     def met(self) -> bool | None:
         """Whether the target is met; None where there is none."""
         row = self.row
-        checks = [
-            self.ratio is not None and self.ratio <= row.ratio_max if row.ratio_max is not None else None,
-            self.ratio is not None and self.ratio >= row.ratio_min if row.ratio_min is not None else None,
-            self.value >= row.value_min if row.value_min is not None else None,
-            self.value <= row.value_max if row.value_max is not None else None,
-        ]
-        found = [check for check in checks if check is not None]
-        return all(found) if found else None
+        if row.ratio_max is not None:
+            return self.ratio is not None and self.ratio <= row.ratio_max
+        if row.ratio_min is not None:
+            return self.ratio is not None and self.ratio >= row.ratio_min
+        if row.value_min is not None:
+            return self.value >= row.value_min
+        return self.value <= row.value_max if row.value_max is not None else None
 
     @property
     def target(self) -> str:
-        """The target, formatted for the table."""
         row = self.row
         if row.ratio_max is not None:
             return f"<= {row.ratio_max:g} x"
@@ -118,7 +116,6 @@ class Figure:
         return f"<= {row.value_max:,.0f}" if row.value_max is not None else ""
 
     def as_json(self) -> Json:
-        """The row as a JSON object."""
         return {
             "work": self.row.name,
             "value": round(self.value, 4),

@@ -66,10 +66,7 @@ class Walk:
     def _segment(
         self, file: File, name: str, sequence: int, *, is_last: bool, first: int, last: int | None
     ) -> Generator[Batch, None, bool]:
-        """The entries of one segment.
-
-        Returns whether it reached `last` or a clean end.
-        """
+        """The entries of one segment. Returns whether it reached `last` or a clean end."""
         header = decode_header(file.pread(HEADER_BYTES, 0))
         if not isinstance(header, Header) or header.first_sequence != sequence:
             return False

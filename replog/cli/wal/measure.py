@@ -61,8 +61,6 @@ Values = dict[str, float]
 
 @dataclass(slots=True)
 class Bench:
-    """The directory and parameters of a benchmark."""
-
     root: str
     open_bytes: int
     """Size of the log that is opened and verified."""
@@ -208,7 +206,6 @@ def measure_in_flight(bench: Bench) -> Values:
 
 
 def loop_name() -> str:
-    """The name of the event loop in use."""
     return "asyncio" if find_spec("uvloop") is None else f"uvloop {version('uvloop')}"
 
 

@@ -107,7 +107,6 @@ def _preview(data: bytes) -> str:
 
 
 def print_plan(plan: RepairPlan) -> None:
-    """`repair`: the planned or completed actions."""
     out = console()
     if not plan.steps:
         out.print(styled(f"{plan.directory}: nothing to repair", style="green"), soft_wrap=True)
@@ -132,7 +131,6 @@ def print_plan(plan: RepairPlan) -> None:
 
 
 def print_rewritten(result: Rewritten) -> None:
-    """`rewrite`: what was written."""
     out = console()
     out.print(styled(result.target, style="bold"), soft_wrap=True)
     span = "none" if not result.entries else f"{result.first_sequence} to {result.next_sequence - 1}"

@@ -33,8 +33,6 @@ _SEVERITIES: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentReport:
-    """One segment file."""
-
     segment: str
     first_sequence: int
     next_sequence: int | None
@@ -50,8 +48,6 @@ class SegmentReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FindingReport:
-    """One anomaly."""
-
     severity: str
     """``damage`` (open refuses), ``torn`` (open cuts it), ``unfinished`` (open clears it away),
     ``note`` (not part of the log).
@@ -66,8 +62,6 @@ class FindingReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogReport:
-    """A whole log."""
-
     directory: str
     first_sequence: int
     next_sequence: int | None
@@ -86,7 +80,6 @@ class LogReport:
         return all(finding.severity == "note" for finding in self.findings)
 
     def as_json(self) -> Json:
-        """The output of `--json`."""
         return {"ok": self.is_intact, **asdict(self)}
 
 

@@ -35,8 +35,6 @@ class RewriteRefused(CallerError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rewritten:
-    """The result of a rewrite."""
-
     source: str
     target: str
     entries: int

@@ -49,8 +49,6 @@ def _read(advertised: bytes) -> tuple[Commands, Schema | None]:
 
 
 class Announcements:
-    """Prepares the announcements of a leader."""
-
     def __init__(self, code: Code) -> None:
         self._code = code
         self._rehearsed: set[str] = set()

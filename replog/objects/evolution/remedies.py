@@ -20,7 +20,6 @@ def missing(path: str) -> str:
 
 
 def missing_object(name: str) -> str:
-    """For an object that the node does not host."""
     return (
         f"the object {name} is stored, but the code does not have it. Declare @replog.renamed_from({name!r}) on its"
         f" class, or replog.named(..., renamed_from={name!r}); to discard it, add replog.removed({name!r}) to the"
@@ -79,7 +78,6 @@ def reassigned(difference: Difference) -> str:
 
 
 def of_state(difference: Difference, version: int) -> str:
-    """For a difference in an object's attributes."""
     if difference.kind == "missing":
         return missing(difference.path)
     if difference.kind == "required":
@@ -88,7 +86,6 @@ def of_state(difference: Difference, version: int) -> str:
 
 
 def of_parameters(difference: Difference) -> str:
-    """For a difference in a method's parameters."""
     if difference.kind == "missing":
         return missing(difference.path)
     if difference.kind == "required":

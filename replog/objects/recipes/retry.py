@@ -20,7 +20,6 @@ _background_tasks: Final = set[asyncio.Task[Any]]()
 
 
 def in_background(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
-    """Run `work` as a background task."""
     task = asyncio.get_running_loop().create_task(work)
     _background_tasks.add(task)
     task.add_done_callback(_background_tasks.discard)

@@ -175,7 +175,7 @@ def test_what_another_server_says_is_shown_as_text(replog, monkeypatch, capsys):
     assert members["n2"].address in replog("member", "list", "-e", "a:1").out, "no cell is cut"
 
     etcd._print_step(HOSTILE, 1, 1)
-    output.console().print(up.status_table({"n1": {**answers(LEADER)["10.0.0.1:7000"], "role": HOSTILE}}))
+    output.console().print(up.status_table({"n1": {**answers(LEADER)["10.0.0.1:7000"], "role": HOSTILE}}, {}))
     assert all(harmless(text).count("[red]b[/c] :smile:") == 1 for text in capsys.readouterr())
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 import logging
+import re
 import ssl
 import textwrap
 from contextlib import suppress
@@ -23,7 +24,7 @@ from replog.security.description import describe
 from replog.security.identity import Role, serial_of
 from replog.security.pem import read_certificates, write_certificates, write_keys
 from replog.security.revocation import revoke
-from replog.security.trust import Trust, add_revoked, is_mark, read_revoked, read_shown
+from replog.security.trust import Trust, add_revoked, read_revoked, read_shown
 from tests.certificates import Authority
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
@@ -84,7 +85,7 @@ def test_adding_to_a_list_keeps_its_comments_and_writes_what_earlier_releases_re
     add_revoked(str(path), {"CD": "CD  bob\nEF"})
 
     assert path.read_text() == "# stolen keys\n0A1B  anna # Monday\nCD  bob\\nEF\n"
-    assert all(is_mark(line.split()[0]) for line in path.read_text().splitlines()[1:])
+    assert all(re.fullmatch("[0-9A-Fa-f]{2,64}", line.split()[0]) for line in path.read_text().splitlines()[1:])
 
 
 @pytest.mark.parametrize("line", ["anna {}", "ada {}", "2026-01-01 {}", "1 {}", '{{"serial": "{}"}}', "12 anna {}"])
