@@ -50,7 +50,7 @@ _LONG = tuple(Path(__file__).parent / "simulation" / name for name in ("audit", 
 @pytest.fixture(autouse=True)
 def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
     """How many lines of a kind are written is counted for a process, which runs many tests."""
-    monkeypatch.setattr(loggers, "quota", loggers.Quota())
+    monkeypatch.setattr(loggers, "quota", loggers.LineQuota())
 
 
 @pytest.fixture

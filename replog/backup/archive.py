@@ -28,7 +28,7 @@ from typing import Final
 import msgspec
 
 from replog.backup import encryption
-from replog.backup.interface import Store, Upload
+from replog.backup.interface import BackupStore, Upload
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.cluster_version import check_supported
@@ -55,7 +55,7 @@ _READ_BYTES_FIRST: Final = 96 * KIB
 _READ_BYTES: Final = 4 * MIB
 
 
-class _Kind(IntEnum):
+class _RecordKind(IntEnum):
     MANIFEST = 1
     SNAPSHOT = 2
     LOG = 3
@@ -78,12 +78,12 @@ class ArchiveWriter:
 
     def begin(self) -> None:
         self._write(_checked(_START.pack(MAGIC, VERSION)))
-        self._record(_Kind.MANIFEST, msgspec.json.encode(self._manifest))
+        self._record(_RecordKind.MANIFEST, msgspec.json.encode(self._manifest))
 
     def add(self, block: bytes) -> None:
         """Add a block of the snapshot or, once that is complete, of whole frames."""
-        kind = _Kind.SNAPSHOT if self._snapshot_left else _Kind.LOG
-        if kind is _Kind.SNAPSHOT:
+        kind = _RecordKind.SNAPSHOT if self._snapshot_left else _RecordKind.LOG
+        if kind is _RecordKind.SNAPSHOT:
             self._snapshot_left -= len(block)
             self._snapshot_checksum = zlib.crc32(block, self._snapshot_checksum)
         self._record(kind, compress(block, 1))
@@ -95,10 +95,10 @@ class ArchiveWriter:
                 f"the snapshot at index {self._manifest.base_index} on {self._manifest.source.node_id} is corrupt; "
                 "use another node, or replace the snapshot with `replog snapshot take`"
             )
-        self._record(_Kind.END, self._hash.digest())
+        self._record(_RecordKind.END, self._hash.digest())
         self._upload.commit()
 
-    def _record(self, kind: _Kind, data: bytes) -> None:
+    def _record(self, kind: _RecordKind, data: bytes) -> None:
         self._write(_checked(_HEAD.pack(kind, len(data)) + data))
 
     def _write(self, data: bytes) -> None:
@@ -106,7 +106,7 @@ class ArchiveWriter:
         self._upload.write(data)
 
 
-def stored_bytes(store: Store, name: str, size_bytes: int) -> Iterator[bytes]:
+def stored_bytes(store: BackupStore, name: str, size_bytes: int) -> Iterator[bytes]:
     """A file in pieces, of which the first is small."""
     offset = 0
     while wanted := min(size_bytes - offset, _READ_BYTES if offset else _READ_BYTES_FIRST):
@@ -122,7 +122,7 @@ class ArchiveReader:
     Raises `BackupCorrupt`, `BackupKeyMismatch`, `FormatUnknown` or `BackupStoreFailed`.
     """
 
-    def __init__(self, store: Store, name: str, size_bytes: int, identities: Identities = NO_IDENTITIES) -> None:
+    def __init__(self, store: BackupStore, name: str, size_bytes: int, identities: Identities = NO_IDENTITIES) -> None:
         self.path = store.describe(name)
         stored = stored_bytes(store, name, size_bytes)
         start = next(stored, b"")
@@ -144,7 +144,7 @@ class ArchiveReader:
         checksum = 0
         while self._snapshot_left:
             kind, data = self._read_record()
-            if kind != _Kind.SNAPSHOT:
+            if kind != _RecordKind.SNAPSHOT:
                 raise self._corrupt(f"{self._snapshot_left} bytes of the snapshot are missing")
             block = self._decompress(data)
             checksum = zlib.crc32(block, checksum)
@@ -162,8 +162,8 @@ class ArchiveReader:
             codec = EntryFrameCodec(manifest.source.length_encoding, manifest.source.checksum_type)
         except KeyError as error:
             raise self._corrupt(f"unknown log encoding {error}") from None
-        for kind, data in iter(self._read_record, (_Kind.END, b"")):
-            if kind != _Kind.LOG:
+        for kind, data in iter(self._read_record, (_RecordKind.END, b"")):
+            if kind != _RecordKind.LOG:
                 raise self._corrupt(f"unexpected record of kind {kind}")
             try:
                 frames = codec.decode(self._decompress(data), index + 1)
@@ -187,7 +187,7 @@ class ArchiveReader:
     def _read_manifest(self) -> Manifest:
         kind, data = self._read_record()
         try:
-            manifest = msgspec.json.decode(data if kind == _Kind.MANIFEST else b"", type=Manifest)
+            manifest = msgspec.json.decode(data if kind == _RecordKind.MANIFEST else b"", type=Manifest)
         except msgspec.DecodeError as error:
             raise self._corrupt(f"invalid manifest: {error}") from None
         check_supported(manifest.source.cluster_version, self.path)
@@ -203,7 +203,7 @@ class ArchiveReader:
         data = self._take(length)
         if self._take(_CHECK.size) != _CHECK.pack(zlib.crc32(data, zlib.crc32(head))):
             raise self._corrupt(f"checksum mismatch in the record at byte {position}")
-        if kind != _Kind.END:
+        if kind != _RecordKind.END:
             return kind, data
         if data != digest:
             raise self._corrupt("the file does not match its SHA-256")

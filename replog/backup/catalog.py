@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from replog.backup import encryption
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
-from replog.backup.interface import Store
+from replog.backup.interface import BackupStore
 from replog.backup.keys import IdentityArgument, load_identities
-from replog.backup.layout import LOG, SNAPSHOTS, Part, chain, list_log, list_snapshots
+from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots
 from replog.backup.location import parse_location
 from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
@@ -56,19 +56,26 @@ class Backup:
     ranges: tuple[RestoreRange, ...]
     """What can be restored, oldest first. There is a gap between any two."""
     size_bytes: int
-    _snapshots: Sequence[Part] = field(repr=False)
-    _log: Sequence[Part] = field(repr=False)
+    _snapshots: Sequence[BackupPart] = field(repr=False)
+    _log: Sequence[BackupPart] = field(repr=False)
 
     @classmethod
-    def of_file(cls, store: Store, name: str, size_bytes: int, manifest: Manifest) -> Backup:
+    def of_file(cls, store: BackupStore, name: str, size_bytes: int, manifest: Manifest) -> Backup:
         base, last = manifest.base_index, manifest.last_index
-        snapshots = [Part(base, base, manifest.snapshot_unix_ms, name, size_bytes)]
-        log = [Part(base, last, manifest.last_unix_ms, name, size_bytes)] if last > base else []
+        snapshots = [BackupPart(base, base, manifest.snapshot_unix_ms, name, size_bytes)]
+        log = [BackupPart(base, last, manifest.last_unix_ms, name, size_bytes)] if last > base else []
         return cls._of(store, name, manifest.source, snapshots, log, is_continuous=False)
 
     @classmethod
     def _of(
-        cls, store: Store, name: str, source: Source, snapshots: list[Part], log: list[Part], *, is_continuous: bool
+        cls,
+        store: BackupStore,
+        name: str,
+        source: Source,
+        snapshots: list[BackupPart],
+        log: list[BackupPart],
+        *,
+        is_continuous: bool,
     ) -> Backup:
         ranges: list[RestoreRange] = []
         for snapshot in snapshots:

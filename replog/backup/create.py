@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Protocol
 from replog.backup.archive import SUFFIX, ArchiveWriter
 from replog.backup.catalog import Backup
 from replog.backup.encryption import EncryptedUpload
-from replog.backup.interface import Store, Upload
+from replog.backup.interface import BackupStore, Upload
 from replog.backup.keys import NO_RECIPIENTS, Recipients, parse_recipients
 from replog.backup.layout import new_name
 from replog.backup.location import parse_location
@@ -42,7 +42,7 @@ class ExportBlock(NamedTuple):
     """What it cost the node to read the block."""
 
 
-class Export(NamedTuple):
+class BackupExport(NamedTuple):
     """The contents of one backup file."""
 
     manifest: Manifest
@@ -50,7 +50,7 @@ class Export(NamedTuple):
 
 
 class OpenExport(Protocol):
-    def __call__(self, *, fresh: bool) -> AbstractAsyncContextManager[Export]:
+    def __call__(self, *, fresh: bool) -> AbstractAsyncContextManager[BackupExport]:
         """`fresh`: take a new snapshot, instead of using the latest one and the log after it."""
 
 
@@ -89,9 +89,9 @@ class _CountedUpload:
 
 
 async def write_archive(
-    store: Store,
+    store: BackupStore,
     name: str,
-    export: Export,
+    export: BackupExport,
     progress: Progress | None = None,
     *,
     recipients: Recipients = NO_RECIPIENTS,

@@ -30,7 +30,7 @@ def _translated(path: str, doing: str) -> Iterator[None]:
 
 
 class FolderStore:
-    """A `Store` in the filesystem. What it creates is readable only by the current user."""
+    """A `BackupStore` in the filesystem. What it creates is readable only by the current user."""
 
     def __init__(self, path: str) -> None:
         self._path = path

@@ -24,7 +24,7 @@ class Upload(Protocol):
         """Discard the file, unless it was committed. Never raises."""
 
 
-class Store(Protocol):
+class BackupStore(Protocol):
     """A folder, or a prefix in a bucket."""
 
     def describe(self, name: str = "") -> str:

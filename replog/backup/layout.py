@@ -22,7 +22,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from replog.backup.archive import SUFFIX, ArchiveReader
-from replog.backup.interface import Store, join
+from replog.backup.interface import BackupStore, join
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.backup.receipt import SUFFIX_PATTERN, Receipt, read_receipt
@@ -37,7 +37,7 @@ _LOG_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})-([0-9]{1,14})\.rbk")
 _RECEIPT_NAME: Final = re.compile(r"[0-9]{20}-[0-9-]+\.rbk" + SUFFIX_PATTERN)
 
 
-class Part(NamedTuple):
+class BackupPart(NamedTuple):
     """A snapshot at `last_index`, or the entries after `base_index`, and the file that has it."""
 
     base_index: Index
@@ -47,12 +47,12 @@ class Part(NamedTuple):
     name: str
     size_bytes: int
 
-    def open(self, store: Store, identities: Identities = NO_IDENTITIES) -> ArchiveReader:
+    def open(self, store: BackupStore, identities: Identities = NO_IDENTITIES) -> ArchiveReader:
         reader = ArchiveReader(store, self.name, self.size_bytes, identities)
         self._check_name(reader.path, reader.manifest)
         return reader
 
-    def inspect(self, store: Store) -> Receipt:
+    def inspect(self, store: BackupStore) -> Receipt:
         """What can be known of the file without a key."""
         receipt = read_receipt(store, self.name, self.size_bytes) or Receipt(manifest=self.open(store).manifest)
         self._check_name(store.describe(self.name), receipt.manifest)
@@ -82,25 +82,25 @@ def snapshot_name(folder: str, index: Index, unix_ms: int) -> str:
     return join(folder, SNAPSHOTS, f"{index:020d}-{unix_ms}{SUFFIX}")
 
 
-def list_snapshots(store: Store, folder: str) -> list[Part]:
+def list_snapshots(store: BackupStore, folder: str) -> list[BackupPart]:
     """Oldest first."""
     return sorted(
-        Part(int(found[1]), int(found[1]), int(found[2]), join(folder, SNAPSHOTS, name), size)
+        BackupPart(int(found[1]), int(found[1]), int(found[2]), join(folder, SNAPSHOTS, name), size)
         for name, size in store.files(join(folder, SNAPSHOTS)).items()
         if (found := _SNAPSHOT_NAME.fullmatch(name))
     )
 
 
-def list_log(store: Store, folder: str, after: Index = 0, upto: Index = INDEX_MAX) -> list[Part]:
+def list_log(store: BackupStore, folder: str, after: Index = 0, upto: Index = INDEX_MAX) -> list[BackupPart]:
     """The files whose last index is after `after` and at most `upto`, ordered by their first."""
     return sorted(
-        Part(int(found[2]) - 1, int(found[1]), int(found[3]), join(folder, LOG, name), size)
+        BackupPart(int(found[2]) - 1, int(found[1]), int(found[3]), join(folder, LOG, name), size)
         for name, size in store.files(join(folder, LOG), f"{after + 1:020d}", f"{upto + 1:020d}").items()
         if (found := _LOG_NAME.fullmatch(name))
     )
 
 
-def chain(snapshot: Part, log: Iterable[Part]) -> list[Part]:
+def chain(snapshot: BackupPart, log: Iterable[BackupPart]) -> list[BackupPart]:
     """`snapshot`, and then the files of the ordered `log` that continue it without a gap."""
     parts = [snapshot]
     for part in log:
@@ -111,7 +111,9 @@ def chain(snapshot: Part, log: Iterable[Part]) -> list[Part]:
     return parts
 
 
-def retention_base(store: Store, folder: str, oldest_ms: float, oldest_time: float = math.inf) -> Part | None:
+def retention_base(
+    store: BackupStore, folder: str, oldest_ms: float, oldest_time: float = math.inf
+) -> BackupPart | None:
     """The oldest snapshot to keep; None if nothing has expired.
 
     It covers the points since the Unix time `oldest_ms`, and since the cluster time `oldest_time`.
@@ -125,7 +127,7 @@ def retention_base(store: Store, folder: str, oldest_ms: float, oldest_time: flo
     return None
 
 
-def prune(store: Store, folder: str, base: Part) -> None:
+def prune(store: BackupStore, folder: str, base: BackupPart) -> None:
     """Delete what only the points before the snapshot `base` need."""
     # Snapshots go first, so that an interruption never leaves one without its log.
     store.delete([snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name])
@@ -134,12 +136,12 @@ def prune(store: Store, folder: str, base: Part) -> None:
     store.delete(_receipts(store, join(folder, LOG), before=base.last_index + 1))
 
 
-def _receipts(store: Store, folder: str, *, before: Index) -> list[str]:
+def _receipts(store: BackupStore, folder: str, *, before: Index) -> list[str]:
     """Those of interrupted uploads are included."""
     return [join(folder, name) for name in store.files(folder, "", f"{before:020d}") if _RECEIPT_NAME.fullmatch(name)]
 
 
-def _cluster_time(store: Store, snapshot: Part) -> float:
+def _cluster_time(store: BackupStore, snapshot: BackupPart) -> float:
     """At least the cluster time of `snapshot`. A corrupt one never expires its predecessors."""
     try:
         manifest = snapshot.inspect(store).manifest

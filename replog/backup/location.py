@@ -21,7 +21,7 @@ _NO_CREDENTIALS: Final = "credentials go in AWS_ACCESS_KEY_ID and AWS_SECRET_ACC
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Location:
+class BackupLocation:
     """A file or folder. It never contains credentials, so it is safe to show."""
 
     path: str
@@ -36,7 +36,7 @@ class Location:
         return f"s3://{self.bucket}/{self.path}" if self.bucket else self.path
 
 
-def parse_location(source: str, value: object) -> Location:
+def parse_location(source: str, value: object) -> BackupLocation:
     """Parse the setting or argument `source`. Raises `ConfigError`, which repeats no secret."""
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
@@ -47,7 +47,7 @@ def parse_location(source: str, value: object) -> Location:
     url = _URL.fullmatch(parsing.trim(value))
     if url is None:
         path = parsing.path(source, value)
-        return Location(path=path, is_folder=path.endswith("/"))
+        return BackupLocation(path=path, is_folder=path.endswith("/"))
     scheme, rest = url[1].lower(), url[2]
     if scheme == "file" and re.match("(localhost)?/", rest):
         return parse_location(source, unquote(rest.removeprefix("localhost")))
@@ -64,7 +64,9 @@ def parse_location(source: str, value: object) -> Location:
     if {".", ".."} & set(parts) or not key.isprintable():
         raise ConfigError(source, f"s3://{target}", "a prefix without control characters, . or ..")
     options = _options(source, f"s3://{target}?...", query)
-    return Location(path="/".join(parts), bucket=bucket, options=options, is_folder=not parts or key.endswith("/"))
+    return BackupLocation(
+        path="/".join(parts), bucket=bucket, options=options, is_folder=not parts or key.endswith("/")
+    )
 
 
 def _options(source: str, shown: str, query: str) -> dict[str, str]:

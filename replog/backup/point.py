@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, cast
 
-from replog.backup.interface import Store
+from replog.backup.interface import BackupStore
 from replog.backup.keys import NO_IDENTITIES, Identities
-from replog.backup.layout import Part
+from replog.backup.layout import BackupPart
 from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
 from replog.errors import BackupCorrupt
 from replog.types import EntryFrames, Index, SnapshotMeta, Term
@@ -28,9 +28,9 @@ class RestorePoint:
 
     def __init__(
         self,
-        store: Store,
+        store: BackupStore,
         backup: str,
-        parts: Sequence[Part],
+        parts: Sequence[BackupPart],
         index: Index,
         identities: Identities = NO_IDENTITIES,
         *,

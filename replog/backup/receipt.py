@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from replog.backup import encryption
-from replog.backup.interface import Store, Upload
+from replog.backup.interface import BackupStore, Upload
 from replog.backup.manifest import EntryMark, Manifest
 from replog.config import MIB
 from replog.errors import BackupCorrupt
@@ -35,7 +35,7 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
 class ReceiptedUpload:
     """An `Upload` of encrypted bytes that also publishes their receipt."""
 
-    def __init__(self, upload: Upload, store: Store, name: str, manifest: Manifest, recipients: str) -> None:
+    def __init__(self, upload: Upload, store: BackupStore, name: str, manifest: Manifest, recipients: str) -> None:
         self._upload, self._store, self._name = upload, store, name
         self._manifest, self._recipients = _public(manifest), recipients
         self._start, self._hash = b"", hashlib.sha256()
@@ -59,7 +59,7 @@ class ReceiptedUpload:
         self._upload.abort()
 
 
-def read_receipt(store: Store, name: str, size_bytes: int) -> Receipt | None:
+def read_receipt(store: BackupStore, name: str, size_bytes: int) -> Receipt | None:
     """The receipt of a file; None if the file is not encrypted. Raises `BackupCorrupt`."""
     start = store.read(name, 0, min(size_bytes, _START_BYTES)) if size_bytes else b""
     if not start.startswith(encryption.MAGIC):

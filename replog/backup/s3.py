@@ -20,7 +20,7 @@ import obstore
 from obstore.exceptions import BaseError, PermissionDeniedError
 
 from replog.backup.interface import LAST_NAME, Upload, join
-from replog.backup.location import Location
+from replog.backup.location import BackupLocation
 from replog.config import KIB, MIB
 from replog.errors import BackupStoreFailed
 from replog.text.loggers import named_logger
@@ -71,9 +71,9 @@ def _cause(error: Exception) -> str:
 
 
 class S3Store:
-    """See `replog.backup.interface.Store`."""
+    """See `replog.backup.interface.BackupStore`."""
 
-    def __init__(self, location: Location) -> None:
+    def __init__(self, location: BackupLocation) -> None:
         self._location = location
         options = location.options
         _check_credentials(location)
@@ -203,7 +203,7 @@ class _ObjectUpload:
         """Nothing to do: an object appears only when its writer is closed."""
 
 
-def _check_credentials(location: Location) -> None:
+def _check_credentials(location: BackupLocation) -> None:
     """Without credentials the library would wait for the instance metadata service."""
     begun = [names for names in _CREDENTIAL_VARIABLES if os.environ.get(names[0])]
     if "credentials" not in location.options and not begun:

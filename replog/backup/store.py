@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from replog.backup.folder import FolderStore
-from replog.backup.interface import Store
-from replog.backup.location import Location
+from replog.backup.interface import BackupStore
+from replog.backup.location import BackupLocation
 from replog.errors import BackupStoreFailed
 
 
-def open_store(location: Location) -> Store:
+def open_store(location: BackupLocation) -> BackupStore:
     """Open a store without accessing it. Raises `BackupStoreFailed` if it cannot be configured."""
     if not location.bucket:
         return FolderStore(location.path)

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from replog.backup.archive import ArchiveReader, stored_bytes
-from replog.backup.interface import Store
+from replog.backup.interface import BackupStore
 from replog.backup.keys import Identities
-from replog.backup.layout import Part
+from replog.backup.layout import BackupPart
 from replog.backup.manifest import EntryMark
 from replog.backup.point import check_continues
 from replog.errors import BackupCorrupt, BackupKeyMismatch, FormatUnknown
@@ -27,7 +27,7 @@ class Verification:
 
 
 def verify_files(
-    store: Store, identities: Identities, parts: list[Part], advance: Callable[[int], None]
+    store: BackupStore, identities: Identities, parts: list[BackupPart], advance: Callable[[int], None]
 ) -> tuple[list[str], set[Index]]:
     """The defects of one backup, and the indexes of its snapshots that follow a gap."""
     defects: list[str] = []
@@ -47,7 +47,7 @@ def verify_files(
     return defects, after_gaps
 
 
-def verify_without_key(store: Store, parts: list[Part]) -> Iterator[str]:
+def verify_without_key(store: BackupStore, parts: list[BackupPart]) -> Iterator[str]:
     """Read a chain in small steps, and raise `BackupCorrupt` at its first defect.
 
     Each step yields the fingerprint of the current file's recipients.

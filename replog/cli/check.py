@@ -38,13 +38,13 @@ def check(
     memory. Against a cluster, it compares schemas. Exits with 1 if a change can stop a node or
     change stored data.
     """
-    from replog.objects.evolution.compatibility import Finding
+    from replog.objects.evolution.compatibility import UpgradeFinding
     from replog.server.upgrade_check import check_cluster, check_directory, trial_machine
 
     try:
         code = trial_machine(load_application(",".join(machine)))
     except WrongClass as error:
-        findings = [Finding(str(error))]
+        findings = [UpgradeFinding(str(error))]
     else:
         if data_dir is not None:
             findings = check_directory(code, data_dir)

@@ -32,7 +32,7 @@ from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import error_of
 from replog.security.discovery import Tls, chosen
-from replog.security.trust import Trust
+from replog.security.trust import TrustStore
 from replog.types import NodeId
 from replog.validation.arguments import check_seconds, check_sequence, check_type
 
@@ -82,7 +82,7 @@ class AdminClient:
         self._connecting = asyncio.Lock()
         self._connections: list[GrpcConnection] = []
         """The last one takes new calls. The others are draining."""
-        self._verified_with: tuple[ssl.SSLContext, Trust] | None = None
+        self._verified_with: tuple[ssl.SSLContext, TrustStore] | None = None
         """The certificates of the last connection. New ones, or new revocations, replace it."""
         self._closed = False
 

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from google.protobuf.message import Message
 
-from replog.backup.create import Export, ExportBlock
+from replog.backup.create import BackupExport, ExportBlock
 from replog.backup.manifest import Manifest
 from replog.cluster_version import check_supported
 from replog.errors import MalformedMessage, ReplogError
@@ -24,13 +24,13 @@ Call = Callable[[str, Message, Message], Awaitable[None]]
 
 
 @asynccontextmanager
-async def download(call: Call, *, fresh: bool) -> AsyncIterator[Export]:
+async def download(call: Call, *, fresh: bool) -> AsyncIterator[BackupExport]:
     """See `replog.backup.create.OpenExport`."""
     begun = pb.BackupBeginReply()
     await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh), begun)
     end = pb.BackupEndRequest(id=begun.id)
     try:
-        yield Export(_manifest(begun.manifest), _blocks(call, begun.id))
+        yield BackupExport(_manifest(begun.manifest), _blocks(call, begun.id))
         end.is_complete = True
     finally:
         with suppress(ReplogError, TimeoutError):  # the node also closes it after a while

@@ -11,7 +11,7 @@ from replog.client.call import Call, OnFailure
 from replog.client.futures import set_error, set_result
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
-from replog.objects.calls import Method, is_exact
+from replog.objects.calls import ObjectMethod, is_exact
 from replog.objects.exceptions import exception_of
 from replog.rpc import client_pb2 as pb
 from replog.types import Applied, Index, Page, PageOfEpoch
@@ -62,7 +62,7 @@ class FollowCall(Call):
         set_error(self.future, error)
 
 
-async def wait_for(attempts: Attempts, seconds: float, method: Method, /, *args: Any, **kwargs: Any) -> bool:
+async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, *args: Any, **kwargs: Any) -> bool:
     """See `ObjectAccess.wait_for`. The node re-evaluates the query whenever its state changes."""
     check_seconds("seconds", seconds)
     request = method.encode_compatibly(*args, **kwargs)

@@ -30,7 +30,7 @@ from replog.security.description import (
 )
 from replog.security.identity import identity_in
 from replog.security.pem import fits, normalized_file, read_certificates, read_keys, read_normalized
-from replog.security.trust import RevocationListError, Trust, read_revoked
+from replog.security.trust import RevocationListError, TrustStore, read_revoked
 from replog.system.permissions import is_public, writers_by_mode
 from replog.text.loggers import named_logger
 from replog.types import NodeId
@@ -134,7 +134,7 @@ class Certificates:
             return
         dropped = before - self.trust.revoked
         if dropped and stamps != self._shrunk:  # the list may be half written
-            self._shrunk, self.trust = stamps, Trust(self.trust.authorities, self.trust.revoked | before)
+            self._shrunk, self.trust = stamps, TrustStore(self.trust.authorities, self.trust.revoked | before)
             return
         self._seen, self._complained, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
         logger.info("new certificates are in use: %s", self._files.certificate)
@@ -152,7 +152,7 @@ class Certificates:
         except ConfigError as error:
             more, problem = error.salvaged if isinstance(error, RevocationListError) else (), str(error)
         if not self.trust.revoked.issuperset(more):
-            self.trust = Trust(self.trust.authorities, self.trust.revoked.union(more))
+            self.trust = TrustStore(self.trust.authorities, self.trust.revoked.union(more))
         is_due = self._looked_at >= self._revocation_error_at + _REVOCATION_ERROR_SECONDS
         if problem and (is_due or problem != self.revocation_error):
             self._revocation_error_at = self._looked_at
@@ -163,7 +163,7 @@ class Certificates:
         files = self._files
         return tuple(_stamp(path) for path in (files.certificate, files.key, files.authority, files.revoked))
 
-    def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext, datetime, Trust]:
+    def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext, datetime, TrustStore]:
         client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None
         client.set_alpn_protocols([self._asks_for])
         if self._listens:
@@ -187,7 +187,7 @@ class Certificates:
                 context.load_verify_locations(cadata=read_normalized(files.authority, "certificate").decode())
             except (OSError, ssl.SSLError) as error:
                 raise ConfigError("tls_authority", files.authority, f"a PEM file of certificates ({error})") from None
-        return server, client, ends, Trust.read(files)
+        return server, client, ends, TrustStore.read(files)
 
 
 def _check_files_of(node: NodeId, files: CertificateFiles) -> None:

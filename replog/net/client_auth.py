@@ -15,7 +15,7 @@ from replog.net.certificates import Certificates
 from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.security.audit import AuditLog
 from replog.security.callers import Caller
-from replog.security.trust import Trust, read_shown
+from replog.security.trust import TrustStore, read_shown
 from replog.types import NodeId
 
 GRACE_SECONDS: Final = 5.0
@@ -39,7 +39,7 @@ class ClientAuthenticator:
         self._next_end = math.inf
         """No certificate of an open connection expires before this time."""
 
-    def admit(self, slot: ConnectionSlot, certificate: bytes, before: Trust) -> None:
+    def admit(self, slot: ConnectionSlot, certificate: bytes, before: TrustStore) -> None:
         """Set the caller of `slot` from `certificate` (DER), which the handshake verified.
 
         `before` is the trust store at the start of the handshake, which the client can prolong.

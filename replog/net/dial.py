@@ -23,7 +23,7 @@ from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
-from replog.security.trust import Credential, Trust, read_shown
+from replog.security.trust import Credential, TrustStore, read_shown
 from replog.system import platform
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -84,7 +84,7 @@ async def dial(
     node: NodeId | None = None,
     headers: Sequence[tuple[str, str]] = (),
     on_shared_name: Callable[[], None] | None = None,
-) -> tuple[Credential, Trust] | None:
+) -> tuple[Credential, TrustStore] | None:
     """Connect `frames` to the node at `address` (`host:port`), upgrading to `protocol_name`.
 
     If `node` is given, the certificate must name it. Returns the verified certificate and the CAs
@@ -120,7 +120,7 @@ async def _connected_to(
     certificates: Certificates | None,
     node: NodeId | None,
     on_shared_name: Callable[[], None] | None = None,
-) -> tuple[asyncio.Transport, tuple[Credential, Trust] | None]:
+) -> tuple[asyncio.Transport, tuple[Credential, TrustStore] | None]:
     transport = await _connected(address, on_shared_name)
     if certificates is None:
         return transport, None
@@ -249,7 +249,9 @@ async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: s
     return await secured
 
 
-def _checked(transport: TlsTransport, trust: Trust, before: Trust, address: str, node: NodeId | None) -> Credential:
+def _checked(
+    transport: TlsTransport, trust: TrustStore, before: TrustStore, address: str, node: NodeId | None
+) -> Credential:
     """Verify the peer's certificate and identity. Raises `CertificateRejected`.
 
     `before` is the trust store as of the start of the handshake.

@@ -26,7 +26,7 @@ from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
 from replog.security.callers import STRANGER, TRUSTED
-from replog.security.trust import Trust
+from replog.security.trust import TrustStore
 from replog.system import platform
 from replog.text.loggers import named_logger
 from replog.types import NodeId
@@ -179,7 +179,7 @@ class Listener:
             return self._http2(slot) if len(first) >= len(PREFACE) else None
         return Http1(self._handle, self._upgrades, slot)
 
-    def _secured(self, slot: ConnectionSlot, before: Trust, transport: TlsTransport) -> None:
+    def _secured(self, slot: ConnectionSlot, before: TrustStore, transport: TlsTransport) -> None:
         """Authenticate the client after the TLS handshake, and select the protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)

@@ -20,7 +20,7 @@ from replog.net.quotas import CONNECTION_PART, Quota, bytes_for
 from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Caller
-from replog.security.trust import Credential, Trust
+from replog.security.trust import Credential, TrustStore
 from replog.system import platform
 
 SLOTS_MAX: Final = 65_536
@@ -64,7 +64,7 @@ class ConnectionSlot:
         self.transport = transport
         self.peer = peer
         """The remote address, for messages."""
-        self.credential: tuple[Credential, Trust] | None = None
+        self.credential: tuple[Credential, TrustStore] | None = None
         """The verified certificate, and the CAs that were trusted when it was accepted."""
         self.carries_raft = False
         """A Raft connection outlives its node's removal: a leader leads until that is committed."""

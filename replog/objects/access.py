@@ -13,7 +13,7 @@ from replog.config import check_choice
 from replog.deprecated import attributes
 from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
 from replog.objects.binding import method_of
-from replog.objects.calls import EXACT, Method
+from replog.objects.calls import EXACT, ObjectMethod
 from replog.objects.changes import Changes
 from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
@@ -104,7 +104,11 @@ class Caller:
         return known.decode_result(answer), index
 
     async def _query(
-        self, send: Callable[[bytes], Awaitable[_R]], method: Method, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        send: Callable[[bytes], Awaitable[_R]],
+        method: ObjectMethod,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
     ) -> _R:
         """Send an exact query. If the node runs an earlier release, send a plain one."""
         if not self._access._objects_ready:
@@ -124,7 +128,7 @@ class Caller:
             _raise(failure, method, is_exact=False)
 
 
-def _raise(failure: CommandFailed | QueryFailed, method: Method, *, is_exact: bool) -> NoReturn:
+def _raise(failure: CommandFailed | QueryFailed, method: ObjectMethod, *, is_exact: bool) -> NoReturn:
     """Raise the exception of `method`. After a local query, that is the original one."""
     original = failure.__cause__ if isinstance(failure, QueryFailed) else None
     is_original = isinstance(original, Exception) and type(original).__name__ == failure.kind
@@ -136,7 +140,7 @@ def _raise(failure: CommandFailed | QueryFailed, method: Method, *, is_exact: bo
     raise error from failure
 
 
-def _needs_version_4(method: Method) -> UpgradePending:
+def _needs_version_4(method: ObjectMethod) -> UpgradePending:
     return UpgradePending(
         f"an argument of {method.name}, such as a time with a time zone, would not arrive unchanged before cluster"
         " version 4; upgrade and start all members"
@@ -325,12 +329,12 @@ class ObjectAccess(ABC):
         return Working(self, queue, ttl=ttl, timeout=timeout)
 
 
-def query_of(method: object) -> Method:
+def query_of(method: object) -> ObjectMethod:
     """Describe a bound method. Raises `WrongArgument` unless it is a query."""
     return _method(method, "query", "call")
 
 
-def _method(method: object, kind: str, other: str) -> Method:
+def _method(method: object, kind: str, other: str) -> ObjectMethod:
     known = method_of(method)
     if known.kind != kind:
         raise WrongArgument("method", method, f"a {kind}; {known.name} is a {known.kind}: use `{other}`")

@@ -12,7 +12,7 @@ from threading import get_ident
 from typing import Any, Protocol, TypeVar
 
 from replog.errors import WrongClass
-from replog.objects.calls import Method, methods_of
+from replog.objects.calls import ObjectMethod, methods_of
 from replog.objects.replicated import Replicated
 from replog.validation.arguments import WrongArgument
 
@@ -32,7 +32,7 @@ class Binding:
 
     __slots__ = ("_by", "former", "methods", "name", "on_notify")
 
-    def __init__(self, name: str, methods: Mapping[Any, Method], by: Applying | None) -> None:
+    def __init__(self, name: str, methods: Mapping[Any, ObjectMethod], by: Applying | None) -> None:
         """`by` applies the object's commands; None for a stub."""
         self.name = name
         self.former: tuple[str, ...] = ()
@@ -83,7 +83,7 @@ def name_in_cluster(instance: Replicated) -> str:
     return type(instance).__name__ if binding is None else str(binding.name)
 
 
-def method_of(method: object) -> Method:
+def method_of(method: object) -> ObjectMethod:
     """Describe a bound method such as `flags.put`."""
     instance = getattr(method, "__self__", None)
     if not isinstance(instance, Replicated):
@@ -91,7 +91,7 @@ def method_of(method: object) -> Method:
     binding: Any = instance._replog
     if binding is None:
         binding = named(name_in_cluster(instance), instance)._replog
-    found: Method | None = binding.methods.get(getattr(method, "__func__", None))
+    found: ObjectMethod | None = binding.methods.get(getattr(method, "__func__", None))
     if found is None:
         name = getattr(method, "__name__", "it")
         raise WrongArgument("method", method, f"a command or a query; {binding.name}.{name} has no decorator")

@@ -64,7 +64,7 @@ _UNENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError, Att
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
 
 
-class Method:
+class ObjectMethod:
     """A command or query of one object, with the codecs for its calls and results."""
 
     def __init__(self, name: str, cls: type[Replicated], noted: Exported, variables: Variables) -> None:
@@ -339,14 +339,14 @@ class Method:
             ) from error
 
 
-def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
+def methods_of(name: str, instance: Replicated) -> dict[Any, ObjectMethod]:
     """The commands and queries of the object `name`, by function. Raises `WrongClass`."""
     cls, variables = type(instance), type_variables(instance)
     key = ("methods", name, *variables.items())
-    known: dict[Any, Method] | None = cls._replog_known.get(key)
+    known: dict[Any, ObjectMethod] | None = cls._replog_known.get(key)
     if known is not None:
         return known
-    found: dict[Any, Method] = {}
+    found: dict[Any, ObjectMethod] = {}
     for attribute in sorted(dir(cls)):
         function = inspect.getattr_static(cls, attribute)
         noted = exported(function)
@@ -354,7 +354,7 @@ def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
             kind = type(function).__name__
             raise WrongClass(f"{cls.__name__}.{attribute}: a {kind} cannot be a command or a query; make it a method")
         if noted is not None:
-            found[function] = Method(f"{name}.{attribute}", cls, noted, variables)
+            found[function] = ObjectMethod(f"{name}.{attribute}", cls, noted, variables)
     cls._replog_known[key] = found
     return found
 
@@ -362,7 +362,7 @@ def methods_of(name: str, instance: Replicated) -> dict[Any, Method]:
 class CallDecoder:
     """Decodes plain and exact calls of some methods. The type of a decoded call tells which."""
 
-    def __init__(self, methods: Iterable[Method]) -> None:
+    def __init__(self, methods: Iterable[ObjectMethod]) -> None:
         unique = dict.fromkeys(methods)
         native = tuple(call_type for each in unique if each.is_native for call_type in each.call_types)
         self.fast = msgspec.msgpack.Decoder(Union[native or _Nothing], ext_hook=decode_extension).decode  # noqa: UP007

@@ -13,7 +13,7 @@ import msgspec
 
 from replog.errors import IndexUnknown, QueryFailed
 from replog.objects.binding import name_in_cluster
-from replog.objects.calls import CallDecoder, Method, methods_of
+from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.schema import names_in, split
 from replog.objects.encoding.values import Codec
@@ -190,11 +190,11 @@ def _all_names(instance: Replicated) -> list[str]:
     return [name, *former_names(name, instance)]
 
 
-def _commands_of(instance: Replicated) -> list[Method]:
+def _commands_of(instance: Replicated) -> list[ObjectMethod]:
     return [method for method in methods_of(name_in_cluster(instance), instance).values() if method.kind == "command"]
 
 
-def _change(command: Applied, method: Method, call: msgspec.Struct) -> Change:
+def _change(command: Applied, method: ObjectMethod, call: msgspec.Struct) -> Change:
     arguments = dict(zip(method.parameters, msgspec.structs.astuple(call), strict=True))
     return Change(command.index, command.time, command.payload, method.name, arguments)
 

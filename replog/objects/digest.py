@@ -29,8 +29,8 @@ from replog.objects.encoding.schema import current_name, differences, members
 from replog.objects.encoding.shapes import Shape
 from replog.objects.encoding.values import Codec
 from replog.objects.evolution.compatibility import Code
-from replog.objects.evolution.lineage import Generation, Lineage
-from replog.objects.evolution.versions import Record, Versions
+from replog.objects.evolution.lineage import Generation, ObjectLineage
+from replog.objects.evolution.versions import RecordedState, Versions
 from replog.objects.state import Attributes
 from replog.statemachine import Digest, Parts
 
@@ -213,18 +213,18 @@ def _normal_in_steps(value: Any, layout: _Layout, depth: int = 0) -> Generator[N
     return (total,)
 
 
-class _Plan(NamedTuple):
+class _DigestPlan(NamedTuple):
     """The layouts of an object's attributes, and what they follow from."""
 
     layouts: dict[str, tuple[str, _Layout]]
     """By attribute, with its part's name, which differs between nodes whose containers do."""
-    record: Record
+    record: RecordedState
     generation: Generation
     defaulting: frozenset[str]
     is_version_6: bool
 
 
-def _plan(record: Record, generation: Generation, defaulting: frozenset[str], is_version_6: bool) -> _Plan:
+def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[str], is_version_6: bool) -> _DigestPlan:
     state = generation.schema.state
     lost = [each.path for each in differences(record.state, state, "") if each.kind == "removed"]
     # An attribute without an agreed initial value differs between the members by design.
@@ -236,7 +236,7 @@ def _plan(record: Record, generation: Generation, defaulting: frozenset[str], is
             layout = (_Version6Layout if is_version_6 else _Layout)([shape])
             layout.skips_empty = is_version_6 and has_defaultdict
             layouts[name] = name + " (defaultdict)" * has_defaultdict, layout
-    return _Plan(layouts, record, generation, defaulting, is_version_6)
+    return _DigestPlan(layouts, record, generation, defaulting, is_version_6)
 
 
 def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
@@ -265,7 +265,7 @@ def _encode_leniently(codec: Codec, value: Any) -> msgspec.Raw:
 class Digests:
     def __init__(self, code: Code) -> None:
         self._code = code
-        self._plans: dict[str, _Plan] = {}
+        self._plans: dict[str, _DigestPlan] = {}
 
     def steps(self, versions: Versions) -> Generator[None, None, Digest]:
         """The first step captures the state."""
@@ -283,7 +283,7 @@ class Digests:
                 continue  # the attribute is not compared
         return Digest(found)
 
-    def _capture(self, lineage: Lineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, _Layout]]:
+    def _capture(self, lineage: ObjectLineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, _Layout]]:
         stored, active = versions.stored(lineage.names), lineage.active
         if stored is None or stored.state is None:
             return  # its values are provisional, or members may know no schemas

@@ -12,7 +12,7 @@ import msgspec
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import SnapshotDamaged, WrongClass
 from replog.objects.binding import Applying, Binding
-from replog.objects.calls import CallDecoder, Method, methods_of
+from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.survey import has_more_values
 from replog.objects.replicated import Replicated, set_state
@@ -81,14 +81,14 @@ class Hosted:
         instance._replog = Binding(name, self.methods, by)
 
     def runner(
-        self, method: Method, call_type: type[msgspec.Struct], check: Callable[[bytes], None] | None = None
+        self, method: ObjectMethod, call_type: type[msgspec.Struct], check: Callable[[bytes], None] | None = None
     ) -> Runner:
         """`check` replaces `note`, and must record the command itself."""
         note = self.shadow.steps.append if self.shadow is not None else None
         encode_result = method.result_encoder(call_type, self._by.cluster_version)
         return Runner(self.instance, method.run, encode_result, check or note, self)
 
-    def check_call(self, method: Method, payload: bytes, count: int) -> None:
+    def check_call(self, method: ObjectMethod, payload: bytes, count: int) -> None:
         """Check and record the `count`th call of `method`, which has just run.
 
         Raises `TypeError` if the call violated a rule; it is then rolled back.
@@ -111,7 +111,7 @@ class Hosted:
                 self.shadow.undo_all()
                 raise
 
-    def _check_repeatable(self, shadow: ShadowCopy, method: Method, payload: bytes) -> None:
+    def _check_repeatable(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes) -> None:
         """Raise `TypeError` if rerunning the last command leaves a different state.
 
         If only the result differs, the command stands and an error is logged: whether that is
@@ -190,7 +190,7 @@ class Hosted:
         self.state.check_names(self.instance)
         self.attributes_count = len(vars(self.instance))
 
-    def query(self, method: Method, arguments: tuple[Any, ...]) -> Any:
+    def query(self, method: ObjectMethod, arguments: tuple[Any, ...]) -> Any:
         """Run a query. Raises `WrongClass` if one of its first calls changes the state."""
         return self._run_read_only(method.name, "is a query", _READ_BUDGET, method.run, *arguments)
 
@@ -264,7 +264,7 @@ class Hosted:
         self.shadow.undo_all()
         return True
 
-    def undo(self, method: Method | None) -> None:
+    def undo(self, method: ObjectMethod | None) -> None:
         """Roll back after `method` has raised. For `advance`, `method` is None."""
         if self.shadow is None or (method is not None and not method.undo):
             return

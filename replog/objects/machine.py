@@ -26,13 +26,13 @@ from replog.errors import (
     WrongClass,
 )
 from replog.objects.binding import check_object, name_in_cluster
-from replog.objects.calls import EXACT, CallDecoder, Method, encode, is_exact, is_of_result, tag_of
+from replog.objects.calls import EXACT, CallDecoder, ObjectMethod, encode, is_exact, is_of_result, tag_of
 from replog.objects.declarations import Declaration
 from replog.objects.digest import Digests
 from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
-from replog.objects.evolution.lineage import Lineage
+from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
     Announcement,
@@ -103,7 +103,7 @@ class ObjectMachine(VersionedStateMachine):
         self.versions = Versions()
         removed: list[str] = []
         everything = {**dict(_named(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
-        self.code = Code([Lineage(name, instance, self) for name, instance in everything.items()], removed)
+        self.code = Code([ObjectLineage(name, instance, self) for name, instance in everything.items()], removed)
         self.own_objects = [instance for name, instance in everything.items() if name not in _BUILT_IN]
         """The application's objects, without the built-in ones."""
         self.hosted: dict[str, Hosted] = {}
@@ -370,7 +370,7 @@ class ObjectMachine(VersionedStateMachine):
             return hosted.runner(method, arguments, partial(self._check_call, hosted, method))
         return hosted.runner(method, arguments)
 
-    def _check_call(self, hosted: Hosted, method: Method, payload: bytes) -> None:
+    def _check_call(self, hosted: Hosted, method: ObjectMethod, payload: bytes) -> None:
         """Raise `TypeError` if a call has violated the rules for commands."""
         count = self._checked[method.name] = self._checked.get(method.name, 0) + 1
         if count == CHECKED_CALLS:
@@ -444,7 +444,7 @@ class ObjectMachine(VersionedStateMachine):
         found.announce(Announcement([""], {"": self.commands}, {"": self.code.schema}))
         return found
 
-    def read_query(self, request: bytes) -> tuple[Hosted, Method, tuple[Any, ...]]:
+    def read_query(self, request: bytes) -> tuple[Hosted, ObjectMethod, tuple[Any, ...]]:
         """Raises `UnknownCall`, or `UpgradePending` if the query needs a pending migration."""
         call = self._query_call(request)
         hosted, method = self._methods[type(call)]

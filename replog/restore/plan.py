@@ -12,7 +12,7 @@ from replog.backup.manifest import format_time
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
-from replog.restore.sources import Source, open_source
+from replog.restore.sources import RestoreSource, open_source
 from replog.restore.times import parse_time
 from replog.storage.entry_frames import cluster_version_in, memberships_in
 from replog.storage.restore import LastEntry, check_target, restore_directory
@@ -45,7 +45,7 @@ class RestorePlan:
     """The size of the largest command to replay."""
     notes: tuple[str, ...]
     """Further facts and advice for the operator."""
-    _reader: Source = field(repr=False, compare=False)
+    _reader: RestoreSource = field(repr=False, compare=False)
     _last: LastEntry = field(repr=False)
 
     def describe(self) -> str:
@@ -119,7 +119,7 @@ def plan_restore(
     )
 
 
-def _verify(reader: Source) -> tuple[LastEntry, int]:
+def _verify(reader: RestoreSource) -> tuple[LastEntry, int]:
     """Read the whole source. Returns its last entry and the size of its largest command."""
     meta = reader.snapshot
     index, term, time, membership = meta.index, meta.term, reader.verify_snapshot(), meta.membership

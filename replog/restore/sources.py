@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 
 from replog.backup import Catalog, archive, encryption
 from replog.backup.keys import IdentityArgument, load_identities
-from replog.backup.location import Location, parse_location
+from replog.backup.location import BackupLocation, parse_location
 from replog.backup.manifest import format_time
 from replog.cluster_version import VERSION_2, VERSION_3
 from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotCorrupt
@@ -33,7 +33,7 @@ _SECTOR_BYTES: Final = 512
 _SHA256_BYTES: Final = 32
 
 
-class Source:
+class RestoreSource:
     """A snapshot, and perhaps the entries after it. Each read verifies what it returns."""
 
     kind: str
@@ -87,14 +87,14 @@ def open_source(
     skip_hash_check: bool,
     identities: IdentityArgument = (),
     allow_unencrypted: bool = False,
-) -> Source:
+) -> RestoreSource:
     """The source at `location`, recognized by its contents. Raises as `plan_restore`."""
     parsed = parse_location("SOURCE", location)
     start = _first_bytes(parsed)
     if start is None or start.startswith((archive.MAGIC, encryption.MAGIC)):
         catalog = Catalog(location, identities=identities, allow_unencrypted=allow_unencrypted)
         return _Backup(catalog, index, time, backup)
-    source: Source
+    source: RestoreSource
     if start.startswith(snapshot_format.MAGIC):
         source = _ExportedSnapshot(parsed.path)
     elif is_bolt(start):
@@ -114,7 +114,7 @@ def open_source(
     return source
 
 
-def _first_bytes(location: Location) -> bytes | None:
+def _first_bytes(location: BackupLocation) -> bytes | None:
     """None unless it is a local file."""
     if location.bucket or not os.path.isfile(location.path):
         return None
@@ -132,7 +132,7 @@ def _opened(path: str) -> Iterator[File]:
         yield file
 
 
-class _Backup(Source):
+class _Backup(RestoreSource):
     kind = "backup"
 
     def __init__(self, catalog: Catalog, index: Index | None, time: datetime | None, name: str) -> None:
@@ -171,7 +171,7 @@ class _Backup(Source):
         return self._point.entries()
 
 
-class _ExportedSnapshot(Source):
+class _ExportedSnapshot(RestoreSource):
     kind = "exported snapshot"
 
     def __init__(self, path: str) -> None:
@@ -197,7 +197,7 @@ class _ExportedSnapshot(Source):
             raise BackupCorrupt(f"{self.path}: the file has changed since it was verified")
 
 
-class _EtcdSnapshot(Source):
+class _EtcdSnapshot(RestoreSource):
     kind = "etcd snapshot"
     state_machine = KeyValueStore.__name__
 

@@ -23,7 +23,7 @@ from datetime import UTC, datetime
 from typing import Final, Literal
 
 from replog.security.callers import STRANGER, Caller
-from replog.text.loggers import Quota
+from replog.text.loggers import LineQuota
 
 LOGGER_NAME: Final = "replog.audit"
 logger = logging.getLogger(LOGGER_NAME)  # noqa: TID251 - each message is JSON, which escapes
@@ -40,7 +40,7 @@ class AuditLog:
         self.refusals = 0
         """Since the start."""
         self._node_id = node_id
-        self._quota = Quota(clock)
+        self._quota = LineQuota(clock)
 
     def session(self, address: str, caller: Caller) -> None:
         """Record an authenticated connection."""

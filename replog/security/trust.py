@@ -119,7 +119,7 @@ def marks_of(certificate: x509.Certificate) -> frozenset[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Trust:
+class TrustStore:
     """The trusted CAs and the revocation list, as loaded from files."""
 
     authorities: Mapping[tuple[bytes, str], x509.Certificate]
@@ -128,13 +128,13 @@ class Trust:
     """Keys and serial numbers."""
 
     @classmethod
-    def read(cls, files: CertificateFiles) -> Trust:
+    def read(cls, files: CertificateFiles) -> TrustStore:
         """Raises `ConfigError`."""
         by_expiry = sorted(read_certificates(files.authority), key=lambda each: each.not_valid_after_utc)
         authorities = {_identity_of_ca(each): each for each in by_expiry}
         return cls(authorities, frozenset(read_revoked(files.revoked)))
 
-    def flaw(self, credential: Credential, before: Trust, now: float) -> str:
+    def flaw(self, credential: Credential, before: TrustStore, now: float) -> str:
         """Why a certificate that was valid under `before` no longer is; empty if it still is."""
         if self.revokes(credential):
             return "the certificate was revoked"

@@ -30,7 +30,7 @@ from replog.objects.calls import EXACT, encode, tag_of
 from replog.objects.encoding.conversion import Keeps, if_rounded, never
 from replog.objects.encoding.schema import widens
 from replog.objects.evolution import remedies
-from replog.objects.evolution.compatibility import Finding, Trial
+from replog.objects.evolution.compatibility import Trial, UpgradeFinding
 from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
@@ -122,7 +122,7 @@ def trial_machine(objects: StateMachine | Objects) -> TrialMachine:
 
 async def check_cluster(
     machine: ObjectMachine, addresses: Sequence[str], *, cluster_id: str = "", tls: Tls = None, timeout: float = 10.0
-) -> list[Finding]:
+) -> list[UpgradeFinding]:
     """Compare schemas, using one read. Raises `ConfigError`, and the errors of `query`."""
     async with ReplogClient(addresses, cluster_id=cluster_id, tls=tls, timeout=timeout) as client:
         try:
@@ -133,16 +133,16 @@ async def check_cluster(
     return cluster_findings(machine, versions)
 
 
-def cluster_findings(machine: ObjectMachine, versions: Versions) -> list[Finding]:
+def cluster_findings(machine: ObjectMachine, versions: Versions) -> list[UpgradeFinding]:
     """Without the nodes' data, whatever could go wrong on one of them is an error."""
     at_best = machine.code.findings(versions, Trial(has_snapshot=True))
     return [
-        each if each in at_best else Finding(f"{each.message}. {_DEPENDS_ON_DATA}")
+        each if each in at_best else UpgradeFinding(f"{each.message}. {_DEPENDS_ON_DATA}")
         for each in machine.code.findings(versions)
     ]
 
 
-def check_directory(machine: TrialMachine, directory: str) -> list[Finding]:
+def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFinding]:
     """Start on the data, and complete the upgrade, in memory. The directory's node may be running.
 
     Raises `ConfigError` or `StorageError` if the directory cannot be read.
@@ -168,9 +168,9 @@ def check_directory(machine: TrialMachine, directory: str) -> list[Finding]:
     except (ApplicationOutdated, LocalFailure, StateMachineFailed) as error:
         problems += error.problems if isinstance(error, IncompatibleSchema) else [str(error)]
     versions = versions or machine.versions
-    found = [*map(Finding, problems), *machine.code.findings(versions, machine.trial)]
+    found = [*map(UpgradeFinding, problems), *machine.code.findings(versions, machine.trial)]
     if versions.admitted and not versions.schemas:
-        found.append(Finding(_UNRECORDED, is_error=False))
+        found.append(UpgradeFinding(_UNRECORDED, is_error=False))
     return list(dict.fromkeys(found))
 
 

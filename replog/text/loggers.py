@@ -28,7 +28,7 @@ LINES_MAX: Final = 100
 WINDOW_SECONDS: Final = 10.0
 
 
-class Quota:
+class LineQuota:
     """A fixed-window rate limiter for log lines, by message template."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -52,7 +52,7 @@ class Quota:
         return {kind: count - LINES_MAX for kind, count in lines.items() if count > LINES_MAX}
 
 
-quota: Final = Quota()
+quota: Final = LineQuota()
 
 
 def named_logger(name: str) -> logging.Logger:

@@ -32,7 +32,7 @@ from replog.net.streams import UNAVAILABLE
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
-from replog.security.trust import Credential, Trust
+from replog.security.trust import Credential, TrustStore
 from replog.text.loggers import named_logger
 from replog.transport.handshake import describe
 from replog.transport.interface import Counters, Handshake
@@ -247,7 +247,7 @@ class Peer:
             frames.close()
             self._end()
 
-    async def _handshake(self, frames: FramedConnection, attempt: _Attempt) -> tuple[Credential, Trust] | None:
+    async def _handshake(self, frames: FramedConnection, attempt: _Attempt) -> tuple[Credential, TrustStore] | None:
         """Connect, send the hello and check the reply. Returns the peer's verified certificate."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX) as self._handshake_deadline:
@@ -279,7 +279,7 @@ class Peer:
         self._supports_compact = notice.accepted.version >= SHORT_VERSION
         return credential
 
-    async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, Trust] | None) -> None:
+    async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, TrustStore] | None) -> None:
         """Raise `ConnectionEnded` when the connection ends or its certificate becomes invalid."""
         certificates = self._certificates
         if credential is not None and certificates is not None:

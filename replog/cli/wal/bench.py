@@ -34,7 +34,7 @@ _FULL_MIB: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class BenchRow:
     """One line of the table: what is measured, its target, and the figure of a Go library.
 
     The Go library was measured on another machine.
@@ -56,30 +56,30 @@ _SYNC: Final = "write + data sync"
 _WRITE_LONG: Final = "write 1 KiB"
 _BLOCKS: Final = "write + sync, 1 MiB blocks"
 ROWS: Final = (
-    Row("write 100 B", _MICRO, go="1.0"),
-    Row("write 1 KiB", _MICRO),
-    Row("append 0 B", _MICRO, _WRITE, go="1.13"),
-    Row("append 100 B", _MICRO, _WRITE, ratio_max=1.8, go="1.15"),
-    Row("append 1 KiB", _MICRO, _WRITE_LONG, go="1.98"),
-    Row("append_many 100 B", _MICRO, _WRITE, ratio_max=0.75),
-    Row("append_many 1 KiB", _MICRO, _WRITE_LONG),
-    Row("read 0 B", _MICRO, _WRITE, go="1.37"),
-    Row("read 100 B", _MICRO, _WRITE, ratio_max=1.0, go="2.01"),
-    Row("read batches 100 B", _MICRO, _WRITE),
-    Row("read 1 KiB", _MICRO, _WRITE, go="2.32"),
-    Row("read 16 KiB", _MICRO, _WRITE, go="5.5"),
-    Row(_SYNC, _MICRO, go="120"),
-    Row("append immediate", _MICRO, _SYNC, go="137"),
-    Row("append grouped, lone", _MICRO, _SYNC, ratio_max=1.2, go="1,300"),
-    Row("grouped, 16 awaited", _RATE, go="12,000"),
-    Row("grouped, 128 awaited", _RATE, go="124,000"),
-    Row("grouped, 1024 awaited", _RATE, value_min=200_000, go="331,000"),
-    Row("grouped, 16 threads", _RATE, go="12,000"),
-    Row("grouped, 128 threads", _RATE, go="124,000"),
-    Row(_BLOCKS, _SPEED),
-    Row("append_many 1 KiB, durable", _SPEED, _BLOCKS, ratio_min=0.6),
-    Row("open and verify", _SPEED, value_min=500),
-    Row("memory while reading", _BYTES, value_max=16),
+    BenchRow("write 100 B", _MICRO, go="1.0"),
+    BenchRow("write 1 KiB", _MICRO),
+    BenchRow("append 0 B", _MICRO, _WRITE, go="1.13"),
+    BenchRow("append 100 B", _MICRO, _WRITE, ratio_max=1.8, go="1.15"),
+    BenchRow("append 1 KiB", _MICRO, _WRITE_LONG, go="1.98"),
+    BenchRow("append_many 100 B", _MICRO, _WRITE, ratio_max=0.75),
+    BenchRow("append_many 1 KiB", _MICRO, _WRITE_LONG),
+    BenchRow("read 0 B", _MICRO, _WRITE, go="1.37"),
+    BenchRow("read 100 B", _MICRO, _WRITE, ratio_max=1.0, go="2.01"),
+    BenchRow("read batches 100 B", _MICRO, _WRITE),
+    BenchRow("read 1 KiB", _MICRO, _WRITE, go="2.32"),
+    BenchRow("read 16 KiB", _MICRO, _WRITE, go="5.5"),
+    BenchRow(_SYNC, _MICRO, go="120"),
+    BenchRow("append immediate", _MICRO, _SYNC, go="137"),
+    BenchRow("append grouped, lone", _MICRO, _SYNC, ratio_max=1.2, go="1,300"),
+    BenchRow("grouped, 16 awaited", _RATE, go="12,000"),
+    BenchRow("grouped, 128 awaited", _RATE, go="124,000"),
+    BenchRow("grouped, 1024 awaited", _RATE, value_min=200_000, go="331,000"),
+    BenchRow("grouped, 16 threads", _RATE, go="12,000"),
+    BenchRow("grouped, 128 threads", _RATE, go="124,000"),
+    BenchRow(_BLOCKS, _SPEED),
+    BenchRow("append_many 1 KiB, durable", _SPEED, _BLOCKS, ratio_min=0.6),
+    BenchRow("open and verify", _SPEED, value_min=500),
+    BenchRow("memory while reading", _BYTES, value_max=16),
 )
 
 
@@ -87,7 +87,7 @@ ROWS: Final = (
 class Figure:
     """A row with its medians."""
 
-    row: Row
+    row: BenchRow
     value: float
     """In the row's unit."""
     ratio: float | None
@@ -189,7 +189,7 @@ def measure(directory: str, rounds: int, open_bytes: int) -> list[Figure]:
     return [_figure(row, found) for row in ROWS]
 
 
-def _figure(row: Row, found: list[Values]) -> Figure:
+def _figure(row: BenchRow, found: list[Values]) -> Figure:
     ratio = None if row.base is None else median(values[row.name] / values[row.base] for values in found)
     return Figure(row, median(values[row.name] for values in found) * _SCALE[row.unit], ratio)
 

@@ -15,7 +15,7 @@ from dataclasses import replace
 from io import BytesIO
 from typing import BinaryIO, Final, TypeVar
 
-from replog.backup.create import Export, ExportBlock
+from replog.backup.create import BackupExport, ExportBlock
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5
 from replog.config import KIB, MIB
@@ -69,7 +69,7 @@ class Exporter:
             self._wall_clock.record(core.term_at(replica.applied_index) or 0, replica.cluster_time, time.time())
 
     @asynccontextmanager
-    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[Export]:
+    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[BackupExport]:
         """A snapshot and the log after it, which include every write acknowledged before the call.
 
         `fresh` takes a new snapshot, which needs no log. Otherwise the latest one is used, which
@@ -88,9 +88,9 @@ class Exporter:
             await gate.enter()
             last = max(meta.index, self._replica.applied_index) if with_log and not fresh else meta.index
             manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum))
-            yield Export(manifest, self._blocks(manifest, body))
+            yield BackupExport(manifest, self._blocks(manifest, body))
 
-    async def log_after(self, base: Index, bytes_max: int) -> Export:
+    async def log_after(self, base: Index, bytes_max: int) -> BackupExport:
         """The applied entries after `base`: at least one, and about `bytes_max` at most."""
         last, blocks = self._replica.applied_index, []
         index, left_bytes = base, bytes_max
@@ -103,7 +103,7 @@ class Exporter:
             while blocks:
                 yield ExportBlock(blocks.pop(0))
 
-        return Export(await self._in_turn(lambda: self._manifest(base, index)), stream())
+        return BackupExport(await self._in_turn(lambda: self._manifest(base, index)), stream())
 
     async def next_timer(self) -> tuple[Index, Time | None]:
         """The applied index, and when the state at that index changes without a command."""
@@ -271,7 +271,7 @@ class _StoppedExporter(Exporter):
     """Reads the storage directly. Applied entries are committed, so it needs no quorum."""
 
     @asynccontextmanager
-    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[Export]:
+    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[BackupExport]:
         self._check_readable()
         if fresh or self._usable_snapshot() is None:
             raise Unavailable("the backup needs a snapshot, and the node has none")
@@ -279,7 +279,7 @@ class _StoppedExporter(Exporter):
         with body:
             last = max(meta.index, self._replica.applied_index) if with_log else meta.index
             manifest = self._manifest(meta.index, last, meta, checksum)
-            yield Export(manifest, self._blocks(manifest, body))
+            yield BackupExport(manifest, self._blocks(manifest, body))
 
     async def has_written(self, manifest: Manifest) -> bool:
         """The cluster may have continued without this node, so a file can be ahead of it."""

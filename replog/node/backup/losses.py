@@ -12,8 +12,8 @@ from contextlib import suppress
 from itertools import pairwise
 
 from replog.backup import layout
-from replog.backup.interface import Store
-from replog.backup.layout import Part
+from replog.backup.interface import BackupStore
+from replog.backup.layout import BackupPart
 from replog.backup.worker import Worker
 from replog.errors import BackupCorrupt
 from replog.types import INDEX_MAX, Index
@@ -22,14 +22,14 @@ from replog.types import INDEX_MAX, Index
 class Losses:
     """What one node has seen of its cluster's backup, in any role. It reports each loss once."""
 
-    def __init__(self, store: Store, retention_seconds: float, report: Callable[[str], None]) -> None:
+    def __init__(self, store: BackupStore, retention_seconds: float, report: Callable[[str], None]) -> None:
         self.folder = ""
         """The folder that is watched; empty if none is known."""
         self._store, self._retention_seconds, self._report = store, retention_seconds, report
         self._first_index: Index = 0
         self._checked_index: Index = 0
         """The snapshot at which the log that was checked last begins."""
-        self._log_ends: dict[tuple[Part, Part], Index] = {}
+        self._log_ends: dict[tuple[BackupPart, BackupPart], Index] = {}
         """Where the log between two adjacent snapshots ended when it was last checked."""
 
     async def watch(self, worker: Worker, folder: str, first_index: Index) -> None:
@@ -39,7 +39,7 @@ class Losses:
             self.folder, self._first_index = folder, first_index
         await self.check_snapshots(worker)
 
-    async def check_snapshots(self, worker: Worker) -> list[Part]:
+    async def check_snapshots(self, worker: Worker) -> list[BackupPart]:
         """Report if the backup begins later than it did, or is gone. Returns its snapshots."""
         folder, first = self.folder, self._first_index
         snapshots = await worker.run(layout.list_snapshots, self._store, folder) if folder else []
@@ -55,7 +55,7 @@ class Losses:
         self._first_index = oldest.last_index
         return snapshots
 
-    async def check_log(self, worker: Worker, snapshots: Sequence[Part]) -> None:
+    async def check_log(self, worker: Worker, snapshots: Sequence[BackupPart]) -> None:
         """Check the log between two of `snapshots`, in rotation: a whole listing takes long."""
         folder, spans = self.folder, [span for span in pairwise(snapshots) if span[0].last_index < span[1].last_index]
         if not spans:
@@ -69,7 +69,7 @@ class Losses:
             self._lost(folder, f"log files between index {end} and {following.last_index} have disappeared")
         self._log_ends = {each: self._log_ends[each] for each in spans if each in self._log_ends} | {span: end}
 
-    def _end_of_log(self, folder: str, base: Part, following: Part, upto: Index) -> tuple[Index, Index]:
+    def _end_of_log(self, folder: str, base: BackupPart, following: BackupPart, upto: Index) -> tuple[Index, Index]:
         """Where the log from `base` to `following` ends, and how far it must once have reached."""
         log, expected = layout.list_log(self._store, folder, base.last_index, upto), following.last_index
         if (end := layout.chain(base, log)[-1].last_index) < expected:

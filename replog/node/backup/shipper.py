@@ -21,10 +21,10 @@ from typing import Final
 import msgspec
 
 from replog.backup import layout
-from replog.backup.create import Export, write_archive
-from replog.backup.interface import Store
+from replog.backup.create import BackupExport, write_archive
+from replog.backup.interface import BackupStore
 from replog.backup.keys import Recipients, parse_recipients
-from replog.backup.layout import Part
+from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
 from replog.backup.receipt import Receipt
 from replog.backup.status import BackupStatus
@@ -223,7 +223,7 @@ class _Tenure:
         self,
         group: Group,
         exporter: Exporter,
-        store: Store,
+        store: BackupStore,
         worker: Worker,
         totals: _Totals,
         losses: Losses,
@@ -254,7 +254,7 @@ class _Tenure:
         self._is_maintenance_due = asyncio.Event()
         self._defect = ""
         """The corruption that was reported last."""
-        self._corrupt_base: Part | None = None
+        self._corrupt_base: BackupPart | None = None
         """Retention waits for the snapshot after this one."""
 
     async def ship(self) -> None:
@@ -381,7 +381,7 @@ class _Tenure:
                 logger.warning("%s: not continuing this backup: %s", self._config.node_id, defect)
         return False
 
-    def _inspect_ends(self, parts: list[Part]) -> tuple[list[Receipt], str]:
+    def _inspect_ends(self, parts: list[BackupPart]) -> tuple[list[Receipt], str]:
         """The first and the last readable file of a chain, and any defect on the way to them."""
         ends, defect = [], ""
         for inwards in (parts, parts[::-1]):
@@ -404,7 +404,7 @@ class _Tenure:
         await self._losses.watch(self._worker, self._folder, self.index)
         logger.info("%s: continuous backup started in %s", self._config.node_id, self._store.describe(self._folder))
 
-    async def _measure_age(self, newest: Part) -> None:
+    async def _measure_age(self, newest: BackupPart) -> None:
         """Count from the first entry that the store lacks, which may be a former leader's."""
         if self.index < self._group.started().replica.applied_index:
             try:
@@ -413,7 +413,7 @@ class _Tenure:
                 missing_since = newest.unix_ms / 1000
             self.complete_at = min(self.complete_at, self._clock_at(missing_since))
 
-    def _newest_chain(self, folder: str) -> list[Part]:
+    def _newest_chain(self, folder: str) -> list[BackupPart]:
         snapshots = layout.list_snapshots(self._store, folder)
         if not snapshots:
             return []
@@ -431,9 +431,9 @@ class _Tenure:
         async with self._exporter.export(fresh=self._needs_fresh, with_log=False) as export:
             manifest = msgspec.structs.replace(export.manifest, follows_gap=follows_gap)
             unpaced = (block._replace(is_loaded=False) async for block in export.blocks)  # writes are at risk
-            self._snapshot, self.index = await self._upload(Export(manifest, unpaced)), manifest.last_index
+            self._snapshot, self.index = await self._upload(BackupExport(manifest, unpaced)), manifest.last_index
 
-    async def _upload(self, export: Export, name: str = "") -> str:
+    async def _upload(self, export: BackupExport, name: str = "") -> str:
         name = name or layout.part_name(self._folder, export.manifest)
         try:
             self._totals.add(
@@ -528,7 +528,7 @@ class _Tenure:
             if base is not None and await self._is_intact(base):
                 await worker.run(layout.prune, self._store, folder, base)
 
-    async def _is_intact(self, base: Part) -> bool:
+    async def _is_intact(self, base: BackupPart) -> bool:
         """Whether a snapshot can stand in for its predecessors. It may never have been read."""
         if base != self._corrupt_base and self._config.backup_verify_seconds < math.inf:
             try:

@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from replog.backup.interface import Store
-from replog.backup.layout import Part
+from replog.backup.interface import BackupStore
+from replog.backup.layout import BackupPart
 from replog.backup.verify import verify_without_key
 from replog.backup.worker import Worker
 
@@ -22,7 +22,7 @@ _OVERDUE_SECONDS: Final = 3600.0
 class Verifier:
     """Lasts one tenure. It is due from the start, or leader changes could postpone it forever."""
 
-    def __init__(self, store: Store, period_seconds: float, clock: Callable[[], float]) -> None:
+    def __init__(self, store: BackupStore, period_seconds: float, clock: Callable[[], float]) -> None:
         self._store, self._period_seconds, self._clock = store, period_seconds, clock
         self._due_at = clock() if period_seconds < math.inf else math.inf
         self._verified_at: float | None = None
@@ -48,7 +48,7 @@ class Verifier:
             self._retry_seconds = min(self._period_seconds, max(_RETRY_SECONDS_MIN, 2 * self._retry_seconds))
         self._due_at = self._clock() + (self._retry_seconds or self._period_seconds)
 
-    async def read(self, parts: list[Part]) -> set[str]:
+    async def read(self, parts: list[BackupPart]) -> set[str]:
         """Read a chain, and return the fingerprints of its recipients. Raises `BackupCorrupt`."""
         steps, found = verify_without_key(self._store, parts), set[str]()
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from replog.backup.create import Export, ExportBlock, OpenExport
+from replog.backup.create import BackupExport, ExportBlock, OpenExport
 from replog.config import MIB
 from replog.errors import Busy, StorageError, Unavailable
 from replog.rpc import admin_pb2 as pb
@@ -24,7 +24,7 @@ _REPLY_BYTES_MAX: Final = 4 * MIB
 
 
 class _Download:
-    def __init__(self, export: Export, resources: AsyncExitStack) -> None:
+    def __init__(self, export: BackupExport, resources: AsyncExitStack) -> None:
         self.export = export
         self.resources = resources
         self.reading = asyncio.Lock()

@@ -418,7 +418,7 @@ class Record(Converter):
         cls = get_origin(hint) or hint
         self.name, self.classes = cls.__name__, (dict if records.is_typed_dict(cls) else cls,)
         self._cls, self._options = cls, options
-        self._fields: list[tuple[records.Field, Converter]] = []
+        self._fields: list[tuple[records.RecordField, Converter]] = []
         self._tag: Any = None
         self._tag_field: Any = None
         self._is_array = self._forbids_unknown = records.is_named_tuple(cls)
@@ -435,7 +435,7 @@ class Record(Converter):
         self.encodings = frozenset([list if self._is_array else dict])
         self.tag = None if self._tag is None else (self._tag_field, self._tag)
 
-    def set_fields(self, fields: list[tuple[records.Field, Converter]]) -> None:
+    def set_fields(self, fields: list[tuple[records.RecordField, Converter]]) -> None:
         self._fields = fields
         self._by_name = {field.name: (field, converter) for field, converter in fields}
         self._required = {field.name for field, _ in fields if field.is_required}

@@ -23,7 +23,7 @@ Variables = Mapping[Any, Any]
 """The bindings of a generic class's type variables."""
 
 
-class Field(NamedTuple):
+class RecordField(NamedTuple):
     name: str
     hint: Any
     is_required: bool
@@ -98,18 +98,20 @@ def post_init(cls: type) -> Callable[[Any], None] | None:
     return getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
 
 
-def fields_of(hint: Any) -> list[Field]:
+def fields_of(hint: Any) -> list[RecordField]:
     """The fields of a record, `NamedTuple` or `TypedDict` class, with type variables replaced."""
     cls = get_origin(hint) or hint
     if issubclass(cls, msgspec.Struct):
-        return [Field(each.name, each.type, each.required, each.encode_name) for each in msgspec.structs.fields(hint)]
+        return [
+            RecordField(each.name, each.type, each.required, each.encode_name) for each in msgspec.structs.fields(hint)
+        ]
     if is_model(cls):
         cls.model_rebuild()  # resolves forward references, unless that has been done
-        own = [Field(name, each.annotation, each.is_required(), name) for name, each in cls.model_fields.items()]
+        own = [RecordField(name, each.annotation, each.is_required(), name) for name, each in cls.model_fields.items()]
         if cls.model_config.get("use_enum_values"):
             own = [field._replace(hint=_with_enum_values(field.hint)) for field in own]
         hidden = {UNSET_KEY: list[str], EXTRA_KEY: dict[str, Any], PRIVATE_KEY: dict[str, Any]}
-        return own + [Field(name, each, False, name) for name, each in hidden.items()]
+        return own + [RecordField(name, each, False, name) for name, each in hidden.items()]
     hints = get_type_hints(cls, include_extras=True)
     if is_typed_dict(cls):
         required = {name: _is_required_key(cls, name, each) for name, each in hints.items()}
@@ -119,7 +121,9 @@ def fields_of(hint: Any) -> list[Field]:
         required = {name: name not in defaults_of(cls) for name in field_names(cls)}
         hints = {**{each.name: each.type for each in getattr(cls, "__attrs_attrs__", ()) if each.type}, **hints}
     variables = class_variables(cls, hint if get_args(hint) else None)
-    return [Field(name, substitute(hints.get(name, Any), variables), each, name) for name, each in required.items()]
+    return [
+        RecordField(name, substitute(hints.get(name, Any), variables), each, name) for name, each in required.items()
+    ]
 
 
 def _with_enum_values(hint: Any) -> Any:

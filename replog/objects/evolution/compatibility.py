@@ -16,7 +16,7 @@ from msgspec import Raw
 
 from replog.cluster_version import VERSION_5
 from replog.errors import IncompatibleSchema
-from replog.objects.calls import EXACT, Method, is_exact
+from replog.objects.calls import EXACT, ObjectMethod, is_exact
 from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import Convert, always, downgrader, int_keeper
 from replog.objects.encoding.defaults import is_compound
@@ -34,13 +34,13 @@ from replog.objects.encoding.schema import (
 )
 from replog.objects.encoding.shapes import Command, Shape, extends
 from replog.objects.evolution import remedies
-from replog.objects.evolution.lineage import CallReader, Generation, Lineage, check_names
+from replog.objects.evolution.lineage import CallReader, Generation, ObjectLineage, check_names
 from replog.objects.evolution.versions import Announcement, Tag, Versions, name_of, object_of
 from replog.types import Index
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class UpgradeFinding:
     """One result of comparing new code with a cluster or a data directory."""
 
     message: str
@@ -63,7 +63,7 @@ class Trial:
 class Code:
     """The objects of this version of the application."""
 
-    def __init__(self, lineages: Iterable[Lineage], removed: Iterable[str]) -> None:
+    def __init__(self, lineages: Iterable[ObjectLineage], removed: Iterable[str]) -> None:
         """Raises `WrongClass`."""
         self.lineages = {each.names[0]: each for each in lineages}
         self.schema = Schema({name: each.newest.schema for name, each in self.lineages.items()}, sorted(set(removed)))
@@ -149,7 +149,7 @@ class Code:
         return generation.reader(method).read(dict(zip(names, given, strict=True)), exact=is_exact(request))
 
     def older_call(
-        self, versions: Versions, method: Method, arguments: list[Any], meant: msgspec.Struct
+        self, versions: Versions, method: ObjectMethod, arguments: list[Any], meant: msgspec.Struct
     ) -> bytes | None:
         """Encode the call `meant` with an admitted signature; None if that would lose anything."""
         lineage = self.lineages[object_of(method.tag)]
@@ -290,7 +290,7 @@ class Code:
                     if own not in theirs:
                         yield remedies.changed_default(path, min(theirs), own)
 
-    def _wrong_assumptions(self, versions: Versions, lineage: Lineage, generation: Generation) -> Iterator[str]:
+    def _wrong_assumptions(self, versions: Versions, lineage: ObjectLineage, generation: Generation) -> Iterator[str]:
         for tag, assumed in self._assumed.items():
             method = generation.method(tag) if object_of(tag) in lineage.names else None
             if method is not None and tag in versions.parameters:
@@ -320,13 +320,13 @@ class Code:
 
     # -- before a deployment ----------------------------------------------------------------------
 
-    def findings(self, versions: Versions, trial: Trial | None = None) -> list[Finding]:
+    def findings(self, versions: Versions, trial: Trial | None = None) -> list[UpgradeFinding]:
         """Everything that would go wrong if this code joined the cluster of `versions`.
 
         A change that can stop a node or change its data is an error, unless `trial` rules that out.
         """
         is_untried = trial is None
-        found = [Finding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
+        found = [UpgradeFinding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
         held = {
             name: each.at(stored.version)
             for name, each in self.lineages.items()
@@ -335,20 +335,22 @@ class Code:
         if None in held.values():
             return list(dict.fromkeys(found))
         found += map(
-            Finding, self._ambiguities(versions, {tag for each in versions.announced.values() for tag in each})
+            UpgradeFinding, self._ambiguities(versions, {tag for each in versions.announced.values() for tag in each})
         )
         for name, generation in held.items():
             stored = versions.stored(self.lineages[name].names)
             if generation is not None and stored is not None and stored.state is not None:
                 for each in differences(stored.state, generation.schema.state, stored.name):
                     if each.kind == "narrowed":
-                        found.append(Finding(f"{each.path} changed {each.detail}; stored values must fit", is_untried))
+                        found.append(
+                            UpgradeFinding(f"{each.path} changed {each.detail}; stored values must fit", is_untried)
+                        )
                     elif each.kind == "widened" and is_untried and not versions.keeps_ints:
-                        found.append(Finding(remedies.rounded(each.path)))
+                        found.append(UpgradeFinding(remedies.rounded(each.path)))
                 for message in _initial_values(versions, stored.name, generation, set()):
-                    found.append(Finding(message, trial is None or not trial.has_snapshot))
+                    found.append(UpgradeFinding(message, trial is None or not trial.has_snapshot))
                 for message in _defaults_in_use(versions, stored.name, generation):
-                    found.append(Finding(message, trial is None or trial.has_replayed))
+                    found.append(UpgradeFinding(message, trial is None or trial.has_replayed))
         signatures: dict[str, tuple[Shape | Command, Shape | None]] = {
             tag: (versions.parameters.get(tag, command), None) for tag, command in versions.commands()
         }
@@ -362,41 +364,45 @@ class Code:
 
     def _method_findings(
         self, versions: Versions, tag: Tag, parameters: Shape | Command, result: Shape | None, *, may_be_logged: bool
-    ) -> Iterator[Finding]:
+    ) -> Iterator[UpgradeFinding]:
         lineage, name = self.by_any_name.get(object_of(tag)), name_of(tag)
         if lineage is None:
             if object_of(tag) not in self.schema.removed:
-                yield Finding(remedies.missing_object(object_of(tag)))
+                yield UpgradeFinding(remedies.missing_object(object_of(tag)))
             return
         generation = lineage.holding(versions.stored(lineage.names))
         method = generation.method(tag)
         if method is None:
             if not self.schema.removes(tag):
-                yield Finding(remedies.missing_method(name))
+                yield UpgradeFinding(remedies.missing_method(name))
             elif ":" in tag:
-                yield Finding(f"{name} is removed; every node needs a snapshot from after its last call", may_be_logged)
+                yield UpgradeFinding(
+                    f"{name} is removed; every node needs a snapshot from after its last call", may_be_logged
+                )
             return
         own = generation.schema_of(method)
         old = by_position(parameters, method) if isinstance(parameters, Command) else parameters
         for each in differences(old, own.parameters, f"{name}()"):
             if each.is_fatal or each.kind == "narrowed":
-                yield Finding(remedies.of_parameters(each), each.is_fatal or may_be_logged)
+                yield UpgradeFinding(remedies.of_parameters(each), each.is_fatal or may_be_logged)
         theirs = versions.defaults(tag)
         for path, default in added_defaults(old, own.parameters, f"{name}()").items():
             if default not in theirs.get(path, [default]):
                 message = f"the default of {path} changed; callers and logged calls that lack it are refused"
-                yield Finding(message, may_be_logged)
+                yield UpgradeFinding(message, may_be_logged)
         mapped, names = [current_name(own.parameters, each) for each in names_in(old)], names_in(own.parameters)
         if ":" not in tag and method.tag == tag and mapped != names and sorted(mapped) == sorted(names):
-            yield Finding(f"the parameters of the query {name} changed their order; give it a new name")
+            yield UpgradeFinding(f"the parameters of the query {name} changed their order; give it a new name")
         successor = self.schema.method(tag)
         if successor is None or not accepts(successor.parameters, old):
             if generation is not lineage.newest:
-                yield Finding(f"after the migration, callers of the old {name} are refused", False)
+                yield UpgradeFinding(f"after the migration, callers of the old {name} are refused", False)
         elif result is not None:
             changes = differences(bare(successor.result), bare(result), "")
             if any(each.kind not in ("missing", "widened") for each in changes):
-                yield Finding(f"the result of {name} changed; callers that run the old code may misread it", False)
+                yield UpgradeFinding(
+                    f"the result of {name} changed; callers that run the old code may misread it", False
+                )
 
 
 def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None, list[Any]]:
@@ -414,7 +420,7 @@ def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None
     return (tag, arguments) if type(tag) is str else (None, [])
 
 
-def by_position(old: Command, method: Method) -> Shape:
+def by_position(old: Command, method: ObjectMethod) -> Shape:
     """The parameters of a command without recorded names, assuming that none has moved."""
     return old.with_names(method.parameters[: len(method.command.positional)])
 
@@ -432,7 +438,7 @@ def _alignments(old: Command, new: Command) -> int:
     return found
 
 
-def _wrong_version(lineage: Lineage, version: int) -> str:
+def _wrong_version(lineage: ObjectLineage, version: int) -> str:
     name, oldest, newest = lineage.names[0], lineage.generations[-1].base, lineage.newest.schema.version
     if version < oldest:
         return f"{name} is stored at version {version}, and the code lacks the migration to version {oldest}; keep it"

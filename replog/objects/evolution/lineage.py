@@ -26,7 +26,7 @@ from msgspec import Raw
 
 from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, WrongClass
 from replog.objects.binding import Applying, check_object
-from replog.objects.calls import Method, encode
+from replog.objects.calls import ObjectMethod, encode
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import (
@@ -56,7 +56,7 @@ from replog.text.escaping import readable
 class CallReader:
     """Reads the calls that other versions of the application make to one method."""
 
-    def __init__(self, cls: type[Replicated], method: Method) -> None:
+    def __init__(self, cls: type[Replicated], method: ObjectMethod) -> None:
         """Raises `WrongClass` for a declaration that does not fit the method."""
         self.method = method
         declaration = declared(inspect.getattr_static(cls, split(method.tag)[1]))
@@ -115,15 +115,15 @@ class Generation:
         self.state = bare(self.schema.state)
         self.shapes: dict[str, Shape] = {name: shape for name, _, shape in self.schema.state[2:]}
 
-    def method(self, tag: str) -> Method | None:
+    def method(self, tag: str) -> ObjectMethod | None:
         """The method of the same kind that takes over the calls with `tag`."""
         method = self.methods.get(self.schema.method_name(split(tag)[1]) or "")
         return method if method is not None and (method.kind == "command") == (":" in tag) else None
 
-    def schema_of(self, method: Method) -> MethodSchema:
+    def schema_of(self, method: ObjectMethod) -> MethodSchema:
         return self.schema.methods[split(method.tag)[1]]
 
-    def reader(self, method: Method) -> CallReader:
+    def reader(self, method: ObjectMethod) -> CallReader:
         return self._readers[split(method.tag)[1]]
 
     def upgraded(self, attributes: Attributes, stored: Shape | None, keeps: Keeps = None) -> Attributes:
@@ -173,7 +173,7 @@ class Generation:
         return instance
 
 
-class Lineage:
+class ObjectLineage:
     """An object's classes, the newest first. Invariant: `active` holds the state."""
 
     def __init__(self, name: str, instance: Replicated, by: Applying) -> None:
@@ -291,7 +291,7 @@ def former_names(name: str, instance: Replicated) -> list[str]:
     return [*(binding.former if binding is not None else ()), *(declared(cls).former if name == cls.__name__ else ())]
 
 
-def check_names(lineages: Iterable[Lineage], removed: Iterable[str]) -> None:
+def check_names(lineages: Iterable[ObjectLineage], removed: Iterable[str]) -> None:
     """Raise `WrongClass` if two objects claim one name."""
     _check_unique("objects", {each.names[0]: each.names[1:] for each in lineages} | {"removed(...)": set(removed)})
 

@@ -76,7 +76,7 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     """From cluster version 5 on, the first announcement under each version states it."""
 
 
-class Record(msgspec.Struct):
+class RecordedState(msgspec.Struct):
     """The state of an object as all members last agreed on it. See `ObjectSchema`."""
 
     state: Shape
@@ -105,7 +105,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
     """By member; empty before cluster version 4."""
     parameters: dict[str, Shape] = {}
     """The parameters of each signature (`MethodSchema.key`) that a member has ever had."""
-    recorded: dict[str, Record] = {}
+    recorded: dict[str, RecordedState] = {}
     """By object."""
     state_versions: dict[str, int] = {}
     """By object; 1 if absent."""
@@ -217,7 +217,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
                 return False
             self.recorded.pop(stored.name, None)
             self.state_versions.pop(stored.name, None)
-        self.recorded[name] = Record(agreed.state, agreed.initial)
+        self.recorded[name] = RecordedState(agreed.state, agreed.initial)
         self.state_versions[name] = agreed.version
         return True
 
@@ -230,7 +230,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
                     continue
                 has_commands = all(tag in self.announced[node] for tag, _ in self.commands() if object_of(tag) == name)
                 if has_commands and all(_succeeds(other, name, each) for other in self.schemas.values()):
-                    self.recorded[name] = Record(bare(each.state), {})
+                    self.recorded[name] = RecordedState(bare(each.state), {})
                     self.state_versions[name] = each.version
 
     def _is_recorded(self, name: str) -> bool:

@@ -25,7 +25,7 @@ BARRIERS_NAME: Final = "replog_barriers"
 _RENEWALS: Final = 3
 
 
-class Meeting(msgspec.Struct):
+class BarrierRound(msgspec.Struct):
     """One round of a double barrier."""
 
     number: int
@@ -41,7 +41,7 @@ class Barriers(Replicated):
     """All barriers of a cluster, by their names. Times are in milliseconds."""
 
     closed: dict[str, None]
-    meetings: dict[str, Meeting]
+    meetings: dict[str, BarrierRound]
     last_number: int
     time: int
     expiries: Expiries
@@ -86,7 +86,7 @@ class Barriers(Replicated):
             raise ValueError(f"{name}: found the count {count}, allowed: {meeting.count}, as others use it")
         if meeting is None:
             self.last_number += 1
-            meeting = self.meetings[name] = Meeting(self.last_number, count)
+            meeting = self.meetings[name] = BarrierRound(self.last_number, count)
         if owner not in meeting.ends:
             if meeting.open:
                 return 0  # the others have not left yet

@@ -37,7 +37,7 @@ def check_ttl(ttl: object) -> None:
         raise WrongArgument("ttl", ttl, f"a number of seconds from {TTL_SECONDS_MIN} to {TTL_MS_MAX // 1000}")
 
 
-class Place(msgspec.Struct):
+class Contender(msgspec.Struct):
     """A contender: a holder of a lock, or a waiter."""
 
     identifier: str
@@ -49,18 +49,18 @@ class Place(msgspec.Struct):
     is_reader: bool = False
 
 
-class Queue(msgspec.Struct):
+class WaitQueue(msgspec.Struct):
     """The contenders for one lock. Invariant: there is at least one."""
 
     limit: int
-    places: dict[str, Place]
+    places: dict[str, Contender]
     """By owner, in arrival order. Invariant: the first `limit` or all leading readers hold it."""
 
 
 class Locks(Replicated):
     """All locks of a cluster, by their names. Times are in milliseconds."""
 
-    queues: dict[str, Queue]
+    queues: dict[str, WaitQueue]
     last_token: int
     time: int
     expiries: Expiries
@@ -92,27 +92,27 @@ class Locks(Replicated):
             allowed = f"{queue.limit}, as others use it" if queue is not None else "1 or more"
             raise ValueError(f"{name}: found the limit {limit}, allowed: {allowed}")
         if queue is None:
-            queue = self.queues[name] = Queue(limit, {})
+            queue = self.queues[name] = WaitQueue(limit, {})
         until = self.time + ttl_ms
-        place = queue.places.get(owner)
-        if place is None:
+        contender = queue.places.get(owner)
+        if contender is None:
             last = next(reversed(queue.places.values()), None) if is_reader else None
-            place = queue.places[owner] = Place(identifier, until, 0, is_reader)
+            contender = queue.places[owner] = Contender(identifier, until, 0, is_reader)
             self.expiries.add(until, (name, owner))
             if len(queue.places) <= limit or (last is not None and last.is_reader and last.token):
-                self._give(name, owner, place)
-        elif until < place.until:
+                self._grant(name, owner, contender)
+        elif until < contender.until:
             self.expiries.add(until, (name, owner))  # the existing heap item would fire too late
-        place.until = until
+        contender.until = until
         self.expiries.settle(self._end_of)
-        return place.token
+        return contender.token
 
     @command(undo=False, frees_space=True)
     def renew(self, name: str, owner: str, ttl_ms: int) -> bool:
         """Extend a held lock to `ttl_ms` from now. Returns False if `owner` does not hold it."""
         queue = self.queues.get(name)
-        place = queue.places.get(owner) if queue is not None else None
-        if queue is None or place is None or not place.token:
+        contender = queue.places.get(owner) if queue is not None else None
+        if queue is None or contender is None or not contender.token:
             return False
         self.enter(name, owner, ttl_ms, queue.limit)
         return True
@@ -121,14 +121,14 @@ class Locks(Replicated):
     def leave(self, name: str, owner: str) -> bool:
         """Leave the queue. Returns whether `owner` was in it."""
         queue = self.queues.get(name)
-        place = queue.places.pop(owner, None) if queue is not None else None
-        if queue is None or place is None:
+        contender = queue.places.pop(owner, None) if queue is not None else None
+        if queue is None or contender is None:
             return False
         if queue.limit == 1:
-            self._grant_front(name, queue, after_writer=not place.is_reader)
-        elif place.token and len(queue.places) >= queue.limit:
+            self._grant_front(name, queue, after_writer=not contender.is_reader)
+        elif contender.token and len(queue.places) >= queue.limit:
             successor = next(islice(queue.places, queue.limit - 1, None))
-            self._give(name, successor, queue.places[successor])
+            self._grant(name, successor, queue.places[successor])
         if not queue.places:
             del self.queues[name]
         self.expiries.settle(self._end_of)
@@ -139,35 +139,35 @@ class Locks(Replicated):
     def token(self, name: str, owner: str) -> int:
         """The fencing token of `owner`, or 0 if it does not hold the lock."""
         queue = self.queues.get(name)
-        place = queue.places.get(owner) if queue is not None else None
-        return place.token if place is not None else 0
+        contender = queue.places.get(owner) if queue is not None else None
+        return contender.token if contender is not None else 0
 
     @query
     def contenders(self, name: str) -> list[str]:
         """The identifiers of all holders and waiters, in queue order."""
         queue = self.queues.get(name)
-        return [place.identifier for place in queue.places.values()] if queue is not None else []
+        return [contender.identifier for contender in queue.places.values()] if queue is not None else []
 
     @query
     def lease_holders(self, name: str) -> list[str]:
         """The identifiers of the current holders."""
         queue = self.queues.get(name)
-        places = takewhile(lambda place: place.token, queue.places.values()) if queue is not None else ()
-        return [place.identifier for place in places]
+        places = takewhile(lambda contender: contender.token, queue.places.values()) if queue is not None else ()
+        return [contender.identifier for contender in places]
 
-    def _grant_front(self, name: str, queue: Queue, *, after_writer: bool) -> None:
+    def _grant_front(self, name: str, queue: WaitQueue, *, after_writer: bool) -> None:
         """Grant the lock to the first contender, and to the readers that may share it."""
-        for position, (owner, place) in enumerate(queue.places.items()):
-            if position and not place.is_reader:
+        for position, (owner, contender) in enumerate(queue.places.items()):
+            if position and not contender.is_reader:
                 return
-            if not place.token:
-                self._give(name, owner, place)
-            if not (place.is_reader and after_writer):  # only a writer can have kept readers waiting
+            if not contender.token:
+                self._grant(name, owner, contender)
+            if not (contender.is_reader and after_writer):  # only a writer can have kept readers waiting
                 return
 
-    def _give(self, name: str, owner: str, place: Place) -> None:
+    def _grant(self, name: str, owner: str, contender: Contender) -> None:
         self.last_token += 1
-        place.token = self.last_token
+        contender.token = self.last_token
         notify(self, name, owner)
 
     def advance(self, time: int) -> None:
@@ -181,5 +181,5 @@ class Locks(Replicated):
     def _end_of(self, key: tuple[str, str]) -> int | None:
         name, owner = key
         queue = self.queues.get(name)
-        place = queue.places.get(owner) if queue is not None else None
-        return place.until if place is not None else None
+        contender = queue.places.get(owner) if queue is not None else None
+        return contender.until if contender is not None else None

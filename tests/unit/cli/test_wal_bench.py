@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli.wal.bench import ROWS, Figure, Row, print_figures
+from replog.cli.wal.bench import ROWS, BenchRow, Figure, print_figures
 from tests.unit.cli.conftest import Replog
 
 
@@ -28,15 +28,17 @@ def test_every_row_is_measured_and_nothing_is_left_behind(replog: Replog, tmp_pa
 @pytest.mark.parametrize(
     ("row", "value", "ratio", "met", "target"),
     [
-        (Row("a", "us", "b", ratio_max=1.8), 1.0, 1.8, True, "<= 1.8 x"),
-        (Row("a", "us", "b", ratio_max=1.8), 1.0, 1.81, False, "<= 1.8 x"),
-        (Row("a", "MB/s", "b", ratio_min=0.6), 1.0, 0.59, False, ">= 0.6 x"),
-        (Row("a", "/s", value_min=200_000), 200_000.0, None, True, ">= 200,000"),
-        (Row("a", "MiB", value_max=16), 17.0, None, False, "<= 16"),
-        (Row("a", "us", "b"), 1.0, 7.0, None, ""),
+        (BenchRow("a", "us", "b", ratio_max=1.8), 1.0, 1.8, True, "<= 1.8 x"),
+        (BenchRow("a", "us", "b", ratio_max=1.8), 1.0, 1.81, False, "<= 1.8 x"),
+        (BenchRow("a", "MB/s", "b", ratio_min=0.6), 1.0, 0.59, False, ">= 0.6 x"),
+        (BenchRow("a", "/s", value_min=200_000), 200_000.0, None, True, ">= 200,000"),
+        (BenchRow("a", "MiB", value_max=16), 17.0, None, False, "<= 16"),
+        (BenchRow("a", "us", "b"), 1.0, 7.0, None, ""),
     ],
 )
-def test_a_target_is_met_or_missed(row: Row, value: float, ratio: float | None, met: bool | None, target: str) -> None:
+def test_a_target_is_met_or_missed(
+    row: BenchRow, value: float, ratio: float | None, met: bool | None, target: str
+) -> None:
     figure = Figure(row, value, ratio)
 
     assert (figure.met, figure.target) == (met, target)

@@ -24,7 +24,7 @@ from replog.security.description import describe
 from replog.security.identity import Role, serial_of
 from replog.security.pem import read_certificates, write_certificates, write_keys
 from replog.security.revocation import revoke
-from replog.security.trust import Trust, add_revoked, read_revoked, read_shown
+from replog.security.trust import TrustStore, add_revoked, read_revoked, read_shown
 from tests.certificates import Authority
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
@@ -40,7 +40,7 @@ def is_revoked(files, trust):
 
 
 def listed_in(directory):
-    return Trust({}, frozenset(read_revoked(f"{directory}/revoked.txt")))
+    return TrustStore({}, frozenset(read_revoked(f"{directory}/revoked.txt")))
 
 
 def pairs(digits, separator):

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from replog.security import authority
 from replog.security.pem import read_certificates
-from replog.security.trust import Trust, read_shown
+from replog.security.trust import TrustStore, read_shown
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def test_cas_of_one_name_are_told_apart_by_key(tmp_path, monkeypatch, bundle, da
 
     def trust(names):
         Path("bundle").write_text("".join(Path(name, "ca.crt").read_text() for name in names.split()))
-        return Trust.read(replace(files, authority="bundle"))
+        return TrustStore.read(replace(files, authority="bundle"))
 
     now = certificate.not_valid_before_utc.timestamp() + days_later * 86400
     assert (not trust(bundle).flaw(credential, trust("own other"), now)) == is_valid
