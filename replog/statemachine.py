@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol, TypeVar
 from replog.deprecated import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
 from replog.system.directories import move_contents, remove_numbered
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time
 
@@ -72,7 +72,7 @@ def apply_each(
         try:
             results.append(apply(Entry(index, term, EntryKind.COMMAND, payload, time)))
         except BaseException as error:  # noqa: BLE001 - any exception is the command's result
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             results.append(CommandError.of(error))
         if index & 1 and seconds() > until:  # halves the number of clock reads
             break
@@ -292,7 +292,7 @@ def _answer_each(query: Callable[[bytes], _T], requests: Sequence[bytes]) -> lis
         try:
             answers.append(query(request))
         except BaseException as error:  # noqa: BLE001 - any exception is the query's result
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             answers.append(
                 error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
             )

@@ -33,7 +33,7 @@ from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.cluster_version import check_supported
 from replog.config import KIB, MIB
-from replog.errors import BackupCorrupt, FormatUnknown, MalformedMessage, SnapshotDamaged
+from replog.errors import BackupCorrupt, FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.types import EntryFrames
 
@@ -89,9 +89,9 @@ class ArchiveWriter:
         self._record(kind, compress(block, 1))
 
     def commit(self) -> None:
-        """Publish the file. Raises `SnapshotDamaged` if the snapshot fails its checksum."""
+        """Publish the file. Raises `SnapshotCorrupt` if the snapshot fails its checksum."""
         if self._snapshot_left or self._snapshot_checksum != self._manifest.snapshot_checksum:
-            raise SnapshotDamaged(
+            raise SnapshotCorrupt(
                 f"the snapshot at index {self._manifest.base_index} on {self._manifest.source.node_id} is corrupt; "
                 "use another node, or replace the snapshot with `replog snapshot take`"
             )

@@ -20,7 +20,7 @@ from replog.backup.manifest import Manifest
 from replog.backup.receipt import ReceiptedUpload
 from replog.backup.store import open_store
 from replog.backup.worker import Worker
-from replog.errors import ConfigError, HistoryCompacted, SnapshotDamaged
+from replog.errors import ConfigError, HistoryCompacted, SnapshotCorrupt
 
 _PAUSE_FACTOR: Final = 9
 """While the cluster is under load, the pause after a block as a multiple of its CPU time."""
@@ -73,7 +73,7 @@ async def create_backup(
 
     try:
         return await attempt(fresh=False)
-    except (HistoryCompacted, SnapshotDamaged):  # a new snapshot needs neither that log nor the old one
+    except (HistoryCompacted, SnapshotCorrupt):  # a new snapshot needs neither that log nor the old one
         return await attempt(fresh=True)
 
 

@@ -66,7 +66,7 @@ def ca(
     """
     where = _inside(directory, _AUTHORITY)
     if if_missing and Path(where, AUTHORITY_FILE).exists():
-        _print_done(as_json, where, f"{where}: there is an authority already")
+        _print_done(as_json, where, f"{where}: a CA already exists")
         return
     with _keeping_owner(directory):
         Authority.create(where, days=days)
@@ -74,7 +74,7 @@ def ca(
     _print_done(
         as_json,
         where,
-        f"made the authority in {where}; its ca.key makes certificates: copy it to no node. "
+        f"created the CA in {where}; its ca.key signs certificates: never copy it to a node. "
         "Commands in this directory use the cluster as an admin",
     )
 
@@ -99,14 +99,14 @@ def node(
     """Issue a node certificate. Copy its directory to the node's machine."""
     where = _new_directory(directory, name, out)
     if if_missing and Path(where, _CERTIFICATE).exists():
-        _print_done(as_json, where, f"{where}: there is a certificate already")
+        _print_done(as_json, where, f"{where}: a certificate already exists")
         return
     with _keeping_owner(directory):
         _authority(directory).certify_node(where, name, parsing.items("--host", host or []), days=days)
     _print_done(
         as_json,
         where,
-        f"made the certificate of node {name} in {where}: copy the directory to its machine, "
+        f"issued the certificate of node {name} in {where}: copy the directory to its machine, "
         "and start the node with `replog serve --certificates DIR`",
     )
 
@@ -139,14 +139,14 @@ def client(
     """Issue a client certificate for a user or an application."""
     where = _new_directory(directory, user, out)
     if if_missing and Path(where, _CERTIFICATE).exists():
-        _print_done(as_json, where, f"{where}: there is a certificate already")
+        _print_done(as_json, where, f"{where}: a certificate already exists")
         return
     with _keeping_owner(directory):
         _authority(directory).certify_client(where, user, role, hosts=parsing.items("--host", host or []), days=days)
     _print_done(
         as_json,
         where,
-        f"made the certificate of {user} ({role.value}) in {where}: give it to commands with --certificates or "
+        f"issued the certificate of {user} ({role.value}) in {where}: give it to commands with --certificates or "
         "REPLOG_CERTIFICATES, to a program with tls=",
     )
 
@@ -219,7 +219,7 @@ def rotate(directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
     """
     where, authority = _inside(directory, _AUTHORITY), _authority(directory)
     for other in _all(directory):
-        if not authority.is_known_in(other):
+        if not authority.is_current_in(other):
             raise ConfigError(
                 "certificates",
                 other,

@@ -15,7 +15,7 @@ from replog.net.certificates import Certificates
 from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.security.audit import AuditLog
 from replog.security.callers import Caller
-from replog.security.trust import TrustStore, read_shown
+from replog.security.trust import TrustStore, parse_peer_certificate
 from replog.types import NodeId
 
 GRACE_SECONDS: Final = 5.0
@@ -45,7 +45,7 @@ class ClientAuthenticator:
         `before` is the trust store at the start of the handshake, which the client can prolong.
         """
         try:
-            identity, credential = read_shown(certificate)
+            identity, credential = parse_peer_certificate(certificate)
         except ValueError as error:
             self._audit.refused(slot.peer, slot.caller, "connect", f"the certificate cannot be read: {error}")
             return

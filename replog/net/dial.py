@@ -23,7 +23,7 @@ from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
-from replog.security.trust import Credential, TrustStore, read_shown
+from replog.security.trust import Credential, TrustStore, parse_peer_certificate
 from replog.system import platform
 from replog.text.escaping import quote
 from replog.types import NodeId
@@ -257,7 +257,9 @@ def _checked(
     `before` is the trust store as of the start of the handshake.
     """
     try:
-        identity, credential = read_shown(transport.get_extra_info("ssl_object").getpeercert(binary_form=True))
+        identity, credential = parse_peer_certificate(
+            transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        )
     except ValueError as error:
         raise CertificateRejected(f"{address}: peer certificate cannot be read: {error}") from None
     if trust.revokes(credential):

@@ -25,7 +25,7 @@ from replog.net.scheduling import HandshakeQueue
 from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.security.audit import AuditLog
-from replog.security.callers import STRANGER, TRUSTED
+from replog.security.callers import ANONYMOUS, TRUSTED
 from replog.security.trust import TrustStore
 from replog.system import platform
 from replog.text.loggers import named_logger
@@ -80,7 +80,7 @@ class Listener:
         self._address = ""
         self._servers: list[asyncio.Server] = []
         self.is_stopping = False
-        self.caller = TRUSTED if certificates is None else STRANGER
+        self.caller = TRUSTED if certificates is None else ANONYMOUS
         """The identity of a connection before it has presented a certificate."""
 
     async def bind(self, address: str) -> str:

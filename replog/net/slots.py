@@ -83,7 +83,7 @@ class ConnectionSlot:
         self.caller = caller
         self.is_anonymous = caller.identity is None and not caller.is_trusted
         self._is_node = caller.identity is not None and caller.identity.kind == "node"
-        self._client = caller.counted_as(self.peer)
+        self._client = caller.quota_key(self.peer)
 
     def grow(self, size: int) -> None:
         """Account for `size` more buffered bytes, or fewer if it is negative. Raises `Busy`."""

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from replog.errors import Busy, MalformedMessage
 from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, FramedConnection, Goodbye
 from replog.net.slots import ConnectionSlot
-from replog.security.callers import STRANGER, Caller
+from replog.security.callers import ANONYMOUS, Caller
 
 OK: Final = 0
 CANCELLED: Final = 1
@@ -82,7 +82,7 @@ class FrameStream:
         self, peer: str, *, payload_bytes_max: int, silence_seconds_max: float, slot: ConnectionSlot | None = None
     ) -> None:
         self.peer = peer
-        self.caller = slot.caller if slot is not None else STRANGER
+        self.caller = slot.caller if slot is not None else ANONYMOUS
         self.fields: Mapping[str, str] = {}
         self.frames = FramedConnection(
             payload_bytes_max=payload_bytes_max,

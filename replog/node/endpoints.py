@@ -38,8 +38,8 @@ from replog.raft.events import LeaderChanged
 from replog.replica.effects import MessageRejected, Observe
 from replog.replica.replica import Replica
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
-from replog.security.callers import STRANGER
-from replog.text.loggers import named_logger, say_left_out
+from replog.security.callers import ANONYMOUS
+from replog.text.loggers import named_logger, report_suppressed
 from replog.transport import WireLimits
 from replog.transport.handshake import ReplicaHandshake
 from replog.types import NodeId
@@ -168,7 +168,7 @@ class Endpoints:
             if isinstance(event, MessageRejected):
                 member = self._replica.core.membership.members.get(event.source)
                 address = member.address if member is not None else ""
-                self._audit.refused(address, STRANGER, PEER_PROTOCOL, f"{event.source}: {event.reason}")
+                self._audit.refused(address, ANONYMOUS, PEER_PROTOCOL, f"{event.source}: {event.reason}")
             elif isinstance(event, LeaderChanged) and event.leader is not None:
                 self._client_service.announce_leader()
 
@@ -286,8 +286,8 @@ class Endpoints:
         while True:
             self._repair_log.report()
             self._exporter.sample_clock()
-            self._audit.say_left_out()
-            say_left_out()
+            self._audit.report_suppressed()
+            report_suppressed()
             if self._certificates is not None:
                 self._certificates.poll()
                 removed = self._roles.removed()

@@ -21,7 +21,7 @@ from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.raft.events import LeaderChanged, SnapshotInstalled
 from replog.replica.application import as_exception
 from replog.replica.effects import Observe
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.types import NodeId
 
 _POLL_SECONDS: Final = 1.0
@@ -225,7 +225,7 @@ class NodeObjects:
             if found:
                 future.set_result(found)
         except BaseException as error:  # noqa: BLE001 - it is passed to the waiter
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             future.set_exception(as_exception(error))
 
 

@@ -100,8 +100,8 @@ class Caller:
         """See `ObjectAccess.read_with_index`."""
         known = query_of(method)
         send = partial(self._access.query_with_index, timeout=self._timeout)
-        answer, index = await self._query(send, known, args, kwargs)
-        return known.decode_result(answer), index
+        data, index = await self._query(send, known, args, kwargs)
+        return known.decode_result(data), index
 
     async def _query(
         self,
@@ -165,7 +165,7 @@ class ObjectAccess(ABC):
 
     @abstractmethod
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
-        """Run a linearizable `query`; return its answer and the log index of the state it read."""
+        """Run a linearizable `query`; return its result and the log index of the state it read."""
 
     @abstractmethod
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
@@ -323,9 +323,7 @@ class ObjectAccess(ABC):
         return DoubleBarrier(self, name, count, ttl=ttl)
 
     def job(self, queue: Queue[_R], *, ttl: float = 30.0, timeout: float | None = None) -> Working[_R]:
-        """Take the next job of a queue: `async with node.job(queue) as job: await
-        send(job.item)`.
-        """
+        """Take the next job of a queue: `async with node.job(queue) as job:`."""
         return Working(self, queue, ttl=ttl, timeout=timeout)
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from replog.cluster_version import VERSION_4, VERSION_5
-from replog.errors import SnapshotDamaged, WrongClass
+from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.binding import Applying, Binding
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
@@ -20,7 +20,7 @@ from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.undo import ShadowCopy
 from replog.objects.state import SMALL, Attributes, StateCodec
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
 
 CHECKED_CALLS: Final = 100
@@ -203,7 +203,7 @@ class Hosted:
         try:
             time: int | None = self._run_read_only(f"{self.name}.wakes_at", "is read-only", 0, _wakes_at)
         except BaseException as error:
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             if self._has_reported_failure:
                 return None
             self._has_reported_failure = True
@@ -283,7 +283,7 @@ class Hosted:
         A node that has restored such a snapshot holds 0.0 where the others may still hold 0.
         """
         if any(codec.model.has_floats for codec in self.state.codecs.values()):
-            with suppress(TypeError, SnapshotDamaged):  # then no node has a snapshot of this state
+            with suppress(TypeError, SnapshotCorrupt):  # then no node has a snapshot of this state
                 attributes = self.state.encode(self.instance)
                 self.state.check_restored(self.state.survey(self.instance), attributes)
                 self.replace(attributes)()
@@ -301,7 +301,7 @@ class Hosted:
             self.shadow.steps.append(time)
 
     def replace(self, state: Attributes) -> Callable[[], None]:
-        """Decode a state and return the function that installs it. Raises `SnapshotDamaged`."""
+        """Decode a state and return the function that installs it. Raises `SnapshotCorrupt`."""
         attributes = self.state.decode(state)
         copy = self.state.decode(state) if self.shadow is not None else None
 

@@ -50,7 +50,7 @@ from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
 from replog.statemachine import CommandError, Digest, SnapshotWriter, VersionedStateMachine, beyond_loss
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
 from replog.validation.arguments import WrongArgument
@@ -182,7 +182,7 @@ class ObjectMachine(VersionedStateMachine):
                     note(payload)
                 append(result)
             except BaseException as error:  # noqa: BLE001 - whatever a command raises is its result
-                pass_on_ctrl_c(error)
+                reraise_if_interrupt(error)
                 append(self._failed(payload, call, error))
         return results
 
@@ -276,7 +276,7 @@ class ObjectMachine(VersionedStateMachine):
         except msgspec.DecodeError:
             return False
 
-    def in_older_words(self, payload: bytes) -> bytes | None:
+    def for_older_nodes(self, payload: bytes) -> bytes | None:
         """Re-encode a call for nodes that run an older application version.
 
         Returns None if no older signature can express it without loss.
@@ -491,7 +491,7 @@ class ObjectMachine(VersionedStateMachine):
         check_format(source.read())
 
     def restore(self, source: BinaryIO) -> None:
-        """Raises `SnapshotDamaged`, `FormatUnknown` or `IncompatibleSchema`, changing nothing."""
+        """Raises `SnapshotCorrupt`, `FormatUnknown` or `IncompatibleSchema`, changing nothing."""
         found = decode_snapshot(source.read())
         for install in prepare_restore(self.code, found):
             install()

@@ -12,7 +12,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotDamaged
+from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotCorrupt
 from replog.objects.calls import encode
 from replog.objects.encoding.conversion import always, never
 from replog.objects.encoding.schema import differences
@@ -52,14 +52,14 @@ def check_format(body: bytes) -> None:
 
 
 def decode_snapshot(body: bytes) -> Snapshot:
-    """Raises `SnapshotDamaged` or `FormatUnknown`."""
+    """Raises `SnapshotCorrupt` or `FormatUnknown`."""
     check_format(body)
     try:
         found = msgspec.msgpack.decode(body, type=Snapshot)
     except msgspec.DecodeError as error:
-        raise SnapshotDamaged(f"not a snapshot of replicated objects: {error}") from error
+        raise SnapshotCorrupt(f"not a snapshot of replicated objects: {error}") from error
     if found.format < _WITHOUT_SCHEMA:
-        raise SnapshotDamaged(f"the snapshot of the objects has format {found.format}, this replog reads {FORMAT}")
+        raise SnapshotCorrupt(f"the snapshot of the objects has format {found.format}, this replog reads {FORMAT}")
     return found
 
 
@@ -119,7 +119,7 @@ class Writer:
             self._states.append((lineage.names, lineage.active, codec.survey(instance), codec.encode(instance)))
 
     def write(self, sink: BinaryIO) -> None:
-        """Raises `SnapshotDamaged` or `TypeError` if the snapshot would restore a different state.
+        """Raises `SnapshotCorrupt` or `TypeError` if the snapshot would restore a different state.
 
         The log is not compacted in that case, so nothing is lost.
         """

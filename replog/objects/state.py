@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.errors import SnapshotDamaged, WrongClass
+from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import encode
 from replog.objects.encoding.annotations import attribute_types, check_constants, type_variables
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
@@ -65,7 +65,7 @@ class StateCodec:
         try:
             self._initial = self.encode(instance)
             self.check_restored(self.survey(instance), self._initial)
-        except (TypeError, SnapshotDamaged) as error:
+        except (TypeError, SnapshotCorrupt) as error:
             raise WrongClass(f"{error}; this is the initial state") from error
         self._may_tag = may_tag
 
@@ -105,14 +105,14 @@ class StateCodec:
             return None
 
     def decode(self, encoded: Attributes) -> dict[str, Any]:
-        """Decode the attributes. Raises `SnapshotDamaged`, naming one of the wrong type."""
+        """Decode the attributes. Raises `SnapshotCorrupt`, naming one of the wrong type."""
         attributes = {}
         for name, raw in {**self._in_order, **self._initial, **encoded}.items():
             if name in self.codecs:
                 try:
                     attributes[name] = self.codecs[name].decode(raw)
                 except msgspec.DecodeError as error:
-                    raise SnapshotDamaged(f"{self._class}.{name} does not match its annotation: {error}") from error
+                    raise SnapshotCorrupt(f"{self._class}.{name} does not match its annotation: {error}") from error
                 if type(attributes[name]) is defaultdict and name in self._factories and not is_extension(raw):
                     attributes[name].default_factory = self._factories[name]  # it was stored as a dict
         return attributes
@@ -123,7 +123,7 @@ class StateCodec:
         return {} if self._may_tag() else found or {}  # a codec keeps the types
 
     def check_restored(self, now: Survey, encoded: Attributes) -> None:
-        """Raise `TypeError` or `SnapshotDamaged` unless `encoded` restores the same state."""
+        """Raise `TypeError` or `SnapshotCorrupt` unless `encoded` restores the same state."""
         decoded = self.decode(encoded)
         restored = survey(self._class, decoded) if now else None
         changed = difference(now, restored or {})
@@ -155,7 +155,7 @@ class StateCodec:
             return False
         try:
             self.check_restored({} if self._may_tag() else now, self.encode(instance))
-        except SnapshotDamaged as error:
+        except SnapshotCorrupt as error:
             raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True
 

@@ -22,14 +22,14 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final, Literal
 
-from replog.security.callers import STRANGER, Caller
+from replog.security.callers import ANONYMOUS, Caller
 from replog.text.loggers import LineQuota
 
 LOGGER_NAME: Final = "replog.audit"
 logger = logging.getLogger(LOGGER_NAME)  # noqa: TID251 - each message is JSON, which escapes
 
 Kind = Literal["session", "refusal", "admin"]
-GIVEN_UP: Final = "given up; it may be done or not"
+GIVEN_UP: Final = "cancelled; the outcome is unknown"
 """The result of a call that was cancelled."""
 _CHARACTERS_MAX: Final = 300
 """Maximum length of a field."""
@@ -54,13 +54,13 @@ class AuditLog:
         """Record a completed admin call."""
         self._write("admin", address, caller, action, result)
 
-    def say_left_out(self) -> None:
+    def report_suppressed(self) -> None:
         """Log the counts of dropped records. Call it periodically: a flood may end at any time."""
-        for kind, count in self._quota.left_out().items():
-            self._log(kind, "", STRANGER, "", f"{count} more were left out")
+        for kind, count in self._quota.suppressed().items():
+            self._log(kind, "", ANONYMOUS, "", f"{count} more were suppressed")
 
     def _write(self, kind: Kind, address: str, caller: Caller, action: str, result: str) -> None:
-        self.say_left_out()
+        self.report_suppressed()
         if kind == "admin" or self._quota.take(kind):
             self._log(kind, address, caller, action, result)
 

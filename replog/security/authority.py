@@ -88,7 +88,7 @@ class Authority:
             raise ConfigError("authority", key_path, f"a key that matches a certificate in {certificate_path}")
         return found
 
-    # -- what it signs ----------------------------------------------------------------------------
+    # -- issuing ----------------------------------------------------------------------------------
 
     def certify_node(
         self, directory: str, node_id: str, hosts: Iterable[str] = (), *, days: float = CERTIFICATE_DAYS
@@ -128,13 +128,13 @@ class Authority:
         own, _ = self._renewable(files)
         left = own.not_valid_after_utc - datetime.now(UTC)
         is_good = left > min(RENEWED_BEFORE, _length(own) / 3)
-        self.hand_out_revoked(directory)
-        if is_good and self.is_known_in(directory):
+        self.distribute_revoked(directory)
+        if is_good and self.is_current_in(directory):
             return False
         self.renew(directory)
         return True
 
-    def is_known_in(self, directory: str) -> bool:
+    def is_current_in(self, directory: str) -> bool:
         """Whether the certificate there was renewed since the last step of `rotate`.
 
         Raises `ConfigError`.
@@ -229,12 +229,12 @@ class Authority:
 
     # -- revocation -------------------------------------------------------------------------------
 
-    def revoke(self, mark: str, who: str) -> None:
-        """Revoke the key hash or serial number `mark`, with `who` as a comment.
+    def revoke(self, mark: str, comment: str) -> None:
+        """Revoke the key hash or serial number `mark`, with `comment` as a comment.
 
-        The list is distributed by `hand_out_revoked` and on renewal.
+        The list is distributed by `distribute_revoked` and on renewal.
         """
-        add_revoked(self._revoked, {mark: f"{mark}  {who}"})
+        add_revoked(self._revoked, {mark: f"{mark}  {comment}"})
 
     def key_of(self, serial: str) -> str | None:
         """The mark of the key that was signed under this serial number; None: it is not known."""
@@ -254,7 +254,7 @@ class Authority:
     def _issued(self) -> Path:
         return Path(self.directory) / "issued.txt"
 
-    def hand_out_revoked(self, directory: str) -> None:
+    def distribute_revoked(self, directory: str) -> None:
         """Merge the CA's revocation list into the one in `directory`."""
         add_revoked(CertificateFiles.in_directory(directory).revoked, read_revoked(self._revoked))
 
@@ -262,7 +262,7 @@ class Authority:
     def _revoked(self) -> str:
         return str(Path(self.directory) / REVOKED_FILE)
 
-    # -- replacing the authority itself -----------------------------------------------------------
+    # -- CA rotation ------------------------------------------------------------------------------
 
     def rotate(self, *, days: float = AUTHORITY_DAYS) -> str:
         """Perform the next step of a CA rotation, and return its description.
@@ -277,15 +277,13 @@ class Authority:
             key = ec.generate_private_key(ec.SECP256R1())
             self._keys.append(key)
             self._certificates.append(_new_authority(key, days))
-            done = "1 of 3: a new authority was made, and both count now; the old one still signs"
+            done = "1 of 3: a new CA was created, and both are trusted; the old one still signs"
         elif len(self._keys) > 1:
             self._keys = self._keys[-1:]
-            done = (
-                "2 of 3: the new authority signs now; the old one's key was deleted, and its certificates still count"
-            )
+            done = "2 of 3: the new CA signs now; the old one's key was deleted, and its certificates are still valid"
         else:
             self._certificates = [each for each in self._certificates if fits(self._keys[0], each)]
-            done = "3 of 3: only the new authority counts now"
+            done = "3 of 3: only the new CA is trusted"
         self._write()
         return done
 

@@ -21,7 +21,7 @@ class Caller:
     flaw: str = ""
     """Why the presented certificate is invalid; empty if it is not."""
 
-    def counted_as(self, address: str) -> str:
+    def quota_key(self, address: str) -> str:
         """The quota key for connections and bytes: the identity, or the host without TLS.
 
         All unauthenticated callers share one key.
@@ -31,5 +31,5 @@ class Caller:
         return address.rpartition(":")[0] if self.is_trusted else ""
 
 
-STRANGER: Final = Caller()
+ANONYMOUS: Final = Caller()
 TRUSTED: Final = Caller(is_trusted=True)

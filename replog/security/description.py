@@ -58,12 +58,12 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
     if problem := client_problem(certificate):
         problems.append(problem)
     if signer is None:
-        problems.append(f"it was not signed by the authority in {files.authority}")
+        problems.append(f"it was not signed by the CA in {files.authority}")
     if min(ends) <= now:
-        problems.append(f"it ended on {shown(min(ends))}")
+        problems.append(f"it expired on {shown(min(ends))}")
     if certificate.not_valid_before_utc > now:
         problems.append(
-            f"it counts only from {shown(certificate.not_valid_before_utc)}; is this machine's clock right?"
+            f"it is not valid before {shown(certificate.not_valid_before_utc)}; is this machine's clock right?"
         )
     return Description(
         identity=identity,

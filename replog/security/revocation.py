@@ -35,18 +35,18 @@ class Revocation:
     warnings: tuple[str, ...]
 
 
-def revoke(who: str, directory: str, out: str | None = None) -> Revocation:
-    """Add `who` to the revocation lists in `directory`, and to that in `out`. Raises `ConfigError`.
+def revoke(target: str, directory: str, out: str | None = None) -> Revocation:
+    """Add `target` to the revocation lists in `directory` and in `out`. Raises `ConfigError`.
 
     `directory` is that of `replog cert` or `replog up`, or one with a ``ca.crt``.
     """
     home = Path(directory, "certificates", "authority")
     records = Authority(str(home), (), ())  # without keys: it only looks up what was issued
     stored = _stored(directory)
-    named = _directory_of(who, directory)
+    named = _directory_of(target, directory)
     if named is not None:
         stored[named] = _read(str(Path(named, _CERTIFICATE)))
-    marks, warnings = _marks(who, stored.get(named or ""), records, stored)
+    marks, warnings = _marks(target, stored.get(named or ""), records, stored)
 
     lists = directories_with(AUTHORITY_FILE, directory)  # a node whose certificate was deleted may still run
     lists += [directory] if Path(directory, AUTHORITY_FILE).exists() else []
@@ -73,10 +73,10 @@ def revoke(who: str, directory: str, out: str | None = None) -> Revocation:
 
 
 def _marks(
-    who: str, named: x509.Certificate | None, records: Authority, stored: dict[str, x509.Certificate]
+    target: str, named: x509.Certificate | None, records: Authority, stored: dict[str, x509.Certificate]
 ) -> tuple[dict[str, str], list[str]]:
     """What to revoke, with a comment for each, and warnings."""
-    kind, _, name = who.partition("/") if who.startswith(("node/", "client/")) else ("", "", who)
+    kind, _, name = target.partition("/") if target.startswith(("node/", "client/")) else ("", "", target)
     keys = records.keys_of(name)
     for certificate in stored.values():
         if (identity := identity_in(certificate)) and identity.name == name:
@@ -85,27 +85,27 @@ def _marks(
         kind = keys.get(key_mark(named), "neither")
     of_name = {key: f"{each} {name}" for key, each in keys.items() if kind in ("", each)}
     if named is not None:
-        return {**of_name, key_mark(named): _holder(named, who)}, []
+        return {**of_name, key_mark(named): _holder(named, target)}, []
     if len(set(of_name.values())) > 1:
-        raise ConfigError("name", who, f"node/{name} or client/{name}, as both have a certificate")
+        raise ConfigError("name", target, f"node/{name} or client/{name}, as both have a certificate")
     if of_name:
         return of_name, []
-    if Path(who).exists() and not Path(who).is_dir():
-        certificate = _read(who)
-        return {key_mark(certificate): _holder(certificate, who)}, []
-    return _marks_of_number(who, records, stored)
+    if Path(target).exists() and not Path(target).is_dir():
+        certificate = _read(target)
+        return {key_mark(certificate): _holder(certificate, target)}, []
+    return _marks_of_number(target, records, stored)
 
 
 def _marks_of_number(
-    who: str, records: Authority, stored: dict[str, x509.Certificate]
+    target: str, records: Authority, stored: dict[str, x509.Certificate]
 ) -> tuple[dict[str, str], list[str]]:
     """With a serial number goes its key, as a renewal gives the same key another number."""
-    found, rest = marks_in(who)
-    is_explicit = who.lower().startswith(("0x", "serial")) or ":" in who
-    if len(found) != 1 or rest or not (is_explicit or len(who) >= DISTINCTIVE_DIGITS):
+    found, rest = marks_in(target)
+    is_explicit = target.lower().startswith(("0x", "serial")) or ":" in target
+    if len(found) != 1 or rest or not (is_explicit or len(target) >= DISTINCTIVE_DIGITS):
         raise ConfigError(
             "name",
-            who,
+            target,
             "a name that this CA has recorded; for any other certificate its file, its directory, or its serial "
             "number in hexadecimal (a short one as serial=0A1B)",
         )
@@ -119,9 +119,9 @@ def _marks_of_number(
     return {mark: ""}, [warning] if len(mark) < KEY_DIGITS else []
 
 
-def _directory_of(who: str, directory: str) -> str | None:
-    places = (str(Path(directory, "certificates", who)), str(Path(directory, who, "certificates")), who)
-    return next((place for place in places if Path(place, _CERTIFICATE).exists()), None)
+def _directory_of(target: str, directory: str) -> str | None:
+    candidates = (str(Path(directory, "certificates", target)), str(Path(directory, target, "certificates")), target)
+    return next((each for each in candidates if Path(each, _CERTIFICATE).exists()), None)
 
 
 def _stored(directory: str) -> dict[str, x509.Certificate]:

@@ -68,18 +68,22 @@ class Credential:
     """See `marks_of`."""
 
 
-def read_shown(certificate: bytes) -> tuple[Identity | None, Credential]:
+def parse_peer_certificate(certificate: bytes) -> tuple[Identity | None, Credential]:
     """Parse a peer's DER certificate. Raises `ValueError` if it is malformed.
 
     Takes about 40 us, so call it once per connection.
     """
     try:
-        shown = x509.load_der_x509_certificate(certificate)
-        shown.issuer.public_bytes()  # it is parsed lazily, and must not fail later
+        presented = x509.load_der_x509_certificate(certificate)
+        presented.issuer.public_bytes()  # it is parsed lazily, and must not fail later
         credential = Credential(
-            serial_of(shown), key_mark(shown), shown, shown.not_valid_after_utc.timestamp(), marks_of(shown)
+            serial_of(presented),
+            key_mark(presented),
+            presented,
+            presented.not_valid_after_utc.timestamp(),
+            marks_of(presented),
         )
-        return identity_in(shown), credential
+        return identity_in(presented), credential
     except (x509.InvalidVersion, UnsupportedAlgorithm) as error:
         raise ValueError(str(error)) from None
 
@@ -139,10 +143,10 @@ class TrustStore:
         if self.revokes(credential):
             return "the certificate was revoked"
         if self.ends(credential) <= now:
-            return "the certificate has ended"
+            return "the certificate has expired"
         # With an intermediate CA the root is unknown, so the removal of any CA invalidates it.
         if not before.authorities.keys() <= self.authorities.keys() and self._signer(credential) is None:
-            return "the authority of the certificate counts no more"
+            return "the CA of the certificate is no longer trusted"
         return ""
 
     def revokes(self, credential: Credential) -> bool:
@@ -154,10 +158,10 @@ class TrustStore:
         return credential.ends if signer is None else min(credential.ends, signer.not_valid_after_utc.timestamp())
 
     def _signer(self, credential: Credential) -> x509.Certificate | None:
-        shown = credential.certificate
-        issuer = shown.issuer.public_bytes()
+        presented = credential.certificate
+        issuer = presented.issuer.public_bytes()
         return next(
-            (ca for (name, _), ca in self.authorities.items() if name == issuer and has_signed(ca, shown)), None
+            (ca for (name, _), ca in self.authorities.items() if name == issuer and has_signed(ca, presented)), None
         )
 
 

@@ -62,8 +62,8 @@ def is_stopped(directory: str, nodes: Iterable[LocalNode]) -> bool:
     Takes no lock, as a node that starts at this moment would find it taken.
     """
     known = list(nodes)
-    places = [directory, *(local.data_dir for local in known)]
-    return not any(map(_holder_lives, places)) and all(_refuses(local.address) for local in known)
+    directories = [directory, *(local.data_dir for local in known)]
+    return not any(map(_holder_lives, directories)) and all(_refuses(local.address) for local in known)
 
 
 def _take(directory: str) -> Lock:

@@ -23,7 +23,7 @@ def _bind_address() -> str:
 
 
 def main() -> int:
-    """Exit code 0: /readyz answers 200.
+    """Exit code 0: /readyz returns 200.
 
     The address is that of ``REPLOG_BIND_ADDRESS``, or the loopback if that stands for all.
     """
@@ -32,15 +32,15 @@ def main() -> int:
     connection = http.client.HTTPConnection("127.0.0.1" if host in _ALL_ADDRESSES else host, int(port), timeout=2)
     try:
         connection.request("GET", "/readyz")
-        answer = connection.getresponse()
-        text = answer.read(500).decode(errors="replace").strip()
+        response = connection.getresponse()
+        text = response.read(500).decode(errors="replace").strip()
     except OSError as error:
         print(f"/readyz on port {port}: {error}", file=sys.stderr)
         return 1
     finally:
         connection.close()
-    print(answer.status, text if text.isprintable() else ascii(text))
-    return 0 if answer.status == 200 else 1
+    print(response.status, text if text.isprintable() else ascii(text))
+    return 0 if response.status == 200 else 1
 
 
 if __name__ == "__main__":

@@ -70,7 +70,7 @@ class LocalCluster:
         """Why a process could not be spawned."""
         self._admins: dict[str, AdminClient] = {}
 
-    # -- making and finding -----------------------------------------------------------------------
+    # -- creation ---------------------------------------------------------------------------------
 
     @classmethod
     def create(
@@ -166,7 +166,7 @@ class LocalCluster:
             self._reap(node_id)
 
     def pause(self, node_id: NodeId) -> None:
-        """SIGSTOP: the process keeps its connections and answers nothing."""
+        """SIGSTOP: the process keeps its connections and does not respond."""
         platform.require_posix("pausing a node")
         self.process(node_id).send_signal(signal.SIGSTOP)
 
@@ -213,7 +213,7 @@ class LocalCluster:
                     pipe.close()
         return code
 
-    # -- looking ----------------------------------------------------------------------------------
+    # -- status -----------------------------------------------------------------------------------
 
     @property
     def addresses(self) -> list[str]:
@@ -292,7 +292,7 @@ class LocalCluster:
             await asyncio.sleep(_POLL_SECONDS)
 
     async def statuses(self, among: Iterable[NodeId] | None = None) -> dict[NodeId, dict[str, Any] | None]:
-        """The status of each node; None for one that does not answer within a second.
+        """The status of each node; None for one that does not respond within a second.
 
         Fields as in `replog.node.status.NodeStatus`.
         """

@@ -60,7 +60,7 @@ from replog.text.loggers import named_logger
 EXIT_FAILED = 1
 EXIT_REFUSED = 2
 _DESCRIPTORS_MAX: Final = 100_000
-_ALONE: Final = (
+_NOT_A_MEMBER: Final = (
     "not a member of a cluster yet: add it with `replog member add-learner`, or restart it with seed addresses"
     " (--join). To bootstrap a new cluster instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if"
     " there is only this one"
@@ -232,7 +232,7 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
 
 def _explain_empty(node: NodeConfig) -> None:
     if not node.join:
-        logger.info("%s: %s", node.node_id, _ALONE)
+        logger.info("%s: %s", node.node_id, _NOT_A_MEMBER)
     if not node.advertise_address and not int((node.peer_bind_address or node.bind_address).rpartition(":")[2]):
         logger.warning("%s: %s", node.node_id, _RANDOM_PORT)
 

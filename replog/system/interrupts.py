@@ -16,13 +16,13 @@ from typing import Final
 _RAISE: Final = opmap["RAISE_VARARGS"]
 
 
-def pass_on_ctrl_c(error: BaseException) -> None:
+def reraise_if_interrupt(error: BaseException) -> None:
     """Re-raise `error` if it was caused by SIGINT."""
-    if isinstance(error, KeyboardInterrupt) and _is_from_a_person(error):
+    if isinstance(error, KeyboardInterrupt) and _is_from_signal(error):
         raise error
 
 
-def _is_from_a_person(error: KeyboardInterrupt) -> bool:
+def _is_from_signal(error: KeyboardInterrupt) -> bool:
     trace = error.__traceback__
     if trace is None or threading.current_thread() is not threading.main_thread():
         return False

@@ -277,7 +277,7 @@ def on_signals(loop: AbstractEventLoop, names: tuple[str, ...], callback: Callab
 
 
 @contextmanager
-def deaf_to_interrupts() -> Iterator[None]:
+def ignoring_interrupts() -> Iterator[None]:
     """Processes started in this block ignore Ctrl-C, which only the parent handles."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:

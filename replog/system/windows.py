@@ -342,7 +342,7 @@ def on_signals(loop: asyncio.AbstractEventLoop, names: tuple[str, ...], callback
 
 
 @contextmanager
-def deaf_to_interrupts() -> Iterator[None]:
+def ignoring_interrupts() -> Iterator[None]:
     """Signals cannot be blocked, so Ctrl-C interrupts the new processes too."""
     yield
 

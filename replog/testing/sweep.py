@@ -183,7 +183,7 @@ def _outcomes(plan: Sweep) -> Iterator[SeedResult]:
         for one in plans:
             if monotonic() >= until:
                 break
-            with platform.deaf_to_interrupts():
+            with platform.ignoring_interrupts():
                 ahead.append(pool.submit(run_one, one))
             if len(ahead) >= _AHEAD * plan.processes:
                 yield ahead.popleft().result()

@@ -10,7 +10,7 @@ import shlex
 import unicodedata
 from typing import Final
 
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 
 _TEXT_CHARACTERS_MAX: Final = 1024
 _UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Zl", "Zp"})
@@ -61,7 +61,7 @@ def readable(value: object) -> str:
     try:
         text = str(value)
     except BaseException as error:  # noqa: BLE001 - an application's exception may fail in its own `__str__`
-        pass_on_ctrl_c(error)
+        reraise_if_interrupt(error)
         text = f"(a {type(value).__name__} without a text)"
     if len(text) > _TEXT_CHARACTERS_MAX:
         text = text[: _TEXT_CHARACTERS_MAX - 3] + "..."

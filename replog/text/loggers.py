@@ -16,7 +16,7 @@ import traceback
 from collections.abc import Callable
 from typing import Final
 
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import escape, readable
 
 _CHARACTERS_MAX: Final = 1_000
@@ -42,7 +42,7 @@ class LineQuota:
         count = self._lines[kind] = self._lines.get(kind, 0) + 1
         return count <= LINES_MAX
 
-    def left_out(self) -> dict[str, int]:
+    def suppressed(self) -> dict[str, int]:
         """Once per window: the number of suppressed lines by kind."""
         now = self._clock()
         if now < self._ends or not self._lines:
@@ -62,9 +62,9 @@ def named_logger(name: str) -> logging.Logger:
     return logger
 
 
-def say_left_out() -> None:
+def report_suppressed() -> None:
     """Report suppressed lines. Call it periodically, since a flood may end at any time."""
-    for message, count in quota.left_out().items():
+    for message, count in quota.suppressed().items():
         logger.warning("%d more lines were suppressed, of the form %r", count, message)
 
 
@@ -93,7 +93,7 @@ class _Escaped:
 def _sanitize(record: logging.LogRecord) -> bool:
     """Escape the record's arguments, and return whether the rate limit lets it pass."""
     if record.levelno > logging.DEBUG:
-        say_left_out()
+        report_suppressed()
         if not quota.take(str(record.msg)):
             return False
     if isinstance(record.args, tuple):
@@ -109,7 +109,7 @@ def _traceback(error: BaseException) -> str:
         lines = "".join(traceback.format_exception(error))[-_TRACEBACK_CHARACTERS_MAX:].splitlines()
         return "\n".join([f"    {escaped(line)}" for line in lines])
     except BaseException as raised:  # noqa: BLE001 - an application's exception may fail in its own `__str__`
-        pass_on_ctrl_c(raised)
+        reraise_if_interrupt(raised)
         return f"    {type(error).__name__}, which cannot be formatted"
 
 

@@ -41,9 +41,7 @@ def check_bytes(name: str, value: object) -> None:
 
 
 def check_sequence(name: str, values: object, items: str) -> None:
-    """Raise `WrongArgument` unless `values` is a non-string sequence. `items` is for the
-    message.
-    """
+    """Raise `WrongArgument` unless `values` is a non-string sequence of `items`."""
     if isinstance(values, (str, bytes, bytearray, memoryview)) or not isinstance(values, Sequence):
         raise WrongArgument(name, values, f"a list or tuple of {items}")
 

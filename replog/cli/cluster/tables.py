@@ -67,7 +67,7 @@ def print_members(console: Console, report: ClusterReport) -> None:
 
 def _headline(report: ClusterReport) -> Text:
     if report.cluster_id is None:
-        return styled("no node answers", "red")
+        return styled("no node responds", "red")
     leads = styled(f"{report.leader} leads") if report.leader else styled("no leader", "red")
     voters = f"{len(report.voters)} voter{'s' if len(report.voters) != 1 else ''}"
     if report.joint:

@@ -13,7 +13,7 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.options import EtcdOptions
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.callers import STRANGER, Caller
+from replog.security.callers import ANONYMOUS, Caller
 from replog.security.identity import Role
 
 NEEDS_LEADER: Final = "hasleader"
@@ -29,14 +29,14 @@ class Call:
     """The context of a call: its metadata and its caller."""
 
     metadata: Mapping[str, str] = field(default_factory=dict)
-    caller: Caller = STRANGER
+    caller: Caller = ANONYMOUS
     address: str = ""
     """The peer's address."""
 
     @property
     def client(self) -> str:
         """The key under which quotas account for the call."""
-        return self.caller.counted_as(self.address)
+        return self.caller.quota_key(self.address)
 
     @property
     def certificate_user(self) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from replog.net.slots import ConnectionSlot
-from replog.security.callers import STRANGER, Caller
+from replog.security.callers import ANONYMOUS, Caller
 
 FROM_WEB_PAGE: Final = "requests from web pages are not allowed: the request has an Origin header"
 _PROBES: Final = (
@@ -32,7 +32,7 @@ class Request:
     body: bytes = b""
     peer: str = ""
     """The remote address, for messages."""
-    caller: Caller = STRANGER
+    caller: Caller = ANONYMOUS
     slot: ConnectionSlot | None = None
 
 

@@ -59,7 +59,7 @@ class SessionProposals:
         self._for_admins = None if stream.caller.is_trusted else roles.for_admins
         self._is_early = roles.is_bound(stream.caller)
         """The caller's permissions are in the state, which may not have caught up since startup."""
-        self._client = stream.caller.counted_as(stream.peer)
+        self._client = stream.caller.quota_key(stream.peer)
         self._replies = replies
         self._entry_bytes_max = group.cluster.entry_bytes_max
         self.tasks: set[asyncio.Task[Any]] = set()

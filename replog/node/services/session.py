@@ -99,7 +99,7 @@ class ServedStream:
         self._shared = shared
         self._group = shared.group
         self._stream = stream
-        self._client = stream.caller.counted_as(stream.peer)
+        self._client = stream.caller.quota_key(stream.peer)
         self._requests = OpenRequests(shared.group, shared.requests)
         self._replies = ReplyWriter(
             stream,

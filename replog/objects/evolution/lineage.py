@@ -24,7 +24,7 @@ from typing import Any, NoReturn
 import msgspec
 from msgspec import Raw
 
-from replog.errors import IncompatibleSchema, SnapshotDamaged, UpgradePending, WrongClass
+from replog.errors import IncompatibleSchema, SnapshotCorrupt, UpgradePending, WrongClass
 from replog.objects.binding import Applying, check_object
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.declarations import declared, migrations_of
@@ -49,7 +49,7 @@ from replog.objects.evolution.versions import Stored
 from replog.objects.hosted import Hosted
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.state import Attributes
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 
 
@@ -208,7 +208,7 @@ class ObjectLineage:
         """Decode a state and return the function that installs it. Raises `IncompatibleSchema`."""
         try:
             put = generation.hosted.replace(attributes)
-        except SnapshotDamaged as error:
+        except SnapshotCorrupt as error:
             raise IncompatibleSchema([remedies.unreadable(str(error), generation.schema.version)]) from error
 
         def install() -> None:
@@ -269,7 +269,7 @@ class ObjectLineage:
                 attributes = codec.encode(instance)
                 codec.check_restored(codec.survey(instance), attributes)
         except BaseException as error:
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
             raise IncompatibleSchema([problem]) from error
         return generation, attributes

@@ -15,7 +15,7 @@ from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import call_until_answered
+from replog.objects.recipes.retry import call_with_retries
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import check_number, check_timeout, check_type
@@ -214,13 +214,13 @@ class DoubleBarrier:
             pass
 
     async def _enter(self) -> int:
-        return await call_until_answered(
+        return await call_with_retries(
             self._access, self._barriers.enter, self.name, self._owner, self._count, self._ttl_ms
         )
 
     async def _leave(self) -> None:
         owner, self._owner = self._owner, ""
-        await call_until_answered(self._access, self._barriers.leave, self.name, owner)
+        await call_with_retries(self._access, self._barriers.leave, self.name, owner)
 
     async def _renew(self) -> None:
         while True:

@@ -35,7 +35,7 @@ class Blocks(Generic[_T]):
         the stack of the only user that has finished, or else of the only one.
         """
         if not self._by_user:
-            raise RuntimeError("this is the end of a `with` block that nobody has entered")
+            raise RuntimeError("this is the end of a `with` block that was never entered")
         if user not in self._by_user:
             user, *others = [each for each in self._by_user if not is_running(each)] or self._by_user
             if others:

@@ -18,7 +18,7 @@ from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.objects.recipes.retry import ANSWER_SECONDS, PAUSE_SECONDS, in_background, is_transient, shielded
+from replog.objects.recipes.retry import PAUSE_SECONDS, RESPONSE_SECONDS, in_background, is_transient, shielded
 
 _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""
@@ -54,9 +54,7 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lock is guaranteed to be held even if no further renewal
-        succeeds.
-        """
+        """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
         return 0.0 if self.lost.is_set() else max(0.0, self._ends - self._seconds())
 
     def __bool__(self) -> bool:
@@ -104,7 +102,7 @@ class LeaseKeeper(ABC):
         self._tasks.append(loop.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}"))
         return lease
 
-    # -- keeping it -------------------------------------------------------------------------------
+    # -- renewal ----------------------------------------------------------------------------------
 
     def _extend(self, lease: Lease, sent: float) -> None:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
@@ -143,7 +141,7 @@ class LeaseKeeper(ABC):
             self._has_cancelled = True
             self._block.cancel()
 
-    # -- giving it back ---------------------------------------------------------------------------
+    # -- release ----------------------------------------------------------------------------------
 
     async def release(self) -> None:
         """Release the lock. If no node is reachable, it expires after its TTL."""
@@ -217,43 +215,43 @@ class Holder(LeaseKeeper):
     async def acquire(self, timeout: float | None) -> Lease:
         """See `replog.objects.recipes.lock.Lock.acquire`."""
         clock = asyncio.get_running_loop().time
-        gives_up = clock() + timeout if timeout is not None else float("inf")
+        deadline = clock() + timeout if timeout is not None else float("inf")
         self._owner = uuid4().hex
         try:
-            return await self._wait(clock, gives_up)
+            return await self._wait(clock, deadline)
         except BaseException as error:
             leaving = in_background(self._release())
             if error.__cause__ is None:  # otherwise the cluster is unreachable: do not wait any longer
                 await asyncio.shield(leaving)
             raise
 
-    async def _wait(self, clock: Callable[[], float], gives_up: float) -> Lease:
+    async def _wait(self, clock: Callable[[], float], deadline: float) -> Lease:
         """Keep renewing the queue position until the lock is granted."""
         first = True
         failure: ReplogError | None = None
         while True:
             sent = clock()
-            if not first and sent >= gives_up:
+            if not first and sent >= deadline:
                 raise TimeoutError(f"{self.name}: {failure or 'others held the lock all the time'}") from failure
             try:
-                patience = max(self._ttl / RENEWALS, _CONNECT_SECONDS)
-                if sent < gives_up:  # otherwise this is a non-blocking attempt
-                    patience = min(patience, max(gives_up - sent, ANSWER_SECONDS if first else 0.01))
-                token = await self._enter(patience)
+                attempt_seconds = max(self._ttl / RENEWALS, _CONNECT_SECONDS)
+                if sent < deadline:  # otherwise this is a non-blocking attempt
+                    attempt_seconds = min(attempt_seconds, max(deadline - sent, RESPONSE_SECONDS if first else 0.01))
+                token = await self._enter(attempt_seconds)
             except NodeStopped:
                 raise
             except ReplogError as error:
                 if not is_transient(error):
                     raise
                 first, failure = False, error
-                await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10, max(gives_up - clock(), 0)))
+                await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10, max(deadline - clock(), 0)))
                 continue
             first, failure = False, None
             if token:
                 if clock() - sent < self._ttl / 2:
                     return self._hold(token, sent)
                 continue  # the response was so late that the lock could expire immediately
-            seconds = min(self._ttl / RENEWALS, gives_up - clock())
+            seconds = min(self._ttl / RENEWALS, deadline - clock())
             if seconds > 0:
                 # This read may be stale. Only the next `enter` grants the lock.
                 await self._access.wait_for(seconds, self._locks.token, self.name, self._owner)

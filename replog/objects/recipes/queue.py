@@ -18,7 +18,7 @@ from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import ANSWER_SECONDS, call_until_answered, in_background, shielded
+from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries, in_background, shielded
 from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
@@ -280,11 +280,11 @@ class Working(Generic[_T]):
     async def _enter_for(self, user: object) -> Job[_T]:
         """`user`: the task or thread that wants a job."""
         clock = asyncio.get_running_loop().time
-        gives_up = clock() + self._timeout if self._timeout is not None else float("inf")
-        while (job := await self._get(gives_up)) is None:
-            if clock() >= gives_up:
+        deadline = clock() + self._timeout if self._timeout is not None else float("inf")
+        while (job := await self._get(deadline)) is None:
+            if clock() >= deadline:
                 raise TimeoutError("no job became available before the timeout")
-            while not await self._wait(min(_WAIT_SECONDS, max(gives_up - clock(), 0.0))) and clock() < gives_up:
+            while not await self._wait(min(_WAIT_SECONDS, max(deadline - clock(), 0.0))) and clock() < deadline:
                 pass  # an idle worker writes nothing to the log
         renewing = asyncio.get_running_loop().create_task(self._renew(job), name=f"replog-job-{job.number}")
         self._blocks.enter(user, (job, renewing))
@@ -297,13 +297,13 @@ class Working(Generic[_T]):
                 return await self._access.wait_for(seconds, self._queue._has_job_for_worker)
         return await self._access.wait_for(seconds, self._queue.has_job)
 
-    async def _get(self, gives_up: float) -> Job[_T] | None:
+    async def _get(self, deadline: float) -> Job[_T] | None:
         """If a response is lost, its job is redelivered after `ttl`."""
-        getting = in_background(call_until_answered(self._access, self._queue.get, self._ttl_ms))
-        least = _ELECTION_SECONDS if self._timeout == 0 else ANSWER_SECONDS
-        patience = max(gives_up - asyncio.get_running_loop().time(), least)
+        getting = in_background(call_with_retries(self._access, self._queue.get, self._ttl_ms))
+        least = _ELECTION_SECONDS if self._timeout == 0 else RESPONSE_SECONDS
+        attempt_seconds = max(deadline - asyncio.get_running_loop().time(), least)
         try:
-            answered, _ = await asyncio.wait([getting], timeout=min(patience, SECONDS_MAX))
+            answered, _ = await asyncio.wait([getting], timeout=min(attempt_seconds, SECONDS_MAX))
         except asyncio.CancelledError:
             in_background(self._refuse(getting))
             raise

@@ -13,7 +13,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 PAUSE_SECONDS: Final = 0.5
 """The delay between attempts while no leader responds."""
-ANSWER_SECONDS: Final = 0.5
+RESPONSE_SECONDS: Final = 0.5
 """Minimum wait for the cluster's first response, even if the caller's timeout is shorter."""
 _background_tasks: Final = set[asyncio.Task[Any]]()
 """Strong references to background tasks."""
@@ -36,7 +36,7 @@ def is_transient(error: ReplogError) -> bool:
     return isinstance(error, TryLater | OutcomeUnknown) and not isinstance(error, UpgradePending | ClientClosed)
 
 
-async def call_until_answered(
+async def call_with_retries(
     access: ObjectCalls, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
 ) -> _R:
     """Like `ObjectAccess.call`, but retry transient errors such as a loss of quorum."""

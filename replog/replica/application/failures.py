@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.text.loggers import named_logger
 from replog.types import Index
@@ -82,7 +82,7 @@ def guarded(observer: Callable[[Any], None], failures: Failures) -> Callable[[An
         try:
             observer(observed)
         except BaseException as error:  # noqa: BLE001 - it must not stop the node
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             failures.add("observer", None, error)
 
     return observe

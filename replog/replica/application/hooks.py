@@ -34,7 +34,7 @@ from replog.statemachine import (
     internal_hooks,
 )
 from replog.storage import format_1
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.types import Declined, Index, SnapshotWriter, Term, Time
 
@@ -160,7 +160,7 @@ class Application:
             except (ApplicationOutdated, LocalFailure):
                 raise  # the errors that stop the node
             except BaseException as error:  # noqa: BLE001 - any exception is the command's result
-                pass_on_ctrl_c(error)
+                reraise_if_interrupt(error)
                 results = self._apply_singly(first, term, time, payloads[start:end], error)
         are_bytes = type(results) is list and len(results) == count and set(map(type, results)) == _ONLY_BYTES
         if not are_bytes:
@@ -226,7 +226,7 @@ class Application:
                 return bytes(memoryview(result))
             text = wrong_type("apply", result)
         except BaseException as error:  # noqa: BLE001 - inspecting the result may run application code
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             text = f"apply returned {type(result).__name__}, which cannot be read: {type(error).__name__}"
         self.failures.add("apply", index, text)
         return CommandError("TypeError", text)
@@ -462,7 +462,7 @@ class Application:
         try:
             return call()
         except BaseException as error:
-            pass_on_ctrl_c(error)
+            reraise_if_interrupt(error)
             if isinstance(error, LocalFailure) and hook in _STOP_NODE:
                 raise
             if isinstance(error, StateCorrupt) and hook == "snapshot":

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from replog.errors import QueryFailed
 from replog.replica.application.failures import shorten, wrong_type
-from replog.system.interrupts import pass_on_ctrl_c
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 
 Answer = bytes | Exception
@@ -43,7 +43,7 @@ def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequ
     try:
         answers = getattr(state_machine, method)(list(requests))
     except BaseException as error:  # noqa: BLE001 - any exception fails all of the queries
-        pass_on_ctrl_c(error)
+        reraise_if_interrupt(error)
         return [as_exception(error)] * count
     if type(answers) not in (list, tuple) or len(answers) != count:
         found = f"{len(answers)} answers" if type(answers) in (list, tuple) else type(answers).__name__
@@ -60,7 +60,7 @@ def first_answers_of(state_machine: Any, requests: Sequence[bytes]) -> Sequence[
     try:
         count = int(state_machine.queries_at_once(requests))
     except BaseException as error:  # noqa: BLE001 - one at a time is always safe
-        pass_on_ctrl_c(error)
+        reraise_if_interrupt(error)
         count = 1
     return start_answers(state_machine, requests[: max(1, count)])
 
@@ -103,7 +103,7 @@ def _answer(answer: Any) -> Answer:
             else QueryFailed("TypeError", wrong_type("query", answer))
         )
     except BaseException as error:  # noqa: BLE001 - inspecting the response may run application code
-        pass_on_ctrl_c(error)
+        reraise_if_interrupt(error)
         return QueryFailed(
             "TypeError", f"query returned {type(answer).__name__}, which cannot be read: {type(error).__name__}"
         )

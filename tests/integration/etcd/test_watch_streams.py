@@ -12,14 +12,14 @@ import pytest
 from replog.kv.watch import WatchQueue
 from replog.net.quotas import PARTS
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.callers import STRANGER
+from replog.security.callers import ANONYMOUS
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
 
 
 class SlowClient:
     """Has only these requests. Each answer blocks until the next is wanted."""
 
-    peer, caller = "127.0.0.1:1", STRANGER
+    peer, caller = "127.0.0.1:1", ANONYMOUS
     fields: Mapping[str, str] = {}
 
     def __init__(self, requests: Sequence[pb.WatchCreateRequest]) -> None:

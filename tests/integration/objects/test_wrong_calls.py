@@ -91,7 +91,7 @@ async def test_a_call_that_could_never_be_answered_is_refused() -> None:
             await node.wait_for(1, foreign.get, "a")
         with pytest.raises(UnknownCall, match="no object is called 'Dict'; there are: Counter"):
             await anext(node.changes(foreign))
-        with pytest.raises(RuntimeError, match="nobody has entered"):
+        with pytest.raises(RuntimeError, match="never entered"):
             await node.lock("a").__aexit__(None, None, None)
         with pytest.raises(RuntimeError, match="n1: a node can be started only once"):
             await node.start()

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from replog.config import ClusterConfig
-from replog.security.callers import STRANGER
+from replog.security.callers import ANONYMOUS
 from replog.testing.shell import VirtualCluster, run
 from replog.transport import inbound
 from replog.transport.interface import Counters
@@ -99,7 +99,7 @@ def test_refusals_of_ever_new_names_are_not_remembered_for_ever(
     )
 
     for stranger in ("s1", "s1", "s2", "s3", "s1", "s4", "s1"):
-        connections.report_refused(stranger, "somewhere", STRANGER, "no")
+        connections.report_refused(stranger, "somewhere", ANONYMOUS, "no")
 
     told = [record.getMessage().split()[2] for record in caplog.records]
     assert told == ["s1", "s2", "s3", "s4", "s1"]

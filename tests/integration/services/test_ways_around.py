@@ -114,7 +114,7 @@ async def test_nor_does_one_that_the_called_end_holds_back(authority: Authority)
 
     stolen.for_server().sni_callback = meanwhile
     async with serving(stolen) as site:
-        with pytest.raises(CertificateRejected, match="counts no more"):
+        with pytest.raises(CertificateRejected, match="no longer trusted"):
             (await connect(site.address, own)).abort()
 
 

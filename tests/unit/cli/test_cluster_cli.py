@@ -181,7 +181,7 @@ def test_nobody_there_is_exit_code_1(replog: Replog) -> None:
 
     status = replog("status", "-e", nobody, "--timeout", "1")
     assert status.code == 1
-    assert status.out.startswith("no node answers\n")
+    assert status.out.startswith("no node responds\n")
     assert json.loads(replog("status", "-e", nobody, "--json").out)["leader"] is None
     for arguments in (("transfer-leader", "n1"), ("member", "remove", "n1"), ("member", "replace", "n1", "n2", "x:1")):
         done = replog(*arguments, "-e", nobody, "--timeout", "0.3")

@@ -175,7 +175,7 @@ def test_what_another_than_the_leader_does_not_reach_is_a_broken_connection() ->
 def test_nobody_answers() -> None:
     text = shown({"10.0.0.1:7000": "refused", "10.0.0.2:7000": "timed out"})
 
-    assert text.startswith("no node answers")
+    assert text.startswith("no node responds")
     assert "10.0.0.2:7000  no answer" in text
 
 

@@ -12,7 +12,7 @@ from replog.net.http1 import Request, Response
 from replog.net.http2.wire import ErrorCode
 from replog.net.scheduling import DecodeBudget, TaskBudget
 from replog.net.streams import FrameStream, Stream
-from replog.security.callers import STRANGER
+from replog.security.callers import ANONYMOUS
 from tests.unit.net.http2 import frames_of_http2 as h2
 from tests.unit.net.http2.frames_of_http2 import DATA, END_STREAM, HEADERS, call, frame, message, request
 from tests.unit.net.http2.test_http2_limits import HELLO, ended_with
@@ -106,7 +106,7 @@ async def test_a_long_head_is_refused_unparsed_though_it_comes_whole(site: SlowS
 
 async def test_small_calls_of_strangers_share_one_slice(site: SlowSite) -> None:
     for _ in range(40):
-        RawClient(site, READY + calls(1), caller=STRANGER)
+        RawClient(site, READY + calls(1), caller=ANONYMOUS)
 
     assert await site.most_at_once(40) < 10
 
@@ -118,7 +118,7 @@ async def test_small_calls_wait_for_nobody_unless_very_many_connections_have_a_b
     site.work_seconds = 0
     clients = [RawClient(site, READY + calls(1)) for _ in range(connections)]
     site.work_seconds = 0.02
-    RawClient(site, READY + calls(1), caller=STRANGER)
+    RawClient(site, READY + calls(1), caller=ANONYMOUS)
     site.work_seconds, site.done = 0, []
 
     for client in clients:

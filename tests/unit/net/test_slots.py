@@ -8,7 +8,7 @@ import pytest
 
 from replog.errors import Busy
 from replog.net.slots import ANONYMOUS_BYTES_MAX, ANONYMOUS_MAX, ConnectionSlot, ConnectionSlots
-from replog.security.callers import STRANGER, TRUSTED, Caller
+from replog.security.callers import ANONYMOUS, TRUSTED, Caller
 from replog.security.identity import Identity, Role
 from tests.unit.net.wire import MIB, Wire
 
@@ -39,7 +39,7 @@ async def test_whoever_comes_finds_a_place_whatever_the_others_hold() -> None:
 
     assert slots.held.used == 14, "two are never held"
     for _ in range(100):
-        taken(slots, STRANGER, holds=True)
+        taken(slots, ANONYMOUS, holds=True)
     peers = [taken(slots, NODE, holds=True) for _ in range(2)]
     assert [peer.is_open for peer in peers] == [True, True]
     assert slots.refused == 32 + 100 + 2 - 16
@@ -52,7 +52,7 @@ async def test_one_client_holds_no_more_than_its_share_and_strangers_hold_nothin
     for slot in held:
         slot.release()
     assert not slots.held.used
-    taken(slots, STRANGER, holds=True)
+    taken(slots, ANONYMOUS, holds=True)
     assert not slots.held.used
 
 
@@ -67,7 +67,7 @@ async def test_bytes_of_one_client_leave_room_for_the_others() -> None:
     second.grow(20 * MIB)
     with pytest.raises(Busy, match="of one client"):
         second.grow(1)
-    strangers = taken(slots, STRANGER), taken(slots, STRANGER)
+    strangers = taken(slots, ANONYMOUS), taken(slots, ANONYMOUS)
     strangers[0].grow(ANONYMOUS_BYTES_MAX - 5 * MIB)
     with pytest.raises(Busy, match="of one client"):
         strangers[1].grow(6 * MIB)
@@ -84,7 +84,7 @@ async def test_bytes_of_one_client_leave_room_for_the_others() -> None:
 async def test_of_many_strangers_the_oldest_goes_and_nobody_else() -> None:
     slots = ConnectionSlots(10_000)
     friends = [taken(slots, ANNA) for _ in range(10)]
-    strangers = [taken(slots, STRANGER) for _ in range(ANONYMOUS_MAX + 5)]
+    strangers = [taken(slots, ANONYMOUS) for _ in range(ANONYMOUS_MAX + 5)]
     for slot in strangers:
         slots.mark_anonymous(slot)
 

@@ -14,13 +14,13 @@ from replog.node.services.admin import AdminService
 from replog.node.services.reflection import REFLECTION
 from replog.node.services.roles import NEEDS, Roles, in_session, is_here
 from replog.rpc.methods import ADMIN_SERVICE
-from replog.security.callers import STRANGER, TRUSTED, Caller
+from replog.security.callers import ANONYMOUS, TRUSTED, Caller
 from replog.security.identity import Identity, Role
 from tests.integration.served_node import ServedNode
 
 CALLERS = {
     "trusted": TRUSTED,
-    "stranger": STRANGER,
+    "stranger": ANONYMOUS,
     **{role.value: Caller(Identity("client", "anna", role, "01")) for role in Role},
     "member": Caller(Identity("node", "n1", None, "02")),
     "node": Caller(Identity("node", "n9", None, "03")),

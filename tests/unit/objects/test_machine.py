@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import replog
 import replog.testing
-from replog.errors import IncompatibleSchema, SnapshotDamaged, WrongClass
+from replog.errors import IncompatibleSchema, SnapshotCorrupt, WrongClass
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
@@ -248,7 +248,7 @@ def test_a_snapshot_that_is_none_is_refused_and_the_state_stays(body: bytes) -> 
     machine = alone(flags)
     apply(machine, flags.put, "dark", True)
 
-    with pytest.raises(SnapshotDamaged):
+    with pytest.raises(SnapshotCorrupt):
         machine.restore(BytesIO(body))
 
     assert flags.get("dark")

@@ -16,7 +16,7 @@ import pytest
 
 import replog
 import replog.testing
-from replog.errors import SnapshotDamaged, WrongClass
+from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import alone, apply, snapshot
@@ -197,7 +197,7 @@ def test_a_state_that_was_spoilt_all_the_same_is_not_written_and_serves_on(how: 
 
     assert apply(machine, board.spoil_for_good, how) is None
 
-    with pytest.raises((TypeError, SnapshotDamaged), match=said):
+    with pytest.raises((TypeError, SnapshotCorrupt), match=said):
         snapshot(machine)
     assert apply(machine, board.note, "still here") == 2
     assert apply(machine, board.note, "and again") == 4

@@ -14,7 +14,7 @@ from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.authority import Authority
 from replog.security.identity import Identity, Role
-from replog.security.trust import read_shown
+from replog.security.trust import parse_peer_certificate
 
 
 @pytest.fixture
@@ -58,8 +58,8 @@ def test_nodes_and_clients_know_each_other_by_their_certificates(authority: Auth
     for name in ("replog", "localhost", "127.0.0.1", "::1", "10.0.0.1", "n1.example.org"):
         seen_by_client, seen_by_node = shaken_hands(node, client, name)
 
-        assert read_shown(seen_by_client)[0] == Identity("node", "n1", None, serial_of(node))
-        assert read_shown(seen_by_node)[0] == Identity("client", "anna", Role.WRITER, serial_of(client))
+        assert parse_peer_certificate(seen_by_client)[0] == Identity("node", "n1", None, serial_of(node))
+        assert parse_peer_certificate(seen_by_node)[0] == Identity("client", "anna", Role.WRITER, serial_of(client))
     with pytest.raises(ssl.SSLError, match="mismatch"):
         shaken_hands(node, client, "other.example.org")
     with pytest.raises(ssl.SSLError, match="purpose"):  # a client cannot pretend to be a node

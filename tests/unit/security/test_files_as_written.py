@@ -24,7 +24,7 @@ from replog.security.description import describe
 from replog.security.identity import Role, serial_of
 from replog.security.pem import read_certificates, write_certificates, write_keys
 from replog.security.revocation import revoke
-from replog.security.trust import TrustStore, add_revoked, read_revoked, read_shown
+from replog.security.trust import TrustStore, add_revoked, parse_peer_certificate, read_revoked
 from tests.certificates import Authority
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
@@ -36,7 +36,7 @@ def authority(tmp_path):
 
 
 def is_revoked(files, trust):
-    return trust.revokes(read_shown(read_certificates(files.certificate)[0].public_bytes(Encoding.DER))[1])
+    return trust.revokes(parse_peer_certificate(read_certificates(files.certificate)[0].public_bytes(Encoding.DER))[1])
 
 
 def listed_in(directory):

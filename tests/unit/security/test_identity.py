@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from replog.security.identity import Identity, Role, client_uri
-from replog.security.trust import read_shown
+from replog.security.trust import parse_peer_certificate
 
 _KEY = ec.generate_private_key(ec.SECP256R1())
 
@@ -33,7 +33,7 @@ def certificate(*uris: str, serial: int = 0xABC, hosts=()) -> bytes:
 
 
 def identity_of(certificate: bytes) -> Identity | None:
-    return read_shown(certificate)[0]
+    return parse_peer_certificate(certificate)[0]
 
 
 def test_a_certificate_says_which_node_or_user_it_is_for() -> None:

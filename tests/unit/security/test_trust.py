@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from replog.security import authority
 from replog.security.pem import read_certificates
-from replog.security.trust import TrustStore, read_shown
+from replog.security.trust import TrustStore, parse_peer_certificate
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ def test_cas_of_one_name_are_told_apart_by_key(tmp_path, monkeypatch, bundle, da
     authority.Authority.create("own", days=10)
     authority.Authority.create("other", days=100)
     (certificate,) = read_certificates(files.certificate)
-    _, credential = read_shown(certificate.public_bytes(Encoding.DER))
+    _, credential = parse_peer_certificate(certificate.public_bytes(Encoding.DER))
 
     def trust(names):
         Path("bundle").write_text("".join(Path(name, "ca.crt").read_text() for name in names.split()))
