@@ -288,11 +288,11 @@ class NodeConfig:
     tls_certificate: str = ""
     """PEM file with the node's certificate, as an alternative to `certificates`.
 
-    Requires `tls_key` and `tls_authority`.
+    Requires `tls_key` and `tls_ca`.
     """
     tls_key: str = ""
     """PEM file with the private key of `tls_certificate`."""
-    tls_authority: str = ""
+    tls_ca: str = ""
     """PEM file with the certificate authorities (CAs) trusted to sign node and client
     certificates.
     """
@@ -557,10 +557,10 @@ class NodeConfig:
             object.__setattr__(self, "certificates", str(self.certificates))
         if not isinstance(self.certificates, str):
             raise ConfigError("certificates", self.certificates, "a path")
-        files = {name: getattr(self, name) for name in ("tls_certificate", "tls_key", "tls_authority")}
+        files = {name: getattr(self, name) for name in ("tls_certificate", "tls_key", "tls_ca")}
         for name, path in files.items():
             if not isinstance(path, str) or (not path and any(files.values())):
-                raise ConfigError(name, path, "a PEM file; set all of tls_certificate, tls_key, tls_authority")
+                raise ConfigError(name, path, "a PEM file; set all of tls_certificate, tls_key, tls_ca")
             if path and self.certificates:
                 raise ConfigError(name, path, "no value, because `certificates` is set")
 
@@ -582,7 +582,7 @@ class NodeConfig:
         if self.certificates:
             return CertificateFiles.in_directory(str(self.certificates))
         if self.tls_certificate:
-            return CertificateFiles(certificate=self.tls_certificate, key=self.tls_key, authority=self.tls_authority)
+            return CertificateFiles(certificate=self.tls_certificate, key=self.tls_key, authority=self.tls_ca)
         return None
 
     @property

@@ -31,6 +31,7 @@ _SETTINGS: Final = {
     "snapshot_from_follower": _Setting(
         True, "it has no effect; the leader sends snapshots, and snapshot_bytes_per_second limits that load"
     ),
+    "tls_authority": _Setting("", "use tls_ca", "tls_ca"),
 }
 KINDS: Final[dict[str, type]] = {name: type(setting.default) for name, setting in _SETTINGS.items()}
 APPS: Final = {"counter": "replog.compat.counter:CommandCounter"}

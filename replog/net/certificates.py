@@ -186,7 +186,7 @@ class Certificates:
             try:
                 context.load_verify_locations(cadata=read_normalized(files.authority, "certificate").decode())
             except (OSError, ssl.SSLError) as error:
-                raise ConfigError("tls_authority", files.authority, f"a PEM file of certificates ({error})") from None
+                raise ConfigError("tls_ca", files.authority, f"a PEM file of certificates ({error})") from None
         return server, client, ends, TrustStore.read(files)
 
 

@@ -17,7 +17,7 @@ SETTINGS: Final = {
     "INITIAL_CLUSTER_STATE|DISCOVERY.*": "join",
     "(PEER_)?CERT_FILE": "tls_certificate",
     "(PEER_)?KEY_FILE": "tls_key",
-    "(PEER_)?TRUSTED_CA_FILE": "tls_authority",
+    "(PEER_)?TRUSTED_CA_FILE": "tls_ca",
     "(PEER_)?(CLIENT_CERT_AUTH|AUTO_TLS)": "certificates",
     "HEARTBEAT_INTERVAL": "heartbeat_ticks",
     "ELECTION_TIMEOUT": "election_timeout_ticks_min",

@@ -177,6 +177,6 @@ async def test_a_certificate_that_cannot_be_read_is_named_at_the_start(tmp_path:
             1,
             tls_certificate=str(tmp_path / "nowhere.pem"),
             tls_key=str(tmp_path / "nowhere.key"),
-            tls_authority=str(tmp_path / "ca.pem"),
+            tls_ca=str(tmp_path / "ca.pem"),
         ):
             pass

@@ -211,3 +211,12 @@ def test_seeds_in_a_file_are_cleared_by_an_empty_variable(tmp_path: Path, empty:
 )
 def test_settings_for_joining_that_cannot_work_are_refused(variables: dict[str, str], says: str) -> None:
     assert says in refusal(None, NODE | variables)
+
+
+def test_the_former_name_of_tls_ca_still_works() -> None:
+    given = {"NODE_ID": "n1", "DATA_DIR": "data", "TLS_CERTIFICATE": "c", "TLS_KEY": "k", "TLS_AUTHORITY": "ca.pem"}
+
+    with pytest.warns(DeprecationWarning, match="use tls_ca"):
+        node = load(None, {f"REPLOG_{name}": value for name, value in given.items()}).node
+
+    assert node.tls_ca == node.certificate_files.authority == "ca.pem"

@@ -53,7 +53,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 
 {{/* The settings that all nodes share, as TOML. */}}
 {{- define "replog.settings" -}}
-{{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "join" "expected_size" "certificates" "tls_certificate" "tls_key" "tls_authority" "app" "backup_to" -}}
+{{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "join" "expected_size" "certificates" "tls_certificate" "tls_key" "tls_ca" "tls_authority" "app" "backup_to" -}}
 {{- range $section, $settings := .Values.config -}}
 {{- range $name, $_ := $settings -}}
 {{- if has ($name | lower | replace "-" "_") $managed -}}
