@@ -55,6 +55,8 @@ from replog.validation.arguments import WrongArgument
 encode: Final = msgspec.msgpack.Encoder().encode
 EXACT: Final = "!"
 """The suffix of an exact call's tag."""
+_TAG_FIELD: Final = "$tag"
+"""Never encoded. With msgspec's default, no parameter could be called `type`."""
 _CONVERTIBLE: Final = frozenset(
     ("int", "bytes", "bytearray", *(cls.__name__ for cls in (*ORDERED, *UNORDERED, *MAPPINGS)))
 )
@@ -116,7 +118,7 @@ class ObjectMethod:
         if noted.kind == "command":
             self.tag += f":{blake2b(encode([command.positional, command.named]), digest_size=3).hexdigest()}"
         self.arguments: type[msgspec.Struct] = msgspec.defstruct(
-            function.__name__, fields, tag=self.tag, array_like=True, forbid_unknown_fields=True
+            function.__name__, fields, tag=self.tag, tag_field=_TAG_FIELD, array_like=True, forbid_unknown_fields=True
         )
         """The struct of a call. It has a value for every parameter, including defaults."""
         self._exact_tag = self.tag + EXACT
@@ -128,7 +130,9 @@ class ObjectMethod:
         self._given = self.arguments
         if not keywords and any(parameter.default is not parameter.empty for parameter in parameters):
             given = [_field(parameter, hint) for parameter, (_, hint) in zip(parameters, fields, strict=True)]
-            self._given = msgspec.defstruct(function.__name__, given, tag=self.tag, array_like=True)
+            self._given = msgspec.defstruct(
+                function.__name__, given, tag=self.tag, tag_field=_TAG_FIELD, array_like=True
+            )
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
@@ -414,7 +418,7 @@ def _field(parameter: inspect.Parameter, hint: Any) -> Any:
     if parameter.default is parameter.empty:
         return parameter.name, hint
     default = parameter.default
-    if isinstance(default, list | dict | set | bytearray) and default:
+    if isinstance(default, msgspec.Struct) or (isinstance(default, list | dict | set | bytearray) and default):
         return parameter.name, hint, msgspec.field(default_factory=lambda: deepcopy(default))
     return parameter.name, hint, default
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
 
+import msgspec
 import pytest
 
 import replog
@@ -254,3 +255,30 @@ def test_annotations_are_read_while_the_garbage_collector_parses_source() -> Non
 
     assert hints == {"counts": dict[str, int]}
     assert gc.isenabled()
+
+
+def test_a_parameter_may_be_called_type() -> None:
+    class Events(replog.Replicated):
+        @replog.command
+        def add(self, type: str, count: int = 2) -> str:  # noqa: A002
+            return type * count
+
+    events = Events()
+
+    assert apply(alone(events), events.add, type="a") == "aa"
+
+
+def test_a_parameter_may_have_a_mutable_struct_as_its_default() -> None:
+    class Options(msgspec.Struct):
+        count: int = 1
+
+    class Events(replog.Replicated):
+        @replog.command
+        def add(self, options: Options = Options()) -> int:  # noqa: B008
+            options.count += 1
+            return options.count
+
+    events = Events()
+    machine = alone(events)
+
+    assert [apply(machine, events.add) for _ in range(2)] == [2, 2]
