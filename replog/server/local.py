@@ -226,7 +226,8 @@ class LocalCluster:
 
     def renew_certificates(self) -> None:
         """Renew certificates that expire soon; running nodes reload them. Raises `ConfigError`."""
-        if self.certificate_files is not None:
+        # `replog cert revoke` may have deleted the client's certificate.
+        if self.certificate_files is not None or any(local.has_certificates for local in self.nodes.values()):
             renew(self.directory, self.nodes.values())
 
     def client(self) -> ReplogClient:

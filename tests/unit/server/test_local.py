@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from replog.errors import ConfigError, UnknownNode
+from replog.security.revocation import revoke
 from replog.server.config_file import load
 from replog.server.local import LocalCluster, free_ports
 
@@ -80,3 +81,14 @@ def test_a_cluster_that_was_moved_works_where_it_is_now(tmp_path: Path) -> None:
     for local in moved.nodes.values():
         assert load(local.config_path, {}).node.directory.startswith(str(tmp_path / "new"))
     assert str(tmp_path / "old") not in (tmp_path / "new" / "cluster.json").read_text()
+
+
+@pytest.mark.parametrize("name", ["n1", "local"])
+def test_a_revoked_certificate_is_replaced_at_the_next_start(tmp_path: Path, name: str) -> None:
+    cluster = LocalCluster.create(str(tmp_path), 1, secure=True)
+    revoke(name, str(tmp_path))
+
+    cluster.renew_certificates()
+
+    assert cluster.certificate_files is not None
+    assert cluster.node("n1").has_certificates
