@@ -1,4 +1,4 @@
-"""Outgoing connections: name resolution, TCP, TLS and the HTTP upgrade to replog's frames."""
+"""Outgoing connections: name resolution, TCP, TLS, HTTP GET and the upgrade to replog's frames."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -21,6 +22,7 @@ from replog.net.certificates import Certificates
 from replog.net.frames import FramedConnection
 from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsProtocol, TlsTransport
+from replog.net.transports import switch_protocol
 from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, TrustStore, parse_peer_certificate
@@ -30,7 +32,7 @@ from replog.types import NodeId
 
 _HEAD_BYTES_MAX: Final = 16 * 1024
 _REASON_BYTES_MAX: Final = 1_000
-_FORBIDDEN: Final = 403
+PAGE_BYTES_MAX: Final = 1024 * 1024
 _PROBE_SECONDS_MAX: Final = 1.0
 ADDRESS_SECONDS_MAX: Final = 1.0
 """Timeout per address if a name has several; a firewall may drop packets to some."""
@@ -95,10 +97,15 @@ async def dial(
     """
     transport, credential = await _connected_to(address, certificates, node, on_shared_name)
     try:
-        await _upgraded(transport, _UpgradeRequest(address, protocol_name, frames, headers))
+        client = _HttpClient(address, transport, frames)
+        if frames is None:  # only a probe, so request a page that needs a certificate
+            await client.get("/metrics")
+            transport.abort()
+        else:
+            await client.get("/", [*headers, ("connection", "Upgrade"), ("upgrade", protocol_name)])
     except ConnectFailed as error:
         transport.abort()
-        if certificates is None and error.status == _FORBIDDEN:
+        if certificates is None and error.status == HTTPStatus.FORBIDDEN:
             raise CertificateRejected(f"{address}: {needs_certificate()}", error.status) from None
         raise
     except BaseException:
@@ -198,7 +205,8 @@ async def _places(address: str) -> list[tuple[str, int]]:
     try:
         found = await _look_up(asyncio.get_running_loop(), host.strip("[]"), int(port))
     except (OSError, UnicodeError) as error:
-        raise ConnectFailed(f"{address}: {getattr(error, 'strerror', None) or error}") from None
+        reason = error.strerror if isinstance(error, OSError) else None
+        raise ConnectFailed(f"{address}: {reason or error}") from None
     return [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
 
 
@@ -244,8 +252,7 @@ async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: s
         server_hostname=CERTIFIED_NAME,  # a node is identified by its certificate, not its address
         server_side=False,
     )
-    below.set_protocol(layer)
-    layer.connection_made(below)
+    switch_protocol(below, layer)
     return await secured
 
 
@@ -281,82 +288,120 @@ def _no_tls(address: str, error: Exception) -> ConnectFailed:
     )
 
 
-async def _upgraded(transport: asyncio.Transport, request: _UpgradeRequest) -> None:
-    transport.set_protocol(request)
-    request.connection_made(transport)
-    await request.done
+class PageReader:
+    """Fetches pages from the node at `address` on a keep-alive connection, until `close`."""
 
+    def __init__(self, address: str, certificates: Certificates | None = None) -> None:
+        self.address = address
+        self._certificates = certificates
+        self._client: _HttpClient | None = None
 
-class _UpgradeRequest(asyncio.Protocol):
-    """Sends the upgrade request, and hands the connection to `frames` on success."""
+    async def get(self, path: str) -> bytes:
+        """Return the response body. Raises `ConnectFailed`, also for a status other than 200.
 
-    def __init__(
-        self, address: str, protocol_name: str, frames: FramedConnection | None, headers: Sequence[tuple[str, str]]
-    ) -> None:
-        self._headers = headers
-        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._address = address
-        self._name = protocol_name
-        self._frames = frames
-        self._connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=_HEAD_BYTES_MAX)
-        self._refusal: h11.Response | None = None
-        self._reason = b""
-        self._transport: Any = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
-        headers = [("host", self._address), *self._headers]
-        if self._frames is not None:
-            headers += [("connection", "Upgrade"), ("upgrade", self._name)]
-        # Without frames only the status matters, so request a page that needs a certificate.
-        request = h11.Request(method="GET", target="/" if self._frames is not None else "/metrics", headers=headers)
-        data = (self._connection.send(request) or b"") + (self._connection.send(h11.EndOfMessage()) or b"")
-        self._transport.write(data)
-
-    def data_received(self, data: bytes) -> None:
-        self._connection.receive_data(data)
+        The caller sets the timeout, and must not make concurrent calls.
+        """
         try:
-            while not self.done.done():
-                event = self._connection.next_event()
-                if event is h11.NEED_DATA:
-                    return
-                if isinstance(event, h11.InformationalResponse) and event.status_code == 101 and self._frames:
-                    self._hand_over()
-                elif isinstance(event, h11.Response):
-                    self._refusal = event
-                elif isinstance(event, h11.Data):
-                    self._reason = (self._reason + event.data)[:_REASON_BYTES_MAX]
-                elif isinstance(event, (h11.EndOfMessage, h11.ConnectionClosed)):
-                    self._refused()
-        except h11.RemoteProtocolError as error:
-            self._fail(f"invalid HTTP response: {error}")
+            if self._client is not None:
+                try:
+                    return await self._client.get(path)
+                except ConnectFailed as refusal:
+                    if refusal.status:
+                        raise
+                    # The server may have closed the idle connection; retry on a new one.
+            self._client = _HttpClient(self.address, await connect(self.address, self._certificates))
+            return await self._client.get(path)
+        except BaseException:
+            self.close()
+            raise
 
-    def eof_received(self) -> bool:
-        self._fail("the server closed the connection")
-        return False
+    def close(self) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            client.abort("closed by this client")
+
+
+class _HttpClient(asyncio.Protocol):
+    """Sequential GET requests. With `frames`, only an upgrade succeeds, and they take over."""
+
+    def __init__(self, address: str, transport: asyncio.Transport, frames: FramedConnection | None = None) -> None:
+        self._address = address
+        self._transport = transport
+        self._frames = frames
+        self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_HEAD_BYTES_MAX)
+        self._response: asyncio.Future[bytes] | None = None
+        """None unless a request is in flight."""
+        self._status = 0
+        self._body = bytearray()
+        self._close_reason = ""
+        transport.set_protocol(self)
+
+    async def get(self, path: str, headers: Sequence[tuple[str, str]] = ()) -> bytes:
+        if self._close_reason:
+            raise ConnectFailed(f"{self._address}: {self._close_reason}")
+        response = self._response = asyncio.get_running_loop().create_future()
+        self._status, self._body = 0, bytearray()
+        request = h11.Request(method="GET", target=path, headers=[("host", self._address), *headers])
+        self._transport.write(self._http.send(request) + self._http.send(h11.EndOfMessage()))
+        return await response
+
+    def abort(self, reason: str, status: int = 0) -> None:
+        """Close the connection, and fail the request in flight."""
+        self._close_reason = self._close_reason or reason
+        self._complete(ConnectFailed(f"{self._address}: {reason}", status))
+        self._transport.abort()
+
+    def eof_received(self) -> None:
+        self.abort("the server closed the connection")
 
     def connection_lost(self, error: Exception | None) -> None:
-        if isinstance(error, ssl.SSLError) and not self.done.done():  # TLS 1.3 rejects clients after the handshake
-            self.done.set_exception(_no_tls(self._address, error))
-        self._fail(str(error or "the server closed the connection"))
+        if isinstance(error, ssl.SSLError):  # TLS 1.3 rejects clients after the handshake
+            self._complete(_no_tls(self._address, error))
+        self.abort(str(error or "the server closed the connection"))
 
-    def _hand_over(self) -> None:
-        assert self._frames is not None
-        rest, _ = self._connection.trailing_data
-        self._transport.set_protocol(self._frames)
-        self._frames.connection_made(self._transport)
-        self.done.set_result(None)
-        if rest:
-            self._frames.data_received(rest)
+    def data_received(self, data: bytes) -> None:
+        if self._response is None:
+            self.abort("unsolicited data from the server")
+            return
+        self._http.receive_data(data)
+        try:
+            while self._response is not None and not self._response.done():
+                match self._http.next_event():
+                    case h11.NEED_DATA:
+                        return
+                    case h11.InformationalResponse(status_code=101) if self._frames is not None:
+                        self._complete(b"")
+                        switch_protocol(self._transport, self._frames, self._http.trailing_data[0])
+                    case h11.Response(status_code=status):
+                        self._status = status
+                    case h11.Data(data=part):
+                        self._body += part
+                        if len(self._body) > PAGE_BYTES_MAX:
+                            self.abort(f"the response exceeds {PAGE_BYTES_MAX} bytes")
+                    case h11.EndOfMessage():
+                        self._on_response()
+        except h11.RemoteProtocolError as error:
+            self.abort(f"invalid HTTP response: {error}")
 
-    def _refused(self) -> None:
-        status = self._refusal.status_code if self._refusal is not None else 0
-        reason = " ".join(self._reason.decode("utf-8", "replace").split())
-        self._fail(f"{reason or 'refused'} (HTTP {status})", status)
+    def _on_response(self) -> None:
+        if self._status != HTTPStatus.OK or self._frames is not None:
+            reason = " ".join(self._body[:_REASON_BYTES_MAX].decode("utf-8", "replace").split())
+            self.abort(f"{reason or 'refused'} (HTTP {self._status})", self._status)
+            return
+        self._complete(bytes(self._body))
+        if self._http.states == {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
+            self._http.start_next_cycle()
+        else:
+            self.abort("the server closed the connection")
 
-    def _fail(self, reason: str, status: int = 0) -> None:
-        if not self.done.done():
-            self.done.set_exception(ConnectFailed(f"{self._address}: {reason}", status))
+    def _complete(self, outcome: bytes | ConnectFailed) -> None:
+        response, self._response = self._response, None
+        if response is None or response.done():
+            return
+        if isinstance(outcome, bytes):
+            response.set_result(outcome)
+        else:
+            response.set_exception(outcome)
 
 
 def needs_certificate() -> str:

@@ -18,9 +18,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from replog.errors import Busy, MalformedMessage
-from replog.net.graceful_close import close_gracefully
-from replog.net.progress import SendProgress, abort_when_stalled
 from replog.net.slots import ConnectionSlot
+from replog.net.transports import SendProgress, abort_when_stalled, close_gracefully
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")

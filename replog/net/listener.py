@@ -24,6 +24,7 @@ from replog.net.http2.wire import PREFACE
 from replog.net.scheduling import HandshakeQueue
 from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.tls import TlsProtocol, TlsTransport
+from replog.net.transports import switch_protocol
 from replog.security.audit import AuditLog
 from replog.security.callers import ANONYMOUS, TRUSTED
 from replog.security.trust import TrustStore
@@ -189,11 +190,11 @@ class Listener:
             self.slots.mark_anonymous(slot)
         agreed = tls.selected_alpn_protocol()
         if agreed == HTTP2 and self._http2 is not None:
-            _hand_over(transport, self._http2(slot), b"")
+            switch_protocol(transport, self._http2(slot))
         elif agreed == HTTP1:
-            _hand_over(transport, Http1(self._handle, self._upgrades, slot), b"")
+            switch_protocol(transport, Http1(self._handle, self._upgrades, slot))
         else:
-            _hand_over(transport, _Greeter(self, slot), b"")
+            switch_protocol(transport, _Greeter(self, slot))
 
     def _not_secured(self, slot: ConnectionSlot, error: Exception) -> None:
         logger.debug("%s: TLS handshake failed: %s", slot.peer, error)
@@ -236,7 +237,7 @@ class _Greeter(asyncio.Protocol):
         if protocol is not None:
             transport = self._transport
             self._leave()
-            _hand_over(transport, protocol, self._first)
+            switch_protocol(transport, protocol, self._first)
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
         self._leave()
@@ -245,13 +246,6 @@ class _Greeter(asyncio.Protocol):
         self._transport = None
         if self._deadline is not None:
             self._deadline.cancel()
-
-
-def _hand_over(transport: asyncio.Transport, protocol: asyncio.Protocol, first: bytes) -> None:
-    transport.set_protocol(protocol)
-    protocol.connection_made(transport)
-    if first:
-        protocol.data_received(first)
 
 
 def _names(host: str) -> tuple[str, ...]:

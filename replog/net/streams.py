@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from replog.errors import Busy, MalformedMessage
 from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, FramedConnection, Goodbye
 from replog.net.slots import ConnectionSlot
+from replog.net.transports import wake
 from replog.security.callers import ANONYMOUS, Caller
 
 OK: Final = 0
@@ -177,7 +178,7 @@ class FrameStream:
             self._is_paused = True
             self.frames.pause_reading()
             self._count(self._queued_bytes)
-        _wake(self._reader)
+        wake(self._reader)
 
     def _count(self, size: int) -> None:
         """Set the bytes charged to the slot. Over the quota, close the connection."""
@@ -195,11 +196,11 @@ class FrameStream:
     def _end(self, error: Exception | None) -> None:
         self._is_over, self._error = True, error
         self._count(0)
-        _wake(self._reader)
+        wake(self._reader)
         self._wake_writer()
 
     def _wake_writer(self) -> None:
-        _wake(self._writer)
+        wake(self._writer)
 
 
 def drop_traceback(error: Refused | StreamBroken) -> None:
@@ -208,11 +209,6 @@ def drop_traceback(error: Refused | StreamBroken) -> None:
     Collecting such cycles for thousands of streams would delay heartbeats.
     """
     error.__traceback__ = error.__context__ = None
-
-
-def _wake(waiter: asyncio.Future[None] | None) -> None:
-    if waiter is not None and not waiter.done():
-        waiter.set_result(None)
 
 
 def _reason(error: Exception | None) -> str:

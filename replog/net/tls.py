@@ -17,8 +17,8 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from replog.net.graceful_close import close_gracefully, peer_has_closed
 from replog.net.scheduling import HandshakeQueue
+from replog.net.transports import close_gracefully, peer_has_closed
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 """The total time to wait for the other end in a handshake. Time in our queue is not counted."""

@@ -15,11 +15,11 @@ from urllib.parse import unquote
 import hpack
 
 from replog.net import streams
-from replog.net.graceful_close import peer_has_closed
 from replog.net.http2 import wire
 from replog.net.http2.headers import HEADERS_BYTES_MAX
 from replog.net.http2.wire import FRAME_BYTES_FIRST, ConnectionFault, ErrorCode, frame
 from replog.net.streams import Refused
+from replog.net.transports import peer_has_closed
 
 KEEPALIVE_SECONDS: Final = 2.0
 """A server that is silent for this long during a call is pinged, and has as long to answer."""

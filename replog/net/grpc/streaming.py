@@ -11,6 +11,7 @@ from replog.net.grpc.messages import PREFIX, Messages
 from replog.net.grpc.status import HEAD, seconds_of, status_block
 from replog.net.http2.streams import Http2Stream
 from replog.net.streams import Refused, StreamBroken, drop_traceback
+from replog.net.transports import wake
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -136,11 +137,11 @@ class StreamingCall:
             self._kept_bytes += len(data)
         else:
             self._stream.consumed(len(data))
-        _wake(self._reader)
+        wake(self._reader)
 
     def end(self) -> None:
         self._is_received = True
-        _wake(self._reader)
+        wake(self._reader)
 
     def late(self) -> None:
         return
@@ -153,9 +154,4 @@ class StreamingCall:
             self._task = None
 
     def writable(self) -> None:
-        _wake(self._writer)
-
-
-def _wake(waiter: asyncio.Future[None] | None) -> None:
-    if waiter is not None and not waiter.done():
-        waiter.set_result(None)
+        wake(self._writer)

@@ -18,10 +18,9 @@ from typing import Final, cast
 import h11
 
 from replog.errors import Busy
-from replog.net.graceful_close import close_gracefully
 from replog.net.http1.messages import Handle, Request, Response, Upgrade, path_of, until_time_for
-from replog.net.progress import SendProgress
 from replog.net.slots import ConnectionSlot
+from replog.net.transports import SendProgress, close_gracefully, switch_protocol, wake
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -120,8 +119,7 @@ class Http1(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._is_blocked = False
-        if self._unblocked is not None and not self._unblocked.done():
-            self._unblocked.set_result(None)
+        wake(self._unblocked)
         self._read_or_not()
         self._process_input()
 
@@ -266,7 +264,7 @@ class Http1(asyncio.Protocol):
         try:
             async with aclosing(parts):
                 async for part in parts:
-                    transport.write(connection.send(h11.Data(data=part)) or b"")
+                    transport.write(connection.send(h11.Data(data=part)))
                     if self._is_blocked:
                         await self._until_unblocked()
         except Exception:
@@ -302,7 +300,7 @@ class Http1(asyncio.Protocol):
             return
         data = self._head_of(response)
         if self._head is None or self._head.method != b"HEAD":
-            data += connection.send(h11.Data(data=response.body)) or b""
+            data += connection.send(h11.Data(data=response.body))
         self._end_answer(data)
 
     def _end_answer(self, data: bytes) -> None:
@@ -310,7 +308,7 @@ class Http1(asyncio.Protocol):
         connection, transport = self._connection, self._transport
         assert transport is not None
         self._head = None
-        transport.write(data + (connection.send(h11.EndOfMessage()) or b""))
+        transport.write(data + connection.send(h11.EndOfMessage()))
         if self._is_draining or connection.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
             self._close()
             return
@@ -326,10 +324,7 @@ class Http1(asyncio.Protocol):
 
     def _head_of(self, response: Response) -> bytes:
         reason = HTTPStatus(response.status).phrase.encode()
-        return (
-            self._connection.send(h11.Response(status_code=response.status, headers=response.fields, reason=reason))
-            or b""
-        )
+        return self._connection.send(h11.Response(status_code=response.status, headers=response.fields, reason=reason))
 
     def _refuse(self, status: int, reason: str) -> None:
         """Reject an invalid request, and close."""
@@ -368,14 +363,11 @@ class Http1(asyncio.Protocol):
         self._end_within(None)
         self._transport = None
         self._slot.drain = None
-        transport.set_protocol(protocol)
-        protocol.connection_made(transport)
-        if rest:
-            protocol.data_received(rest)
+        switch_protocol(transport, protocol, rest)
 
     def _send(self, event: h11.InformationalResponse) -> None:
         assert self._transport is not None
-        self._transport.write(self._connection.send(event) or b"")
+        self._transport.write(self._connection.send(event))
 
     def _end_within(self, seconds: float | None) -> None:
         """Replace the timeout with one of `seconds` without progress; None cancels it."""

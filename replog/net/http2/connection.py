@@ -20,7 +20,6 @@ from typing import Final, cast
 from hpack.exceptions import HPACKError
 
 from replog.errors import Busy
-from replog.net.graceful_close import close_gracefully
 from replog.net.http2 import wire
 from replog.net.http2.fast_path import FindSmall, MakeSmall, SmallRequest
 from replog.net.http2.headers import (
@@ -34,9 +33,9 @@ from replog.net.http2.headers import (
 from replog.net.http2.limits import STREAMS_MAX, FloodBudget, StreamLimit
 from replog.net.http2.streams import STREAM_WINDOW, Http2Stream, Serve, StreamIds
 from replog.net.http2.wire import PREFACE, ConnectionFault, ErrorCode, StreamFault, frame
-from replog.net.progress import SendProgress
 from replog.net.scheduling import SHORT_BYTES_MAX
 from replog.net.slots import ConnectionSlot
+from replog.net.transports import SendProgress, close_gracefully
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")

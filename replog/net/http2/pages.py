@@ -12,6 +12,7 @@ from replog.net.http1.messages import until_time_for
 from replog.net.http2.headers import write_headers
 from replog.net.http2.streams import Http2Stream
 from replog.net.http2.wire import ErrorCode
+from replog.net.transports import wake
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -120,5 +121,4 @@ class PageRequest:
             self._task.cancel()
 
     def writable(self) -> None:
-        if self._writable is not None and not self._writable.done():
-            self._writable.set_result(None)
+        wake(self._writable)

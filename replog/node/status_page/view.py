@@ -20,7 +20,7 @@ from typing import Final
 from replog.client.cluster_report import Status, report_of
 from replog.errors import ReplogError
 from replog.net.certificates import Certificates
-from replog.net.fetch import PageReader
+from replog.net.dial import PageReader
 from replog.net.http1 import Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus

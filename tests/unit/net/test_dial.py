@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from replog.net.dial import ConnectFailed, connect
-from replog.net.fetch import PageReader
+from replog.net.dial import ConnectFailed, PageReader, connect
 from replog.server.process import loop_factory
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from replog.net.frames import LENGTH
 from replog.net.http1 import Http1
-from replog.net.progress import SendProgress
+from replog.net.transports import SendProgress
 from tests.unit.net.http2.frames_of_http2 import (
     ACK,
     DATA,
