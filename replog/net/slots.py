@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Final
 
 from replog.config import CALLER_BYTES_DEFAULT, MIB
@@ -36,45 +37,33 @@ _HELD_SHARE_OF_ONE: Final = 0.75
 _SWEEP_MIN: Final = 64
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ConnectionSlot:
     """One connection's identity and resource usage. A new slot is idle, and so can be evicted."""
 
-    __slots__ = (
-        "_client",
-        "_is_held",
-        "_is_node",
-        "_slots",
-        "caller",
-        "carries_raft",
-        "credential",
-        "decode_budget",
-        "drain",
-        "is_anonymous",
-        "is_open",
-        "peer",
-        "task_budget",
-        "transport",
-        "unfinished_bytes",
-    )
+    _slots: ConnectionSlots
+    decode_budget: DecodeBudget
+    task_budget: TaskBudget
+    transport: asyncio.Transport
+    peer: str
+    """The remote address, for messages."""
+    caller: Caller
+    credential: tuple[Credential, TrustStore] | None = None
+    """The verified certificate, and the CAs that were trusted when it was accepted."""
+    carries_raft: bool = False
+    """A Raft connection outlives its node's removal: a leader leads until that is committed."""
+    drain: Callable[[], None] | None = None
+    """Starts a graceful shutdown of the connection. None: it can only be aborted."""
+    is_open: bool = True
+    """False once the slot was freed. Nothing is charged to it from then on."""
+    unfinished_bytes: int = 0
+    _is_held: bool = False
+    is_anonymous: bool = field(init=False)
+    _is_node: bool = field(init=False)
+    _client: str = field(init=False)
 
-    def __init__(self, slots: ConnectionSlots, transport: asyncio.Transport, peer: str, caller: Caller) -> None:
-        self._slots = slots
-        self.decode_budget = slots.decode_budget
-        self.task_budget = slots.task_budget
-        self.transport = transport
-        self.peer = peer
-        """The remote address, for messages."""
-        self.credential: tuple[Credential, TrustStore] | None = None
-        """The verified certificate, and the CAs that were trusted when it was accepted."""
-        self.carries_raft = False
-        """A Raft connection outlives its node's removal: a leader leads until that is committed."""
-        self.drain: Callable[[], None] | None = None
-        """Starts a graceful shutdown of the connection. None: it can only be aborted."""
-        self.is_open = True
-        """False once the slot was freed. Nothing is charged to it from then on."""
-        self.unfinished_bytes = 0
-        self._is_held = False
-        self.set_caller(caller)
+    def __post_init__(self) -> None:
+        self.set_caller(self.caller)
 
     def set_caller(self, caller: Caller) -> None:
         """Record who the client is. This must precede its first request."""
@@ -117,7 +106,7 @@ class ConnectionSlot:
 
     def drained(self) -> None:
         """Drop the `drain` callback, so that it does not keep a finished protocol in memory."""
-        self.drain = _nothing
+        self.drain = lambda: None
 
     def end(self, grace_seconds: float) -> None:
         """Close the connection gracefully if possible, and abort it after `grace_seconds`."""
@@ -223,7 +212,7 @@ class ConnectionSlots:
                 self.refused += 1
                 return None
             self._evict(next(iter(self.idle)))
-        slot = ConnectionSlot(self, transport, peer, caller)
+        slot = ConnectionSlot(self, self.decode_budget, self.task_budget, transport, peer, caller)
         self._taken[slot] = self.idle[slot] = None
         return slot
 
@@ -265,10 +254,6 @@ class ConnectionSlots:
         self.idle.pop(slot, None)
         self._anonymous.pop(slot, None)
         slot.closed()
-
-
-def _nothing() -> None:
-    pass
 
 
 def slots_allowed() -> int:

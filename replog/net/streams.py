@@ -11,19 +11,26 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 
 from replog.errors import Busy, MalformedMessage
-from replog.net.frames import INVALID_ARGUMENT, RESOURCE_EXHAUSTED, FramedConnection, Goodbye
+from replog.net.frames import FramedConnection, Goodbye
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import wake
 from replog.security.callers import ANONYMOUS, Caller
 
 OK: Final = 0
 CANCELLED: Final = 1
+UNKNOWN: Final = 2
+INVALID_ARGUMENT: Final = 3
 DEADLINE_EXCEEDED: Final = 4
+NOT_FOUND: Final = 5
 PERMISSION_DENIED: Final = 7
+RESOURCE_EXHAUSTED: Final = 8
+FAILED_PRECONDITION: Final = 9
 ABORTED: Final = 10
+OUT_OF_RANGE: Final = 11
 UNIMPLEMENTED: Final = 12
 INTERNAL: Final = 13
 UNAVAILABLE: Final = 14
+DATA_LOSS: Final = 15
 UNAUTHENTICATED: Final = 16
 """The gRPC status codes that replog uses."""
 _QUEUED_MAX: Final = 4_096
@@ -36,7 +43,6 @@ class Stream(Protocol):
     @property
     def peer(self) -> str:
         """The remote address, for messages."""
-        ...
 
     @property
     def caller(self) -> Caller: ...
@@ -44,23 +50,18 @@ class Stream(Protocol):
     @property
     def fields(self) -> Mapping[str, str]:
         """The request's metadata, with names in lower case."""
-        ...
 
     async def read(self) -> bytes | None:
         """The next message, or None at the end of the stream. Raises `StreamBroken`."""
-        ...
 
     async def write(self, message: bytes) -> None:
         """Send `message`, waiting under backpressure. Raises `StreamBroken`."""
-        ...
 
     async def write_parts(self, parts: Sequence[bytes]) -> None:
         """As `write` with the concatenation of `parts`, without copying a large message."""
-        ...
 
     def write_if_free(self, messages: Sequence[bytes]) -> bool:
         """Send all of these small messages without waiting. False: none was sent."""
-        ...
 
 
 class StreamBroken(Exception):
@@ -90,7 +91,7 @@ class FrameStream:
             silence_seconds_max=silence_seconds_max,
             deliver=self._deliver,
             ended=self._end,
-            writable=self._wake_writer,
+            writable=lambda: wake(self._writer),
             is_waiting=lambda: slot is not None,  # so that a dead client frees its slot
             slot=slot,
         )
@@ -197,9 +198,6 @@ class FrameStream:
         self._is_over, self._error = True, error
         self._count(0)
         wake(self._reader)
-        self._wake_writer()
-
-    def _wake_writer(self) -> None:
         wake(self._writer)
 
 
@@ -215,23 +213,3 @@ def _reason(error: Exception | None) -> str:
     if isinstance(error, (Goodbye, MalformedMessage)):
         return str(error)
     return str(error) or type(error).__name__ if error is not None else "the connection is closed"
-
-
-__all__ = [
-    "ABORTED",
-    "CANCELLED",
-    "DEADLINE_EXCEEDED",
-    "INTERNAL",
-    "INVALID_ARGUMENT",
-    "OK",
-    "PERMISSION_DENIED",
-    "RESOURCE_EXHAUSTED",
-    "UNAUTHENTICATED",
-    "UNAVAILABLE",
-    "UNIMPLEMENTED",
-    "FrameStream",
-    "Refused",
-    "Stream",
-    "StreamBroken",
-    "drop_traceback",
-]

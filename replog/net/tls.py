@@ -143,7 +143,6 @@ class TlsProtocol(asyncio.Protocol):
         self._has_ended = False
         """The other end closed its side."""
         self._has_sent_close_notify = False
-        """We have sent close_notify."""
         self._is_deaf = False
         """Either side has closed, or the connection is broken. Further input is discarded."""
         self._error: Exception | None = None
@@ -230,7 +229,7 @@ class TlsProtocol(asyncio.Protocol):
                 return
             self._deadline = asyncio.get_running_loop().call_later(self._seconds_left, self._too_late)
             return
-        except (ssl.SSLError, OSError) as error:  # CertificateError is an SSLError
+        except OSError as error:  # includes SSLError and CertificateError
             self._flush()  # the alert, which tells the other end why
             self._fail(error)
             close_gracefully(self._below, _CLOSE_SECONDS_MAX)
@@ -277,7 +276,6 @@ class TlsProtocol(asyncio.Protocol):
         below.write(self._outgoing.read())
 
     def send_close_notify(self) -> None:
-        """Send close_notify."""
         if self._below is None or self._below.is_closing() or not self._is_open or self._has_sent_close_notify:
             return
         self._has_sent_close_notify = self._is_deaf = True

@@ -71,11 +71,9 @@ class RowSource(Protocol):
 
     def scan(self, low: bytes, high: bytes, limit: int, *, reverse: bool) -> Rows:
         """The first `limit` rows from `low` up to but not including `high`, or the last ones."""
-        ...
 
     def corrupt(self, problem: str) -> LocalFailure:
         """Record that the rows contradict each other, and return the error to raise."""
-        ...
 
 
 class RocksDatabase:

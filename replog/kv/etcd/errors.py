@@ -22,13 +22,8 @@ from replog.kv.auth import AuthRefused
 from replog.kv.commands import InvalidCommand
 from replog.kv.errors import StoreRefusal
 from replog.net import streams
-from replog.net.streams import Refused
+from replog.net.streams import DATA_LOSS, FAILED_PRECONDITION, NOT_FOUND, OUT_OF_RANGE, UNKNOWN, Refused
 
-UNKNOWN: Final = 2
-NOT_FOUND: Final = 5
-FAILED_PRECONDITION: Final = 9
-OUT_OF_RANGE: Final = 11
-DATA_LOSS: Final = 15
 _INVALID: Final = streams.INVALID_ARGUMENT
 
 KEY_MISSING: Final = _INVALID, "etcdserver: key is not provided"

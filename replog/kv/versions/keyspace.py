@@ -88,7 +88,6 @@ class FrozenVersions(Protocol):
 
     def blocks(self) -> Iterator[tuple[list[Version], list[int] | None]]:
         """Some versions at a time, and their marks unless the engine has verified them."""
-        ...
 
 
 def removal_mark(revision: int, first: bytes, last: bytes, count: int) -> int:

@@ -1,7 +1,8 @@
 """A gRPC client for unary calls, on a connection that the caller has opened.
 
 grpcio does not expose the server's certificate, so it cannot reject a revoked key. With this client
-the caller does the TLS handshake, and verifies the very connection that carries the calls.
+the caller does the TLS handshake, and verifies the very connection that carries the calls. Unlike
+grpcio it also runs on the simulator's network, and tells an unsent call from an unanswered one.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from urllib.parse import unquote
 import hpack
 
 from replog.net import streams
+from replog.net.grpc.messages import PREFIX, PREFIX_BYTES
 from replog.net.http2 import wire
 from replog.net.http2.headers import HEADERS_BYTES_MAX
 from replog.net.http2.wire import FRAME_BYTES_FIRST, ConnectionFault, ErrorCode, frame
@@ -25,7 +27,6 @@ KEEPALIVE_SECONDS: Final = 2.0
 """A server that is silent for this long during a call is pinged, and has as long to answer."""
 IDLE_SECONDS_MAX: Final = 30.0
 """An unused connection is closed, so a client that is never closed leaks no descriptor."""
-_PREFIX_BYTES: Final = 5
 _TIMEOUT_MS_MAX: Final = 99_999_999
 
 
@@ -56,7 +57,7 @@ class GrpcConnection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         scheme = "http" if transport.get_extra_info("ssl_object") is None else "https"
         self._pseudo_headers = [(":method", "POST"), (":scheme", scheme), (":authority", authority)]
-        self._body_bytes_max = _PREFIX_BYTES + reply_bytes_max
+        self._body_bytes_max = PREFIX_BYTES + reply_bytes_max
         self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
         self._encoder.header_table_size = 0
         self._received = bytearray()
@@ -107,7 +108,7 @@ class GrpcConnection(asyncio.Protocol):
             ("te", "trailers"),
             ("grpc-timeout", f"{max(1, int(min(1000 * seconds, _TIMEOUT_MS_MAX)))}m"),
         ]
-        message = b"\0" + wire.U32.pack(len(request)) + request
+        message = PREFIX.pack(0, len(request)) + request
         call = self._calls[number] = _Call(
             reply=self._loop.create_future(), unsent=message, window=self._initial_window
         )
@@ -232,9 +233,7 @@ class GrpcConnection(asyncio.Protocol):
 
     def _on_headers(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         if kind == wire.HEADERS:
-            self._block_flags, payload = flags, wire.without_padding(flags, payload)
-            if flags & wire.HAS_PRIORITY:
-                payload = wire.without_priority(number, payload)
+            self._block_flags, payload = flags, wire.header_fragment(flags, number, payload)
         self._block += payload
         if len(self._block) > HEADERS_BYTES_MAX:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
@@ -251,10 +250,10 @@ class GrpcConnection(asyncio.Protocol):
             status, text = int(fields.get(b"grpc-status", b"")), unquote(fields.get(b"grpc-message", b""))
         if status:
             call.fail(Refused(status, text))
-        elif call.body[:_PREFIX_BYTES] != b"\0" + wire.U32.pack(max(0, len(call.body) - _PREFIX_BYTES)):
+        elif call.body[:PREFIX_BYTES] != PREFIX.pack(0, max(0, len(call.body) - PREFIX_BYTES)):
             call.fail(Refused(streams.INTERNAL, "the response is not one uncompressed gRPC message"))
         else:
-            call.reply.set_result(bytes(call.body[_PREFIX_BYTES:]))
+            call.reply.set_result(bytes(call.body[PREFIX_BYTES:]))
 
 
 def _u31(payload: bytes) -> int:

@@ -16,17 +16,12 @@ from replog.net.http2.fast_path import MakeSmall
 from replog.net.http2.headers import RequestHead
 from replog.net.http2.pages import PageRequest
 from replog.net.http2.streams import Http2Stream, Receiver
-from replog.security.callers import Caller
 
 REFUSAL_SECONDS_MAX: Final = 0.1
 """How long a refusal waits for the end of the request.
 
 `curl` treats an earlier response as a failure, but a streaming client never ends its request.
 """
-
-
-def _let_in(_caller: Caller, _address: str, _path: str) -> str:
-    return ""
 
 
 class GrpcMethods:
@@ -39,7 +34,7 @@ class GrpcMethods:
         otherwise: Handle,
         *,
         message_bytes_max: int,
-        refusal: Refusal = _let_in,
+        refusal: Refusal = lambda _caller, _address, _path: "",
     ) -> None:
         """`otherwise` handles requests that are not gRPC."""
         self.unary = unary
@@ -56,20 +51,20 @@ class GrpcMethods:
             return PageRequest(stream, self._otherwise)
         if head.method != "POST":
             stream.slot.refused("gRPC", f"invalid HTTP method for a gRPC call: {head.method[:20]!r}")
-            return _Refused(stream, POST_ONLY)
+            return _RefusedCall(stream, POST_ONLY)
         if "origin" in head.fields:
             stream.slot.refused(head.path, FROM_WEB_PAGE)
-            return _Refused(stream, status_block(streams.PERMISSION_DENIED, FROM_WEB_PAGE, with_head=True))
+            return _RefusedCall(stream, status_block(streams.PERMISSION_DENIED, FROM_WEB_PAGE, with_head=True))
         reason = self._refusal(stream.caller, stream.peer, head.path)
         if reason:
-            return _Refused(stream, status_block(status_for(stream.caller), reason, with_head=True))
+            return _RefusedCall(stream, status_block(status_for(stream.caller), reason, with_head=True))
         answer = self.unary.get(head.path)
         if answer is not None:
             return PartialCall(stream, answer, self._message_bytes_max)
         converse = self.streaming.get(head.path)
         if converse is not None:
             return StreamingCall(stream, converse, self._message_bytes_max)
-        return _Refused(
+        return _RefusedCall(
             stream, status_block(streams.UNIMPLEMENTED, f"unknown method {head.path[:100]}", with_head=True)
         )
 
@@ -85,10 +80,8 @@ def _is_grpc(content_type: str) -> bool:
     return content_type.startswith("application/grpc") and content_type[16:17] in ("", "+", ";", " ")
 
 
-class _Refused:
+class _RefusedCall(Receiver):
     """Discards the body of a refused call, and then sends the refusal."""
-
-    is_streaming = False
 
     def __init__(self, stream: Http2Stream, block: bytes) -> None:
         self._stream = stream
@@ -105,8 +98,5 @@ class _Refused:
     def late(self) -> None:
         self.end()
 
-    def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
+    def gone(self) -> None:
         self._timer.cancel()
-
-    def writable(self) -> None:
-        return

@@ -9,7 +9,7 @@ from typing import Final
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, Messages
 from replog.net.grpc.status import HEAD, seconds_of, status_block
-from replog.net.http2.streams import Http2Stream
+from replog.net.http2.streams import Http2Stream, Receiver
 from replog.net.streams import Refused, StreamBroken, drop_traceback
 from replog.net.transports import wake
 from replog.text.loggers import named_logger
@@ -25,7 +25,7 @@ _QUEUED_BYTES_MAX: Final = 256 * 1024
 """Beyond this many bytes of unread messages, the client's window is not replenished."""
 
 
-class StreamingCall:
+class StreamingCall(Receiver):
     """Adapts an HTTP/2 stream to `replog.net.streams.Stream`, and runs its handler."""
 
     is_streaming = True
@@ -143,10 +143,7 @@ class StreamingCall:
         self._is_received = True
         wake(self._reader)
 
-    def late(self) -> None:
-        return
-
-    def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
+    def gone(self) -> None:
         self._is_gone = True
         self._messages.clear()
         if self._task is not None:

@@ -11,7 +11,7 @@ from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
 from replog.net.http2.fast_path import ResponseTemplate, SmallRequest
 from replog.net.http2.headers import RequestHead
-from replog.net.http2.streams import Http2Stream
+from replog.net.http2.streams import Http2Stream, Receiver
 from replog.net.streams import Refused
 from replog.security.callers import Caller
 from replog.text.loggers import named_logger
@@ -34,29 +34,23 @@ class UnaryCall(Protocol):
     @property
     def stream(self) -> Http2Stream | SmallRequest:
         """What is known of the request."""
-        ...
 
     @property
     def head(self) -> RequestHead:
         """That of `stream`."""
-        ...
 
     @property
     def is_over(self) -> bool:
         """The call was answered or cancelled."""
-        ...
 
     def reply(self, message: bytes) -> None:
         """Answer the call."""
-        ...
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
         """As `reply` with the concatenation of `parts`, without copying a large message."""
-        ...
 
     def fail(self, status: int, text: str) -> None:
         """End the call without a reply."""
-        ...
 
 
 Refusal = Callable[[Caller, str, str], str]
@@ -105,7 +99,7 @@ class SmallCall(SmallRequest):
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
         if not self.is_sent:
             self.is_sent = True
-            _send_parts(self._as_stream(), parts)
+            _send_parts(self.to_stream(), parts)
 
 
 def _send_parts(stream: Http2Stream, parts: Sequence[bytes]) -> None:
@@ -125,12 +119,10 @@ def _fail_by_mistake(call: UnaryCall, error: Exception) -> None:
     call.fail(streams.INTERNAL, "internal error; see the node's log")
 
 
-class PartialCall:
+class PartialCall(Receiver):
     """A unary call off the fast path, such as one with a fragmented or compressed request."""
 
     __slots__ = ("_answer", "_message_bytes_max", "_messages", "_request", "is_over", "on_cancelled", "stream")
-
-    is_streaming = False
 
     def __init__(self, stream: Http2Stream, answer: Answer, message_bytes_max: int) -> None:
         self.stream = stream
@@ -218,11 +210,8 @@ class PartialCall:
     def late(self) -> None:
         self.fail(streams.DEADLINE_EXCEEDED, "request timeout: the request is incomplete")
 
-    def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
+    def gone(self) -> None:
         if not self.is_over:
             self._finish()
             if self.on_cancelled is not None:
                 self.on_cancelled()
-
-    def writable(self) -> None:
-        return

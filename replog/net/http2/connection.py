@@ -115,6 +115,7 @@ class Http2(asyncio.Protocol):
         self._out: list[bytes | memoryview] = []
         self._is_flushing_later = False
         self._block_prefix = b""
+        """Prepended to the next header block that is sent on any stream."""
         self.read_at = self._loop.time()
         """When the frames now being decoded were read."""
 
@@ -191,7 +192,7 @@ class Http2(asyncio.Protocol):
         streams, self.streams = self.streams, {}
         for stream in streams.values():
             stream.unconsumed()
-            stream.gone(ErrorCode.CANCEL)
+            stream.gone()
 
     def pause_writing(self) -> None:
         self.is_blocked = True
@@ -208,17 +209,14 @@ class Http2(asyncio.Protocol):
         if self.transport is None:
             return
         self._has_received = True
-        if self._received or self._is_deferred:
-            self._received += data
-            if self._is_deferred or len(self._received) < self._needed:
-                self._count_received()
-            else:
-                self._decode(bytes(self._received))
-        elif len(data) >= self._needed:
+        if not (self._received or self._is_deferred) and len(data) >= self._needed:
             self._decode(data)
-        else:
-            self._received += data
+            return
+        self._received += data
+        if self._is_deferred or len(self._received) < self._needed:
             self._count_received()
+        else:
+            self._decode(bytes(self._received))
 
     def _decode(self, data: bytes) -> None:
         """Decode frames from `data` until time runs out, and buffer the rest."""
@@ -373,10 +371,7 @@ class Http2(asyncio.Protocol):
     def _on_headers(self, flags: int, stream: int, payload: bytes) -> None:
         if not stream:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
-        if flags & (wire.PADDED | wire.HAS_PRIORITY):
-            payload = wire.without_padding(flags, payload)
-            if flags & wire.HAS_PRIORITY:
-                payload = wire.without_priority(stream, payload)
+        payload = wire.header_fragment(flags, stream, payload)
         if flags & wire.END_HEADERS:
             self._on_block(flags, stream, payload)
         else:
@@ -425,7 +420,7 @@ class Http2(asyncio.Protocol):
         head, timeout = self._reader.request(block)
         if len(self.streams) >= self._stream_limit.streams:
             self._stream_limit.grow(number)
-        stream = Http2Stream(self, number, head, timeout)
+        stream = Http2Stream(self, number, head, timeout, self.stream_window, self.read_at)
         if not self.streams:
             self.slot.hold()
             self._start_keepalive()
@@ -486,9 +481,7 @@ class Http2(asyncio.Protocol):
 
     def as_stream(self, request: SmallRequest) -> Http2Stream:
         """Move `request` off the fast path, and create its receiver."""
-        stream = Http2Stream(self, request.number, request.head, request.timeout)
-        stream.window, stream.opened_at = request.window, request.opened_at
-        self.streams[stream.number] = stream
+        stream = request.to_stream()
         stream.receiver = self._serve(stream)
         return stream
 
@@ -496,8 +489,7 @@ class Http2(asyncio.Protocol):
         if not number:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "DATA on stream 0")
         size = len(payload)
-        if flags & wire.PADDED:
-            payload = wire.without_padding(flags, payload)
+        payload = wire.without_padding(flags, payload)
         self._receive_window -= size
         if self._receive_window < 0:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the connection's flow control window")
@@ -550,7 +542,7 @@ class Http2(asyncio.Protocol):
         if stream is not None:
             self._ids.was_reset(number, by_us=False)
             self.forget(stream)
-            stream.gone(wire.U32.unpack(payload)[0])
+            stream.gone()
 
     def _on_settings(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
@@ -573,7 +565,8 @@ class Http2(asyncio.Protocol):
         self.send(frame(wire.SETTINGS, wire.ACK, 0))
         if wanted.get(wire.HEADER_TABLE_SIZE, TABLE_BYTES_FIRST) < TABLE_BYTES_FIRST and not self._has_shrunk_table:
             self._has_shrunk_table = True
-            self._prefix_next_block(NO_TABLE)  # RFC 7541, section 4.2; nghttp2 insists on it
+            self.flush()
+            self._block_prefix = NO_TABLE  # RFC 7541, section 4.2; nghttp2 insists on it
         if self.stream_window != before:
             self._resize_stream_windows(self.stream_window - before)
 
@@ -683,11 +676,6 @@ class Http2(asyncio.Protocol):
             if self.transport is not None:
                 self.transport.write(data)
 
-    def _prefix_next_block(self, prefix: bytes) -> None:
-        """Prepend `prefix` to the next header block that is sent on any stream."""
-        self.flush()
-        self._block_prefix = prefix
-
     def _with_block_prefix(self, data: bytes) -> bytes:
         at = 0
         while at < len(data):
@@ -743,7 +731,7 @@ class Http2(asyncio.Protocol):
         stream = self.streams.get(number)
         if stream is not None:
             self.forget(stream)
-            stream.gone(code)
+            stream.gone()
 
     # -- keepalive and stall timeouts -------------------------------------------------------------
 

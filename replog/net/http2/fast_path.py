@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from replog.net.http2 import wire
 from replog.net.http2.headers import RequestHead
-from replog.net.http2.streams import NOBODY, Http2Stream, StreamHost
+from replog.net.http2.streams import Http2Stream, StreamHost
 from replog.security.callers import Caller
 
 _SIZES_MAX = 4096
@@ -72,11 +72,8 @@ class SmallRequest(Struct, eq=False):
     number: int
     head: RequestHead
     timeout: str
-    """As `Http2Stream.timeout`."""
     window: int
-    """As `Http2Stream.window`."""
     opened_at: float
-    """As `Http2Stream.opened_at`."""
     is_received: bool = False
     """The body has arrived, and `take` has accepted it."""
     is_sent: bool = False
@@ -110,7 +107,7 @@ class SmallRequest(Struct, eq=False):
             or size > connection.frame_bytes_max
             or connection.is_blocked
         ):
-            self._as_stream().answer(envelope.head, prefix + message, envelope.trailers)
+            self.to_stream().answer(envelope.head, prefix + message, envelope.trailers)
             return
         connection.send_window -= size
         connection.end_small(
@@ -121,21 +118,18 @@ class SmallRequest(Struct, eq=False):
         """As `Http2Stream.refuse`."""
         if not self.is_sent:
             self.is_sent = True
-            self._as_stream().refuse(head)
+            self.to_stream().refuse(head)
 
-    def _as_stream(self) -> Http2Stream:
-        """Replace this request with a `Http2Stream`, for a response that needs flow control."""
-        connection = self.connection
-        stream = Http2Stream(connection, self.number, self.head, self.timeout)
-        stream.window, stream.opened_at = self.window, self.opened_at
-        stream.is_received = True
-        stream.receiver = NOBODY
-        connection.streams[self.number] = stream
+    def to_stream(self) -> Http2Stream:
+        """Replace this request with a `Http2Stream`, which has queues and flow control."""
+        stream = self.connection.streams[self.number] = Http2Stream(
+            self.connection, self.number, self.head, self.timeout, self.window, self.opened_at, self.is_received
+        )
         return stream
 
     # -- called by the connection, as on a `Http2Stream` -------------------------------------------
 
-    def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
+    def gone(self) -> None:
         if not self.is_sent:
             self.is_sent = True
             if self.on_cancelled is not None:

@@ -20,6 +20,7 @@ from typing import Final
 
 from hpack import Decoder
 from hpack.exceptions import HPACKError, OversizedHeaderListError
+from hpack.hpack import encode_integer
 from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
@@ -113,17 +114,15 @@ class HeaderReader:
         if self._has_table:
             return self._request_with_table(block)
         front, timeout, rest = _cut_timeout(block)
-        head = _remembered.get((front, rest))
-        if head is None:
-            try:
-                # If the front decodes on its own, it ends on a header boundary, so what was cut out
-                # was a whole header.
-                pairs = [*self._decode(front), *self._decode(rest)]
-            except HPACKError:
-                front, timeout, rest = block, "", b""
-                pairs = self._decode(block)
-            head = validate(pairs)
-            _remember((front, rest), head)
+        try:
+            # If the front decodes on its own, it ends on a header boundary, so what was cut out
+            # was a whole header.
+            pairs = [*self._decode(front), *self._decode(rest)]
+        except HPACKError:
+            front, timeout, rest = block, "", b""
+            pairs = self._decode(block)
+        head = validate(pairs)
+        _remember((front, rest), head)
         return head, timeout or head.fields.get(_TIMEOUT, "")
 
     def _request_with_table(self, block: bytes) -> tuple[RequestHead, str]:
@@ -276,13 +275,4 @@ def write_headers(status: int | None, fields: Iterable[tuple[str, str]]) -> byte
 
 def _string(text: bytes) -> bytes:
     """Not compressed (RFC 7541, section 5.2)."""
-    length = len(text)
-    if length < 0x7F:
-        return bytes((length,)) + text
-    written = bytearray((0x7F,))
-    length -= 0x7F
-    while length > 0x7F:
-        written.append(length & 0x7F | 0x80)
-        length >>= 7
-    written.append(length)
-    return bytes(written) + text
+    return bytes(encode_integer(len(text), 7)) + text

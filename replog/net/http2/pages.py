@@ -10,7 +10,7 @@ from replog.errors import Busy
 from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, Request, Response
 from replog.net.http1.messages import until_time_for
 from replog.net.http2.headers import write_headers
-from replog.net.http2.streams import Http2Stream
+from replog.net.http2.streams import Http2Stream, Receiver
 from replog.net.http2.wire import ErrorCode
 from replog.net.transports import wake
 from replog.text.loggers import named_logger
@@ -18,10 +18,8 @@ from replog.text.loggers import named_logger
 logger = named_logger("replog.net")
 
 
-class PageRequest:
+class PageRequest(Receiver):
     """One request. Its body is charged to the connection's slot."""
-
-    is_streaming = False
 
     def __init__(self, stream: Http2Stream, handle: Handle) -> None:
         self._stream = stream
@@ -115,7 +113,7 @@ class PageRequest:
     def late(self) -> None:
         self._send(Response(408, b"request timeout: the request is incomplete\n"))
 
-    def gone(self, code: int) -> None:  # noqa: ARG002 - why does not matter
+    def gone(self) -> None:
         self._forget_body()
         if self._task is not None:
             self._task.cancel()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from replog.errors import Busy
@@ -30,10 +31,8 @@ class StreamHost(Protocol):
     floods: FloodBudget
     is_blocked: bool
     send_window: int
-    stream_window: int
     frame_bytes_max: int
     bulk_bytes: int
-    read_at: float
 
     def send(self, data: bytes | memoryview) -> None: ...
     def send_for(self, stream: Http2Stream) -> None: ...
@@ -43,110 +42,64 @@ class StreamHost(Protocol):
     def reset(self, number: int, code: ErrorCode) -> None: ...
 
 
-class Receiver(Protocol):
-    """Handles one request. Its methods must not block or raise."""
+class Receiver:
+    """Handles one request. Its methods must not block or raise, and by default do nothing."""
 
-    is_streaming: bool
+    __slots__ = ()
+    is_streaming = False
     """The request may stay open for as long as the client likes."""
 
     def data(self, data: bytes) -> None:
         """Receive a part of the body. Call `Http2Stream.consumed` for it, now or later."""
-        ...
 
     def end(self) -> None:
         """The body is complete."""
-        ...
 
     def late(self) -> None:
         """The request has timed out before it was complete. Refuse it."""
-        ...
 
-    def gone(self, code: int) -> None:
+    def gone(self) -> None:
         """The client has cancelled the request or disconnected. Nothing more can be sent."""
-        ...
 
     def writable(self) -> None:
         """All queued data has been sent."""
-        ...
 
 
-class _Nobody:
-    """The receiver of a request that is already received or cancelled. It ignores all events."""
-
-    is_streaming = False
-
-    def data(self, data: bytes) -> None:
-        """Ignored."""
-
-    def end(self) -> None:
-        """Ignored."""
-
-    def late(self) -> None:
-        """Ignored."""
-
-    def gone(self, code: int) -> None:
-        """Ignored."""
-
-    def writable(self) -> None:
-        """Ignored."""
+NO_RECEIVER: Final = Receiver()
+"""For a request that is already received or cancelled."""
 
 
-NOBODY: Final = _Nobody()
-
-
+@dataclass(slots=True, eq=False, repr=False)
 class Http2Stream:
     """A request. Its `receiver` responds with `answer`, or with `begin`, `write` and `finish`."""
 
-    __slots__ = (
-        "_connection",
-        "_counted_bytes",
-        "_is_over",
-        "_received_bytes",
-        "_room",
-        "_stalled_checks",
-        "_taken",
-        "_trailers",
-        "_waiting",
-        "_waiting_bytes",
-        "head",
-        "is_received",
-        "is_sent",
-        "number",
-        "opened_at",
-        "receiver",
-        "timeout",
-        "window",
-    )
-
-    def __init__(self, connection: StreamHost, number: int, head: RequestHead, timeout: str) -> None:
-        self.number = number
-        self.head = head
-        self.timeout = timeout
-        """``grpc-timeout`` as the client wrote it; empty where there is none."""
-        self.window = connection.stream_window
-        """The send window. It may be negative (RFC 9113, section 6.9.2)."""
-        self.opened_at = connection.read_at
-        """On the loop's clock."""
-        self.is_received = False
-        """The request is complete, or its last part is being delivered."""
-        self.is_sent = False
-        """The response has been sent completely, or the stream is closed."""
-        self.receiver: Receiver
-        self._connection = connection
-        self._room = STREAM_WINDOW
-        """The remaining receive window."""
-        self._taken = 0
-        """Consumed, but not yet returned to the client in a WINDOW_UPDATE."""
-        self._received_bytes = 0
-        self._is_over = False
-        self._stalled_checks = 0
-        self._waiting: deque[memoryview] | None = None
-        """Data queued for lack of window. Created on first use."""
-        self._waiting_bytes = 0
-        self._counted_bytes = 0
-        """The queued bytes that are charged to the slot."""
-        self._trailers: bytes | None = None
-        """The frame that ends the response, held until all data has been sent."""
+    _connection: StreamHost
+    number: int
+    head: RequestHead
+    timeout: str
+    """``grpc-timeout`` as the client wrote it; empty where there is none."""
+    window: int
+    """The send window. It may be negative (RFC 9113, section 6.9.2)."""
+    opened_at: float
+    """On the loop's clock."""
+    is_received: bool = False
+    """The request is complete, or its last part is being delivered."""
+    is_sent: bool = False
+    """The response has been sent completely, or the stream is closed."""
+    receiver: Receiver = NO_RECEIVER
+    _receive_window: int = STREAM_WINDOW
+    _taken: int = 0
+    """Consumed, but not yet returned to the client in a WINDOW_UPDATE."""
+    _received_bytes: int = 0
+    _is_over: bool = False
+    _stalled_checks: int = 0
+    _waiting: deque[memoryview] | None = None
+    """Data queued for lack of window. Created on first use."""
+    _waiting_bytes: int = 0
+    _counted_bytes: int = 0
+    """The queued bytes that are charged to the slot."""
+    _trailers: bytes | None = None
+    """The frame that ends the response, held until all data has been sent."""
 
     @property
     def slot(self) -> ConnectionSlot:
@@ -165,9 +118,9 @@ class Http2Stream:
 
     def receive(self, data: bytes, size: int) -> None:
         """`size` includes the padding."""
-        self._room -= size
+        self._receive_window -= size
         self._received_bytes += len(data)
-        if self._room < 0:
+        if self._receive_window < 0:
             raise StreamFault(
                 self.number, ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the stream's flow control window"
             )
@@ -189,20 +142,20 @@ class Http2Stream:
         else:
             self.receiver.end()
 
-    def gone(self, code: int) -> None:
+    def gone(self) -> None:
         """It was reset, or the connection is over."""
         if self._waiting is not None:
             self._waiting.clear()
             self._waiting_bytes = 0
             self._count_waiting()
         self.is_sent = True
-        self.receiver.gone(code)
-        self.receiver = NOBODY  # break the cycle
+        self.receiver.gone()
+        self.receiver = NO_RECEIVER  # break the cycle
 
     def unconsumed(self) -> int:
         """Close the receiving side, and return the bytes that will never be consumed."""
         self._is_over = True
-        return STREAM_WINDOW - self._room - self._taken
+        return STREAM_WINDOW - self._receive_window - self._taken
 
     def consumed(self, size: int) -> None:
         """Return `size` bytes to the receive windows."""
@@ -212,7 +165,7 @@ class Http2Stream:
         self._taken += size
         if self._taken >= STREAM_WINDOW // 2 and not self.is_received:
             self._connection.send(frame(wire.WINDOW_UPDATE, 0, self.number, wire.U32.pack(self._taken)))
-            self._room += self._taken
+            self._receive_window += self._taken
             self._taken = 0
 
     def check_stall(self, checks_max: int, *, is_busy: bool, is_sending: bool) -> None:
@@ -253,17 +206,11 @@ class Http2Stream:
             return
         self.window -= size
         connection.send_window -= size
-        number = self.number
-        if trailers is None:
-            connection.send(
-                frame(wire.HEADERS, wire.END_HEADERS, number, head) + frame(wire.DATA, wire.END_STREAM, number, data)
-            )
-        else:
-            connection.send(
-                frame(wire.HEADERS, wire.END_HEADERS, number, head)
-                + frame(wire.DATA, 0, number, data)
-                + frame(wire.HEADERS, wire.END_HEADERS | wire.END_STREAM, number, trailers)
-            )
+        frames = frame(wire.HEADERS, wire.END_HEADERS, self.number, head)
+        frames += frame(wire.DATA, wire.END_STREAM if trailers is None else 0, self.number, data)
+        if trailers is not None:
+            frames += frame(wire.HEADERS, wire.END_HEADERS | wire.END_STREAM, self.number, trailers)
+        connection.send(frames)
         self._sent()
 
     def refuse(self, head: bytes) -> None:
@@ -341,15 +288,15 @@ class Http2Stream:
         """Send one quantum of queued data, as far as the windows allow. Returns its size."""
         connection, waiting = self._connection, self._waiting
         assert waiting is not None
-        share = room = min(self.window, connection.send_window, _SHARE_BYTES, self._waiting_bytes)
+        share = left = min(self.window, connection.send_window, _SHARE_BYTES, self._waiting_bytes)
         if share <= 0:
             return 0  # the client has narrowed the window since
-        while room > 0:
+        while left > 0:
             data = waiting[0]
-            size = min(len(data), room, connection.frame_bytes_max)
+            size = min(len(data), left, connection.frame_bytes_max)
             connection.send(wire.HEAD.pack(size >> 8, size & 0xFF, wire.DATA, 0, self.number))
             connection.send(data[:size])
-            room -= size
+            left -= size
             if size == len(data):
                 waiting.popleft()
             else:
@@ -392,7 +339,7 @@ class Http2Stream:
         self._connection.floods.responses += 1
         if self.is_received:
             self._connection.forget(self)
-            del self.receiver  # break the cycle, so that both are freed immediately
+            self.receiver = NO_RECEIVER  # break the cycle, so that both are freed immediately
         else:
             self._connection.reset(self.number, ErrorCode.NO_ERROR)
 

@@ -96,8 +96,11 @@ def without_padding(flags: int, payload: bytes) -> bytes:
     return payload[1 : len(payload) - payload[0]]
 
 
-def without_priority(stream: int, payload: bytes) -> bytes:
-    """Strip the priority fields, which are ignored. Raises `ConnectionFault`."""
+def header_fragment(flags: int, stream: int, payload: bytes) -> bytes:
+    """Strip the padding and the ignored priority of a HEADERS frame. Raises `ConnectionFault`."""
+    payload = without_padding(flags, payload)
+    if not flags & HAS_PRIORITY:
+        return payload
     if len(payload) < 5:
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "HEADERS is too short for its priority fields")
     if U32.unpack_from(payload)[0] & STREAM_MASK == stream:

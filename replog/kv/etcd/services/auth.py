@@ -129,7 +129,7 @@ class AuthService:
         self._api.guard.check_self(call, request.name)
         user = self._api.store.auth.users.get(request.name)
         if user is None:
-            raise Refused(errors.FAILED_PRECONDITION, "etcdserver: user name not found")
+            raise Refused(streams.FAILED_PRECONDITION, "etcdserver: user name not found")
         return pb.AuthUserGetResponse(header=self._api.header(), roles=user.roles)
 
     async def users(self, _request: pb.AuthUserListRequest, call: Call) -> pb.AuthUserListResponse:
@@ -142,7 +142,7 @@ class AuthService:
         self._api.guard.check_role(call, request.role)
         roles = self._api.store.auth.roles
         if request.role not in roles:
-            raise Refused(errors.FAILED_PRECONDITION, "etcdserver: role name not found")
+            raise Refused(streams.FAILED_PRECONDITION, "etcdserver: role name not found")
         if request.role == ROOT:
             everything = pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")
             return pb.AuthRoleGetResponse(header=self._api.header(), perm=[everything])

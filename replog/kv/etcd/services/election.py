@@ -19,9 +19,9 @@ from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
-_NO_LEADER = errors.UNKNOWN, "election: no leader"
-_NOT_LEADER = errors.UNKNOWN, "election: not leader"
-_NO_KEY = errors.UNKNOWN, '"leader" field must be provided'
+_NO_LEADER = streams.UNKNOWN, "election: no leader"
+_NOT_LEADER = streams.UNKNOWN, "election: not leader"
+_NO_KEY = streams.UNKNOWN, '"leader" field must be provided'
 
 
 class ElectionService:

@@ -7,6 +7,7 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import Call, Method
 from replog.kv.etcd.queue import line_up, until_first
+from replog.net import streams
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
@@ -28,7 +29,7 @@ class LockService:
         key, created, _ = await line_up(api, call, request.name, request.lease)
         await until_first(api, request.name, key, created)
         if api.store.versions.live(key) is None:
-            raise Refused(errors.UNKNOWN, "mutex: session is expired")
+            raise Refused(streams.UNKNOWN, "mutex: session is expired")
         return pb.LockResponse(header=api.header(), key=key)
 
     async def unlock(self, request: pb.UnlockRequest, call: Call) -> pb.UnlockResponse:

@@ -141,7 +141,7 @@ class Maintenance:
         api = self._api
         api.guard.check_admin(call)
         if not api.node.is_leader:
-            raise Refused(errors.FAILED_PRECONDITION, "etcdserver: not leader")
+            raise Refused(streams.FAILED_PRECONDITION, "etcdserver: not leader")
         try:
             target = MemberService(api).name_of(request.targetID)
         except Refused:
