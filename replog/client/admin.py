@@ -8,21 +8,13 @@ import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import PurePath
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from google.protobuf.message import DecodeError, Message
 
 from replog.client.old_status import completed
 from replog.config import MIB, check_address
-from replog.errors import (
-    MalformedMessage,
-    OutcomeUnknown,
-    PeerRefused,
-    PermissionDenied,
-    ReplogError,
-    Unavailable,
-)
+from replog.errors import MalformedMessage, OutcomeUnknown, PeerRefused, PermissionDenied, ReplogError, Unavailable
 from replog.net.certificates import HTTP2, Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, connect, why_distrusted
 from replog.net.grpc.client import GrpcConnection, NotProcessed
@@ -201,9 +193,7 @@ class AdminClient:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
         await self.close()
 
     async def _do(self, method: str, request: Message) -> str:

@@ -141,7 +141,7 @@ class Attempts:
         try:
             await AsyncRetrying(
                 sleep=partial(_back_off, call),
-                wait=_Pause(call),
+                wait=partial(_backoff_seconds, call),
                 retry=retry_if_exception(lambda error: decide(error) is not Retry.NO),
                 reraise=True,
             )(attempt)
@@ -203,18 +203,12 @@ class Deadlines:
                 self._wait_until(self._due[0][0])
 
 
-class _Pause:
+def _backoff_seconds(call: Call, retry_state: RetryCallState) -> float:
     """Exponential backoff with jitter, or no delay after a redirect."""
-
-    def __init__(self, call: Call) -> None:
-        self._call = call
-
-    def __call__(self, retry_state: RetryCallState) -> float:
-        call = self._call
-        if call.hinted and call.hints_followed < HINTS_IN_A_ROW_MAX:
-            call.hinted = False
-            call.hints_followed += 1
-            return 0.0
-        call.hints_followed = 0
-        longest = pause_seconds_max(self._call.last_error)
-        return wait_random_exponential(multiplier=_PAUSE_SECONDS_MIN, min=_PAUSE_SECONDS_MIN, max=longest)(retry_state)
+    if call.hinted and call.hints_followed < HINTS_IN_A_ROW_MAX:
+        call.hinted = False
+        call.hints_followed += 1
+        return 0.0
+    call.hints_followed = 0
+    longest = pause_seconds_max(call.last_error)
+    return wait_random_exponential(multiplier=_PAUSE_SECONDS_MIN, min=_PAUSE_SECONDS_MIN, max=longest)(retry_state)

@@ -12,7 +12,6 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextvars import Context
-from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
 from replog.client.admin import AdminClient, Unreachable
@@ -20,15 +19,7 @@ from replog.client.attempts import Attempts
 from replog.client.connections import Connections
 from replog.client.follow import FollowCall, wait_for
 from replog.client.leader_tracker import LeaderTracker
-from replog.client.requests import (
-    CONSISTENCIES,
-    BarrierCall,
-    Consistency,
-    ProposeCall,
-    QueryCall,
-    Result,
-    in_parts,
-)
+from replog.client.requests import CONSISTENCIES, BarrierCall, Consistency, ProposeCall, QueryCall, Result, in_parts
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
@@ -168,11 +159,8 @@ class ReplogClient(ObjectAccess):
     def _propose_first(self, command: bytes, timeout: float | None) -> asyncio.Future[bytes]:
         """Start a batch that other callers can join until it is sent."""
         self._enter()
-        call = ProposeCall(
-            NumberedBatch(self._sessions),
-            timeout=self._timeout if timeout is None else timeout,
-            on_failure=self._attempts.on_failure,
-        )
+        seconds = self._timeout if timeout is None else timeout
+        call = ProposeCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
         call.spare = self._spare_futures
         _keep_open(self._open_proposals, timeout, call)
         future = call.add(command)
@@ -190,19 +178,14 @@ class ReplogClient(ObjectAccess):
         if idempotent is not None:
             attributes.warn_of_idempotent()
         check_many_bytes("commands", commands)
-        if timeout is not None:
-            check_seconds("timeout", timeout)
         clock = self._enter().time
-        deadline = clock() + (self._timeout if timeout is None else timeout)
+        deadline = clock() + self._seconds(timeout)
         commands = list(commands)  # the caller may modify its list meanwhile
         largest_bytes = max(map(len, commands), default=0)
         results: list[Result] = []
         for part in in_parts(commands):
-            call = ProposeCall(
-                NumberedBatch(self._sessions),
-                timeout=max(deadline - clock(), 0.0),
-                on_failure=self._attempts.on_failure,
-            )
+            seconds = max(deadline - clock(), 0.0)
+            call = ProposeCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
             call.largest_bytes = largest_bytes
             future = call.add_whole(part)
             self._attempts.begin(call)
@@ -274,10 +257,8 @@ class ReplogClient(ObjectAccess):
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable query, and return the response with the log index of its state."""
         check_bytes("request", request)
-        if timeout is not None:
-            check_seconds("timeout", timeout)
         self._enter()
-        call = QueryCall(timeout=self._timeout if timeout is None else timeout, on_failure=self._attempts.on_failure)
+        call = QueryCall(timeout=self._seconds(timeout), on_failure=self._attempts.on_failure)
         call.wants_index = True
         future = call.add(request)
         call.open = False  # the index must belong to this response alone
@@ -316,10 +297,8 @@ class ReplogClient(ObjectAccess):
         return await self._begin_barrier(timeout)
 
     def _begin_barrier(self, timeout: float | None) -> asyncio.Future[Index]:
-        if timeout is not None:
-            check_seconds("timeout", timeout)
         self._enter()
-        call = BarrierCall(timeout=self._timeout if timeout is None else timeout, on_failure=self._attempts.on_failure)
+        call = BarrierCall(timeout=self._seconds(timeout), on_failure=self._attempts.on_failure)
         self._attempts.begin(call)
         return call.future
 
@@ -329,9 +308,7 @@ class ReplogClient(ObjectAccess):
         By default, the client asks the presumed leader, and then the other nodes until one
         responds.
         """
-        if timeout is not None:
-            check_seconds("timeout", timeout)
-        seconds, tracker = self._timeout if timeout is None else timeout, self._leader_tracker
+        seconds, tracker = self._seconds(timeout), self._leader_tracker
         tries = 1 if address is not None else len(tracker.configured)
         seconds /= tries
         while True:
@@ -376,10 +353,15 @@ class ReplogClient(ObjectAccess):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
         await self.close()
+
+    def _seconds(self, timeout: float | None) -> float:
+        """The validated time limit of one request."""
+        if timeout is None:
+            return self._timeout
+        check_seconds("timeout", timeout)
+        return timeout
 
     def _enter(self) -> asyncio.AbstractEventLoop:
         """Return the running loop. Raises `RuntimeError` if the client belongs to another one."""

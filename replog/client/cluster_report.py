@@ -7,7 +7,7 @@ unreachable, rejected, wiped, removed or failed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, fields
 from datetime import timedelta
 from typing import Any, Final
 
@@ -22,6 +22,8 @@ _BACKUP_DELAY_SECONDS: Final = 7.0
 
 Status = dict[str, Any]
 """Fields of `replog.node.status.NodeStatus`."""
+_ByNode = dict[str, Status]
+"""The statuses of the nodes that responded, sorted by node id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,47 +102,34 @@ class ClusterReport:
     """Problems that need attention."""
 
     def as_json(self) -> dict[str, Any]:
-        fields = asdict(self)
-        return fields | {"nodes": tuple(map(attributes.with_old_status_keys, fields["nodes"]))}
-
-
-@dataclass(slots=True)
-class _Sorted:
-    by_node: dict[str, Status] = field(default_factory=dict)
-    addresses: dict[str, str] = field(default_factory=dict)
-    silent: dict[str, str] = field(default_factory=dict)
-    """The error of each address that did not respond."""
+        report = asdict(self)
+        return report | {"nodes": tuple(map(attributes.with_old_status_keys, report["nodes"]))}
 
 
 def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     """Merge statuses, keyed by address. A string is the error of a node that did not respond."""
     statuses = {address: each if isinstance(each, str) else completed(each) for address, each in statuses.items()}
     best = newest(statuses.values())
-    found = _Sorted()
-    for address, status in statuses.items():
-        if isinstance(status, str):
-            found.silent[address] = status
-        else:
-            found.by_node[status["node_id"]] = status
-            found.addresses[status["node_id"]] = address
+    silent = {address: why for address, why in statuses.items() if isinstance(why, str)}
     if best is None:
-        rows = tuple(
-            NodeRow(node="?", address=address, member="?", why_silent=why) for address, why in found.silent.items()
-        )
         return ClusterReport(
-            nodes=rows,
-            notes=tuple(f"{address}: no answer: {_cause(why, address)}" for address, why in found.silent.items()),
+            nodes=tuple(NodeRow(node="?", address=at, member="?", why_silent=why) for at, why in silent.items()),
+            notes=tuple(f"{address}: no answer: {_cause(why, address)}" for address, why in silent.items()),
         )
+    responses = {address: status for address, status in statuses.items() if not isinstance(status, str)}
+    addresses = {status["node_id"]: address for address, status in responses.items()}
+    by_node = {node: responses[addresses[node]] for node in sorted(addresses)}
     membership = best["membership"]
-    witness = _witness(best, found)
-    rows = tuple(_row(node, best, found) for node in sorted({*membership["members"], *found.by_node}))
+    witness = _witness(best, by_node)
+    nodes = sorted({*membership["members"], *by_node})
+    rows = tuple(_row(node, best, by_node.get(node), addresses.get(node, ""), silent) for node in nodes)
     return ClusterReport(
         cluster_id=best["cluster_id"],
         leader=_leader_of(witness) if witness is not None else None,
-        leaderless_seconds=_leaderless_seconds(best, found),
+        leaderless_seconds=_leaderless_seconds(best, by_node),
         term=(witness or best)["term"],
         epoch=membership["epoch"],
-        cluster_version=max(status["cluster_version"] for status in found.by_node.values()),
+        cluster_version=max(status["cluster_version"] for status in by_node.values()),
         membership_index=best["membership_index"],
         joint=bool(membership["voters_outgoing"]),
         voters=tuple(membership["voters"]),
@@ -149,11 +138,11 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,
         nodes=rows,
-        notes=tuple(_notes(best, rows, found)),
+        notes=tuple(_notes(best, rows, by_node)),
     )
 
 
-def _witness(best: Status, found: _Sorted) -> Status | None:
+def _witness(best: Status, by_node: _ByNode) -> Status | None:
     """The status that names the newest leader, which this client may be unable to reach."""
 
     def is_credible(status: Status) -> bool:
@@ -161,9 +150,9 @@ def _witness(best: Status, found: _Sorted) -> Status | None:
         if leader is None or status["membership"]["epoch"] != best["membership"]["epoch"]:
             return False
         # A follower names its leader until an election timeout, also after that one has died.
-        return status["role"] == "leader" or not (leader in found.by_node or leader in status["silent_seconds"])
+        return status["role"] == "leader" or not (leader in by_node or leader in status["silent_seconds"])
 
-    return max(filter(is_credible, found.by_node.values()), key=lambda status: status["term"], default=None)
+    return max(filter(is_credible, by_node.values()), key=lambda status: status["term"], default=None)
 
 
 def _leader_of(status: Status) -> str | None:
@@ -171,55 +160,25 @@ def _leader_of(status: Status) -> str | None:
     return leader
 
 
-def _row(node: str, best: Status, found: _Sorted) -> NodeRow:
-    membership = best["membership"]
-    recorded = membership["members"].get(node, {})
-    status = found.by_node.get(node)
-    address = recorded.get("address") or found.addresses.get(node, "")
-    common: dict[str, Any] = {
+def _row(node: str, best: Status, status: Status | None, queried_at: str, silent: Mapping[str, str]) -> NodeRow:
+    recorded = best["membership"]["members"].get(node, {})
+    address = recorded.get("address") or queried_at
+    row: dict[str, Any] = {
         "node": node,
         "address": address,
-        "member": _member_kind(node, membership),
+        "member": _member_kind(node, best["membership"]),
         "stays_learner": recorded.get("stays_learner", False),
+        "answers": status is not None,
+        "why_silent": "" if status else silent.get(address, "not asked"),
         "incarnation": recorded.get("incarnation", 0),
-        "incarnation_shown": best["incarnations_seen"].get(node, 0),
+        "incarnation_shown": status["incarnation"] if status else best["incarnations_seen"].get(node, 0),
         "lag": _lag(node, best, status),
         "silent_seconds": best["silent_seconds"].get(node),
     }
-    if status is None:
-        return NodeRow(**common, why_silent=found.silent.get(address, "not asked"))
-    return NodeRow(
-        **{**common, "incarnation_shown": status["incarnation"]},
-        answers=True,
-        corruption=status.get("corruption", ""),
-        fenced=status.get("fenced", ""),
-        history_id=status.get("history_id", ""),
-        **{
-            name: status[name]
-            for name in (
-                "role",
-                "term",
-                "committed_index",
-                "applied_index",
-                "last_index",
-                "first_index",
-                "snapshot_index",
-                "log_bytes",
-                "staleness_seconds",
-                "removed",
-                "fenced_by_epoch",
-                "bootstrap_pending",
-                "repairs",
-                "application_failures",
-                "certificate_seconds_left",
-                "cluster_version",
-                "cluster_version_max",
-                "replog_version",
-                "disk_stalls",
-                "failure",
-            )
-        },
-    )
+    if status is not None:  # the other fields are the node's own; earlier releases lack these three
+        own = {"corruption": "", "fenced": "", "history_id": "", **status}
+        row |= {each.name: own[each.name] for each in fields(NodeRow) if each.name not in row}
+    return NodeRow(**row)
 
 
 def _member_kind(node: str, membership: Mapping[str, Any]) -> str:
@@ -242,15 +201,15 @@ def _lag(node: str, best: Status, status: Status | None) -> int | None:
     return last - match
 
 
-def _leaderless_seconds(best: Status, found: _Sorted) -> float | None:
-    if _witness(best, found) is not None:
+def _leaderless_seconds(best: Status, by_node: _ByNode) -> float | None:
+    if _witness(best, by_node) is not None:
         return None
-    return min(float(status["leaderless_seconds"]) for status in found.by_node.values())
+    return min(float(status["leaderless_seconds"]) for status in by_node.values())
 
 
-def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]:
+def _notes(best: Status, rows: tuple[NodeRow, ...], by_node: _ByNode) -> list[str]:
     notes: list[str] = []
-    witness = _witness(best, found)
+    witness = _witness(best, by_node)
     if witness is not None and witness["role"] != "leader":
         notes.append(
             f"{witness['node_id']} reports {witness['leader']} as leader, which is unreachable at its member address: "
@@ -258,7 +217,7 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         )
     elif witness is None:
         notes.append(
-            "no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(best, found) or 0.0)
+            "no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(best, by_node) or 0.0)
         )
     if best["transfer_target"]:
         notes.append(f"leadership is being transferred to {best['transfer_target']}")
@@ -306,24 +265,24 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
-    notes += _different_histories(rows) + _different_machines(found) + _different_releases(found) + _backup_notes(found)
-    notes += _different_sqlite(found)
+    notes += _different_histories(rows) + _different_machines(by_node) + _different_releases(by_node)
+    notes += _backup_notes(by_node) + _different_sqlite(by_node)
     notes += [
         f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
-        for node, status in sorted(found.by_node.items())
+        for node, status in by_node.items()
         if (error := status.get("revocation_error"))
     ]
     notes += [
         f"{node}: {_snapshot_note(each)}"
-        for node, status in sorted(found.by_node.items())
+        for node, status in by_node.items()
         for each in status.get("snapshot_progress", ())
     ]
-    notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("disk_low"))]
-    notes += [f"{node}: {low}" for node, status in sorted(found.by_node.items()) if (low := status.get("memory_low"))]
-    notes += _divergence_notes(found)
+    notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("disk_low"))]
+    notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("memory_low"))]
+    notes += _divergence_notes(by_node)
     silent = {row.node for row in rows if not row.answers}
     fenced = {row.node for row in rows if row.fenced_by_epoch or row.fenced}
-    for node, status in sorted(found.by_node.items()):
+    for node, status in by_node.items():
         for peer, error in sorted(status["peer_errors"].items()):
             if peer == node or peer in silent or {node, peer} & fenced:
                 continue
@@ -335,13 +294,13 @@ def _notes(best: Status, rows: tuple[NodeRow, ...], found: _Sorted) -> list[str]
     return notes
 
 
-def _divergence_notes(found: _Sorted) -> list[str]:
+def _divergence_notes(by_node: _ByNode) -> list[str]:
     notes = [
         f"{node}: its state has diverged at or before index {index}; it serves nothing until a peer has repaired it"
-        for node, status in sorted(found.by_node.items())
+        for node, status in by_node.items()
         if (index := status.get("diverged_since"))
     ]
-    if disputed := [index for status in found.by_node.values() if (index := status.get("disputed_since"))]:
+    if disputed := [index for status in by_node.values() if (index := status.get("disputed_since"))]:
         notes.append(
             f"the nodes' states differ since index {min(disputed)}, and none has a majority, so reads depend on the"
             " node: their logs name what differs. Choose one to keep, and reset the others (`replog reset`)"
@@ -367,11 +326,11 @@ def _snapshot_note(progress: Mapping[str, Any]) -> str:
     return note
 
 
-def _backup_notes(found: _Sorted) -> list[str]:
-    backups = {node: status["backup"] for node, status in sorted(found.by_node.items()) if status.get("backup")}
+def _backup_notes(by_node: _ByNode) -> list[str]:
+    backups = {node: status["backup"] for node, status in by_node.items() if status.get("backup")}
     notes = [
         f"{node}: backup_to is not set, so nothing is backed up while it leads"
-        for node, status in sorted(found.by_node.items())
+        for node, status in by_node.items()
         if backups and node not in backups and node in status["membership"]["voters"]
     ]
     if len({backup["destination"].rstrip("/") for backup in backups.values()}) > 1:
@@ -394,10 +353,10 @@ def _backup_notes(found: _Sorted) -> list[str]:
     return notes
 
 
-def _different_machines(found: _Sorted) -> list[str]:
+def _different_machines(by_node: _ByNode) -> list[str]:
     """A note if the nodes apply their commands with different state machines."""
     nodes: dict[str, list[str]] = {}
-    for node, status in sorted(found.by_node.items()):
+    for node, status in by_node.items():
         if status["state_machine"]:
             nodes.setdefault(status["state_machine"], []).append(node)
     first, *others = nodes or [""]
@@ -408,18 +367,18 @@ def _different_machines(found: _Sorted) -> list[str]:
     return [f"the nodes have different state machines, so their results differ: {each}: {advice}"]
 
 
-def _different_sqlite(found: _Sorted) -> list[str]:
+def _different_sqlite(by_node: _ByNode) -> list[str]:
     """A note if the nodes' SQLite libraries differ by more than a patch."""
-    versions = {node: status["sqlite_version"] for node, status in found.by_node.items() if status["sqlite_version"]}
+    versions = {node: status["sqlite_version"] for node, status in by_node.items() if status["sqlite_version"]}
     if len({version.rpartition(".")[0] for version in versions.values()}) < 2:
         return []
     each = ", ".join(f"{version} on {node}" for node, version in sorted(versions.items()))
     return [f"the nodes have different SQLite versions, so their results may differ: {each}: use one version"]
 
 
-def _different_releases(found: _Sorted) -> list[str]:
+def _different_releases(by_node: _ByNode) -> list[str]:
     """A note if some nodes support a newer cluster version than others."""
-    supported = {node: status["cluster_version_max"] for node, status in sorted(found.by_node.items())}
+    supported = {node: status["cluster_version_max"] for node, status in by_node.items()}
     newest_version = max(supported.values())
     older = ", ".join(node for node, version in supported.items() if version < newest_version)
     advice = "upgrade replog there, or raise cluster_version_max"
@@ -453,11 +412,7 @@ def newest(statuses: Iterable[Status | str]) -> Status | None:
 def members(statuses: Iterable[Status | str]) -> list[tuple[str, str]]:
     """(node, address) of the newest membership that is known, sorted."""
     best = newest(statuses)
-    return (
-        sorted((node, member["address"]) for node, member in best["membership"]["members"].items())
-        if best is not None
-        else []
-    )
+    return sorted((node, member["address"]) for node, member in best["membership"]["members"].items()) if best else []
 
 
 def duration(seconds: float) -> str:

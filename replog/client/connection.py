@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from replog.client.call import Call
 from replog.client.retry import NotSent
 from replog.config import MIB
 from replog.errors import PeerRefused, ReplogError
@@ -42,22 +43,6 @@ class TurnedAway(NotSent):
 
 class TooLate(NotSent):
     """The handshake timed out; the node may be up."""
-
-
-class Sendable(Protocol):
-    """What a connection carries; see `replog.client.call.Call`."""
-
-    over: bool
-    size_bytes: int
-    sent_to: str
-
-    def fits(self, welcome: pb.Welcome) -> bool: ...
-
-    def take(self, request: pb.Request) -> None: ...
-
-    def answered(self, reply: pb.Reply) -> bool: ...
-
-    def failed(self, error: ReplogError) -> None: ...
 
 
 class Connection:
@@ -94,8 +79,8 @@ class Connection:
         self._cluster_id = cluster_id
         self._certificates = certificates
         self._forwards_for = forwards_for
-        self._queue: deque[Sendable] = deque()
-        self._awaited: dict[int, Sendable] = {}
+        self._queue: deque[Call] = deque()
+        self._awaited: dict[int, Call] = {}
         self._next_id = _HELLO_ID + 1
         self._greeted: asyncio.Future[bytes] | None = None
         """The reply to the hello."""
@@ -174,7 +159,7 @@ class Connection:
         self._has_reported_leader = True
         return self.welcome.leader, self.welcome.leader_address
 
-    def submit(self, call: Sendable) -> None:
+    def submit(self, call: Call) -> None:
         """Queue `call`. It is sent at the end of this loop iteration, or once the socket drains."""
         call.sent_to = self.address
         if self.broken:

@@ -17,7 +17,7 @@ from replog.client.admin import add_learner, add_voter, remove
 from replog.config import CertificateFiles
 from replog.errors import PeerRefused
 from replog.kv.commands import Command
-from replog.net import certificates, client_auth
+from replog.net import certificates, listener
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, connect
 from replog.net.slots import ConnectionSlot
@@ -163,7 +163,7 @@ async def test_an_operators_client_asks_no_node_that_was_revoked(authority: Auth
 async def test_a_removed_node_loses_its_watch_and_raft_decides_about_its_own_connection(
     authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_auth, "GRACE_SECONDS", 0.0)
+    monkeypatch.setattr(listener, "GRACE_SECONDS", 0.0)
     files, watch = authority.node("n2"), '{"create_request":{"key":"eA=="}}'
     async with (
         etcd_nodes(authority=authority) as (cluster, _),
