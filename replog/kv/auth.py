@@ -6,7 +6,6 @@ whether a user has access to all keys (`replog.kv.etcd.guard`).
 
 from __future__ import annotations
 
-import secrets
 from typing import Final
 
 from msgspec import Struct
@@ -181,7 +180,3 @@ def _end_of(key: bytes, end: bytes) -> bytes | None:
     if not end:
         return key + b"\0"
     return None if end == TO_THE_END else end
-
-
-def draw_secret() -> bytes:
-    return secrets.token_bytes(32)

@@ -22,11 +22,10 @@ from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, store_metrics
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.auth import AuthService
-from replog.kv.etcd.services.election import ElectionService
-from replog.kv.etcd.services.keys import Keys
+from replog.kv.etcd.services.concurrency import ElectionService, LockService
+from replog.kv.etcd.services.keys import KeyService, role_for_transaction
 from replog.kv.etcd.services.leases import LeaseService
-from replog.kv.etcd.services.locks import LockService
-from replog.kv.etcd.services.maintenance import Maintenance
+from replog.kv.etcd.services.maintenance import MaintenanceService, role_for_alarm
 from replog.kv.etcd.services.members import MemberService
 from replog.kv.etcd.services.watches import WatchService
 from replog.net.grpc import Answer, Converse
@@ -135,5 +134,59 @@ class EtcdApi(Backend):
 
 
 def methods_of(api: Backend) -> list[Method]:
-    services = (Keys, WatchService, LeaseService, MemberService, Maintenance, LockService, ElectionService, AuthService)
-    return [method for service in services for method in service(api).methods()]
+    """Every method, with its gRPC and JSON paths and the least role that may call it."""
+    keys, watches, leases, members = KeyService(api), WatchService(api), LeaseService(api), MemberService(api)
+    node, locks, elections, auth = MaintenanceService(api), LockService(api), ElectionService(api), AuthService(api)
+    reader, writer, admin = Role.READER, Role.WRITER, Role.ADMIN
+    return [
+        Method("KV/Range", "kv/range", pb.RangeRequest, reader, keys.range),
+        Method("KV/Put", "kv/put", pb.PutRequest, writer, keys.put),
+        Method("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, writer, keys.delete),
+        Method("KV/Txn", "kv/txn", pb.TxnRequest, reader, keys.transaction, role_for=role_for_transaction),
+        Method("KV/Compact", "kv/compaction", pb.CompactionRequest, admin, keys.compact),
+        Method("Watch/Watch", "watch", pb.WatchRequest, reader, converse=watches.watch),
+        Method("Lease/LeaseGrant", "lease/grant", pb.LeaseGrantRequest, writer, leases.grant),
+        Method("Lease/LeaseRevoke", "lease/revoke", pb.LeaseRevokeRequest, writer, leases.revoke),
+        Method("Lease/LeaseKeepAlive", "lease/keepalive", pb.LeaseKeepAliveRequest, writer, converse=leases.keep_alive),
+        Method("Lease/LeaseTimeToLive", "lease/timetolive", pb.LeaseTimeToLiveRequest, reader, leases.time_to_live),
+        Method("Lease/LeaseLeases", "lease/leases", pb.LeaseLeasesRequest, reader, leases.leases),
+        Method("Cluster/MemberList", "cluster/member/list", pb.MemberListRequest, reader, members.list),
+        Method("Cluster/MemberAdd", "cluster/member/add", pb.MemberAddRequest, admin, members.add),
+        Method("Cluster/MemberRemove", "cluster/member/remove", pb.MemberRemoveRequest, admin, members.remove),
+        Method("Cluster/MemberUpdate", "cluster/member/update", pb.MemberUpdateRequest, admin, members.update),
+        Method("Cluster/MemberPromote", "cluster/member/promote", pb.MemberPromoteRequest, admin, members.promote),
+        Method("Maintenance/Alarm", "maintenance/alarm", pb.AlarmRequest, reader, node.alarm, role_for=role_for_alarm),
+        Method("Maintenance/Status", "maintenance/status", pb.StatusRequest, reader, node.status),
+        Method("Maintenance/Defragment", "maintenance/defragment", pb.DefragmentRequest, admin, node.defragment),
+        Method("Maintenance/Hash", "maintenance/hash", pb.HashRequest, reader, node.hash),
+        Method("Maintenance/HashKV", "maintenance/hashkv", pb.HashKVRequest, reader, node.hash_keys),
+        Method(
+            "Maintenance/MoveLeader", "maintenance/transfer-leadership", pb.MoveLeaderRequest, admin, node.move_leader
+        ),
+        Method("Maintenance/Downgrade", "maintenance/downgrade", pb.DowngradeRequest, admin, node.downgrade),
+        Method("Maintenance/Snapshot", "maintenance/snapshot", pb.SnapshotRequest, admin, converse=node.snapshot),
+        Method("Lock/Lock", "lock/lock", pb.LockRequest, writer, locks.lock, waits=True),
+        Method("Lock/Unlock", "lock/unlock", pb.UnlockRequest, writer, locks.unlock),
+        Method("Election/Campaign", "election/campaign", pb.CampaignRequest, writer, elections.campaign, waits=True),
+        Method("Election/Proclaim", "election/proclaim", pb.ProclaimRequest, writer, elections.proclaim),
+        Method("Election/Leader", "election/leader", pb.LeaderRequest, reader, elections.leader),
+        Method("Election/Observe", "election/observe", pb.LeaderRequest, reader, converse=elections.observe),
+        Method("Election/Resign", "election/resign", pb.ResignRequest, writer, elections.resign),
+        Method("Auth/AuthEnable", "auth/enable", pb.AuthEnableRequest, admin, auth.change),
+        Method("Auth/AuthDisable", "auth/disable", pb.AuthDisableRequest, admin, auth.change),
+        Method("Auth/UserAdd", "auth/user/add", pb.AuthUserAddRequest, admin, auth.change),
+        Method("Auth/UserDelete", "auth/user/delete", pb.AuthUserDeleteRequest, admin, auth.change),
+        Method("Auth/UserChangePassword", "auth/user/changepw", pb.AuthUserChangePasswordRequest, admin, auth.change),
+        Method("Auth/UserGrantRole", "auth/user/grant", pb.AuthUserGrantRoleRequest, admin, auth.change),
+        Method("Auth/UserRevokeRole", "auth/user/revoke", pb.AuthUserRevokeRoleRequest, admin, auth.change),
+        Method("Auth/RoleAdd", "auth/role/add", pb.AuthRoleAddRequest, admin, auth.change),
+        Method("Auth/RoleDelete", "auth/role/delete", pb.AuthRoleDeleteRequest, admin, auth.change),
+        Method("Auth/RoleGrantPermission", "auth/role/grant", pb.AuthRoleGrantPermissionRequest, admin, auth.change),
+        Method("Auth/RoleRevokePermission", "auth/role/revoke", pb.AuthRoleRevokePermissionRequest, admin, auth.change),
+        Method("Auth/Authenticate", "auth/authenticate", pb.AuthenticateRequest, reader, auth.authenticate),
+        Method("Auth/AuthStatus", "auth/status", pb.AuthStatusRequest, reader, auth.status),
+        Method("Auth/UserGet", "auth/user/get", pb.AuthUserGetRequest, reader, auth.user),
+        Method("Auth/UserList", "auth/user/list", pb.AuthUserListRequest, reader, auth.users),
+        Method("Auth/RoleGet", "auth/role/get", pb.AuthRoleGetRequest, reader, auth.role),
+        Method("Auth/RoleList", "auth/role/list", pb.AuthRoleListRequest, reader, auth.roles),
+    ]

@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import Coroutine, Generator
 from contextlib import closing, suppress
 from dataclasses import replace
-from functools import cache, cached_property, partial
+from functools import cache, cached_property
 from time import perf_counter
 from typing import Any, Final
 
@@ -294,7 +294,7 @@ class Backend:
             return
         task = self.spawn(self._work(method, call, request, about))
         task.add_done_callback(lambda _: room.give_back(client, size_bytes))
-        call.on_cancelled = partial(_cancel, task)
+        call.on_cancelled = task.cancel
 
     def _reject(self, method: Method, call: UnaryCall, status: int, text: str) -> None:
         call.fail(status, text)
@@ -469,8 +469,11 @@ class Backend:
         return task
 
 
-def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
+class Service:
+    """The handlers of one etcd service. `replog.kv.etcd.api.methods_of` lists them all."""
+
+    def __init__(self, api: Backend) -> None:
+        self._api = api
 
 
 def number_of(name: str) -> int:

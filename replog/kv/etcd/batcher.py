@@ -99,10 +99,6 @@ class RequestBatcher:
     def _was_alone(self) -> None:
         self._last_count = self._last_count or 1
 
-    def end(self, batch: _Batch) -> None:
-        """Forget a batch that has completed or failed."""
-        del self._under_way[batch]
-
     def put(self, call: UnaryCall, data: bytes) -> None:
         """The handler of `KV/Put`."""
         if spans.active is not None and self._is_traced(spans.active, self._put_method, call, data):
@@ -156,21 +152,6 @@ class RequestBatcher:
         self._begin(batch)
         api.group.propose_for(batch, commands, None)
         self._wait_if_answered()
-
-    def written(self, batch: _Puts, results: Sequence[Result]) -> None:
-        self._waiting_bytes -= batch.size_bytes
-        self._answer_puts(batch, results)
-
-    def not_written(self, batch: _Puts, error: BaseException) -> None:
-        node, commands = self._api.node, batch.asked
-        if isinstance(error, (NotLeader, Busy)):  # nothing was appended
-            self._api.spawn(self._write(batch, node.propose_many(commands)))
-        elif isinstance(error, Interrupted):
-            again = self._api.group.propose_again(commands, error, batch)
-            self._api.spawn(self._write(batch, again))
-        else:
-            self._waiting_bytes -= batch.size_bytes
-            self.fail(batch, error)
 
     async def _write(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> None:
         """`work` proposes the commands, forwarding them to the leader if necessary."""
@@ -258,12 +239,6 @@ class RequestBatcher:
         else:
             self.answer_reads(batch)
 
-    def not_read(self, batch: _Reads, error: BaseException) -> None:
-        if isinstance(error, Unavailable):  # as when there is no leader
-            self._api.spawn(self._read_later(batch))
-        else:
-            self.fail(batch, error)
-
     def answer_reads(self, batch: _Reads) -> None:
         """Respond. The caller has passed the read barrier and the gate."""
         self.reply(batch, self._answers_to(batch.asked))
@@ -348,7 +323,7 @@ class _Batch(Struct, eq=False):
 
     def _end(self, tell: Callable[[Any], None], what: Any) -> None:
         self.is_done = True
-        self.batcher.end(self)
+        del self.batcher._under_way[self]
         try:
             tell(what)
         except Exception:
@@ -357,10 +332,18 @@ class _Batch(Struct, eq=False):
 
 class _Puts(_Batch):
     def succeed(self, result: Sequence[Result]) -> None:
-        self.batcher.written(self, result)
+        self.batcher._waiting_bytes -= self.size_bytes
+        self.batcher._answer_puts(self, result)
 
     def fail(self, error: BaseException) -> None:
-        self.batcher.not_written(self, error)
+        batcher, api = self.batcher, self.batcher._api
+        if isinstance(error, (NotLeader, Busy)):  # nothing was appended
+            api.spawn(batcher._write(self, api.node.propose_many(self.asked)))
+        elif isinstance(error, Interrupted):
+            api.spawn(batcher._write(self, api.group.propose_again(self.asked, error, self)))
+        else:
+            batcher._waiting_bytes -= self.size_bytes
+            batcher.fail(self, error)
 
 
 class _Reads(_Batch):
@@ -388,7 +371,10 @@ class _Reads(_Batch):
         return True
 
     def fail(self, error: BaseException) -> None:
-        self.batcher.not_read(self, error)
+        if isinstance(error, Unavailable):  # as when there is no leader
+            self.batcher._api.spawn(self.batcher._read_later(self))
+        else:
+            self.batcher.fail(self, error)
 
 
 def _revision_of(result: Result) -> int:

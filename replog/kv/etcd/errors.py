@@ -104,9 +104,7 @@ def refused(error: Exception, *, has_leader: bool) -> Refused | None:
             return Refused(*STOPPED)
         case NotLeader():
             return Refused(*LEADER_CHANGED)
-        case OutcomeUnknown() | DeadlineExceeded() | TimeoutError():
-            return Refused(*(TIMED_OUT if has_leader else NO_LEADER))
-        case TryLater():
+        case OutcomeUnknown() | DeadlineExceeded() | TimeoutError() | TryLater():
             return Refused(*(TIMED_OUT if has_leader else NO_LEADER))
         case UnknownNode():
             return Refused(*MEMBER_UNKNOWN)

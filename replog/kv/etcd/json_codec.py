@@ -44,16 +44,11 @@ _STEP_CHARACTERS: Final = 256 * 1024
 def decode(body: bytes, kind: type[Message], *, many: bool) -> Generator[None, None, list[Message]]:
     """The request in `body`, or the `many` requests of a stream. Raises one of `UNREADABLE`."""
     messages = []
-    for fields in _objects_in(body) if many else [_object_in(body)]:
+    for fields in _objects_in(body) if many else [json.loads(body.strip() or b"{}", parse_float=Decimal)]:
         messages.append(kind())
         yield
         yield from _parse(fields, messages[-1], 1)
     return messages
-
-
-def _object_in(body: bytes) -> Any:
-    """The request of a unary call. Raises ValueError."""
-    return json.loads(body.strip() or b"{}", parse_float=Decimal)
 
 
 def _objects_in(body: bytes) -> list[Any]:
@@ -75,7 +70,7 @@ def _parse(fields: Any, message: Message, depth: int) -> Iterator[None]:
         raise ValueError(f"{kind.name}: an object is expected")  # noqa: TRY004 - the caller has sent it
     if depth > _DEPTH_MAX:
         raise ValueError(f"{kind.name}: messages are nested more than {_DEPTH_MAX} deep")
-    nested = _normalize(fields, kind)
+    nested = _normalize(fields, message)
     json_format.ParseDict(fields, message, ignore_unknown_fields=True)
     for name, value in nested:
         inner = getattr(message, name)
@@ -87,19 +82,21 @@ def _parse(fields: Any, message: Message, depth: int) -> Iterator[None]:
             yield from _parse(each, inner.add(), depth + 1)
 
 
-def _normalize(fields: dict[str, Any], kind: Any) -> list[tuple[str, Any]]:
+def _normalize(fields: dict[str, Any], message: Message) -> list[tuple[str, Any]]:
     """Validate in place what protobuf's parser would drop or misread. Raises ValueError.
 
     Nested messages are returned by their field names. Empty ones take their place, so that the
     parser still checks their shape and their oneofs.
     """
+    kind: Any = message.DESCRIPTOR
     nested = []
     for name, value in fields.items():
         field = kind.fields_by_name.get(name) or kind.fields_by_camelcase_name.get(name)
         if field is None or value is None:
             continue
         if field.message_type is not None:
-            if not isinstance(value, dict | list) or (type(value) is list and not _is_repeated(field)):
+            is_single = isinstance(getattr(message, field.name), Message)
+            if not isinstance(value, dict if is_single else dict | list):
                 raise ValueError(f"{field.message_type.name}: an object is expected")
             nested.append((field.name, value))
             fields[name] = type(value)()
@@ -113,10 +110,6 @@ def _normalize(fields: dict[str, Any], kind: Any) -> list[tuple[str, Any]]:
             if not _is_base64(fields[name]):
                 raise ValueError(f"invalid value for bytes field {name}: {value[:64]!r} is not base64")
     return nested
-
-
-def _is_repeated(field: Any) -> bool:
-    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
 
 
 def _integer(name: str, value: Any) -> int:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from replog.kv.etcd import errors
 from replog.kv.etcd.options import EtcdOptions
-from replog.net.streams import Refused, Stream
+from replog.net.streams import INVALID_ARGUMENT, Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.callers import ANONYMOUS, Caller
 from replog.security.identity import Role
 
+_M = TypeVar("_M", bound=Message)
 NEEDS_LEADER: Final = "hasleader"
 """The metadata key with which a call asks to fail if there is no leader."""
 TOKEN: Final = "token"  # noqa: S105 - a metadata key, not a secret
@@ -96,6 +97,14 @@ async def next_message(stream: Stream, options: EtcdOptions) -> bytes | None:
     if data is not None and len(data) > options.message_bytes_max:
         raise Refused(*errors.TOO_LARGE)
     return data
+
+
+def parse(kind: type[_M], data: bytes | None) -> _M:
+    """Decode a stream's request; None counts as an empty one. Raises `Refused`."""
+    try:
+        return kind.FromString(data or b"")
+    except DecodeError:
+        raise Refused(INVALID_ARGUMENT, "the request does not parse") from None
 
 
 def service_files(methods: Sequence[Method]) -> list[FileDescriptorProto]:

@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator, Sequence
+from dataclasses import replace
 from itertools import chain
 from typing import Any, Final
 from urllib.parse import parse_qs
@@ -85,9 +86,10 @@ class JsonPages:
             return None
         method = self._methods.get(_ALIASES.get(page, page))
         if method is None:
-            return _json(404, {"error": "Not Found", "message": "Not Found", "code": 5})
+            return _failure(Refused(streams.NOT_FOUND, "Not Found"))
         if request.method != "POST":
-            return _not_allowed("POST")
+            content = {"error": "Method Not Allowed", "message": "Method Not Allowed", "code": streams.UNIMPLEMENTED}
+            return replace(_json(405, content), headers=(("allow", "POST"),))
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
         call = Call(request.headers, request.caller, request.peer)
@@ -253,11 +255,6 @@ async def _is_done_soon(task: asyncio.Task[Message | Encoded]) -> bool:
 
 def _json(status: int, content: dict[str, Any]) -> Response:
     return Response(status, json.dumps(content, separators=(",", ":")).encode(), _JSON)
-
-
-def _not_allowed(allowed: str) -> Response:
-    body = _json(405, {"error": "Method Not Allowed", "message": "Method Not Allowed", "code": 12}).body
-    return Response(405, body, _JSON, headers=(("allow", allowed),))
 
 
 def _failure(refused: Refused) -> Response:

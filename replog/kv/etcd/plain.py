@@ -95,22 +95,22 @@ def key_of(request: bytes) -> bytes:
 class Headers:
     """Encodes header-only responses. Within a run of 128 revisions they differ in one byte."""
 
-    def __init__(self, begins: bytes | Callable[[], bytes]) -> None:
-        """`begins` holds the encoded cluster and member ids. A function is called for each run."""
-        self._read_begins = begins if callable(begins) else lambda: begins
+    def __init__(self, read_ids: Callable[[], bytes]) -> None:
+        """`read_ids` returns the encoded cluster and member ids. It is called for each run."""
+        self._read_ids = read_ids
         self._run = self._term = -1
         self._front = self._back = b""
 
     def answer(self, revision: int, term: int) -> bytes:
         """Encode a message whose only field is the header."""
         if revision < 0x80:
-            header = b"%b\x18%b\x20%b" % (self._read_begins(), varint(revision), varint(term))
+            header = b"%b\x18%b\x20%b" % (self._read_ids(), varint(revision), varint(term))
             return b"\x0a%b%b" % (varint(len(header)), header)
         if revision >> 7 != self._run or term != self._term:
             self._run, self._term = revision >> 7, term
             self._back = b"%b\x20%b" % (varint(revision >> 7), varint(term))
-            begins = self._read_begins()
-            self._front = b"\x0a%b%b\x18" % (varint(len(begins) + 2 + len(self._back)), begins)
+            ids = self._read_ids()
+            self._front = b"\x0a%b%b\x18" % (varint(len(ids) + 2 + len(self._back)), ids)
         return self._front + _LOW[revision & 0x7F | 0x80] + self._back
 
     def answers(self, first: int, count: int, term: int) -> list[bytes]:

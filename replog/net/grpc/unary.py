@@ -28,7 +28,7 @@ Answer = Callable[["UnaryCall", bytes], None]
 class UnaryCall(Protocol):
     """A unary call, as its handler sees it."""
 
-    on_cancelled: Callable[[], None] | None
+    on_cancelled: Callable[[], object] | None
     """Called if the client cancels the call."""
 
     @property
@@ -127,7 +127,7 @@ class PartialCall(Receiver):
     def __init__(self, stream: Http2Stream, answer: Answer, message_bytes_max: int) -> None:
         self.stream = stream
         self.is_over = False
-        self.on_cancelled: Callable[[], None] | None = None
+        self.on_cancelled: Callable[[], object] | None = None
         self._answer = answer
         self._message_bytes_max = message_bytes_max
         self._request: bytes | None = None

@@ -78,7 +78,7 @@ class SmallRequest(Struct, eq=False):
     """The body has arrived, and `take` has accepted it."""
     is_sent: bool = False
     """The request was answered or cancelled."""
-    on_cancelled: Callable[[], None] | None = None
+    on_cancelled: Callable[[], object] | None = None
     """Called if the client cancels the request."""
 
     @property

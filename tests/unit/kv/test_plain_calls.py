@@ -53,7 +53,7 @@ def test_rubbish_is_no_plain_call_unless_protobuf_reads_the_same(data: bytes) ->
 @given(st.lists(st.tuples(NUMBERS, NUMBERS), min_size=1, max_size=5), NUMBERS)
 @example([(127, 1), (128, 1), (255, 1), (256, 1), (256, 2)], 1)
 def test_headers_say_revision_and_term(asked: list[tuple[int, int]], member: int) -> None:
-    headers = Headers(pb.ResponseHeader(cluster_id=7, member_id=member).SerializeToString())
+    headers = Headers(lambda: pb.ResponseHeader(cluster_id=7, member_id=member).SerializeToString())
 
     for revision, term in asked:
         response = pb.PutResponse.FromString(headers.answer(revision, term))
@@ -66,7 +66,7 @@ def test_a_key_that_was_found_is_what_protobuf_would_write(
     key: bytes, value: bytes, revision: int, version: int, lease: int
 ) -> None:
     found = Version(key, encode_put(key, value), revision, max(1, revision - 1), version, None, lease)
-    header = Headers(b"\x08\x07").answer(revision, 3)
+    header = Headers(lambda: b"\x08\x07").answer(revision, 3)
 
     response = pb.RangeResponse.FromString(found_one(header, found))
 
@@ -94,7 +94,7 @@ def test_a_request_that_is_nearly_like_the_one_before_is_read_as_if_alone(key: b
 
 @given(st.integers(1, 20_000) | st.integers(2**21 - 300, 2**21), st.integers(1, 400))
 def test_the_headers_of_a_run_of_revisions_are_those_of_each(first: int, count: int) -> None:
-    answers = Headers(b"\x08\x07").answers(first, count, 3)
+    answers = Headers(lambda: b"\x08\x07").answers(first, count, 3)
 
     assert [pb.PutResponse.FromString(each).header.revision for each in answers] == [*range(first, first + count)]
 

@@ -53,7 +53,7 @@ class FakeNode:
 
 
 class FakeApi:
-    header_begins = b""
+    header_begins = bytes
     options = SimpleNamespace(request_bytes_max=1_000, lease_reads=False)
     guard = SimpleNamespace(knows_rights=True)
     gate = SimpleNamespace(refusal=lambda: None)

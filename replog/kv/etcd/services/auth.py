@@ -7,13 +7,13 @@ import hashlib
 import hmac
 import re
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final
 
 import bcrypt
 from google.protobuf.message import Message
 
-from replog.kv.auth import ROOT, draw_secret
+from replog.kv.auth import ROOT
 from replog.kv.commands import TO_THE_END
 from replog.kv.commands.auth import (
     AddRole,
@@ -30,13 +30,12 @@ from replog.kv.commands.auth import (
     SetAuth,
 )
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend
+from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.convert import permission
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.methods import Call
 from replog.net import streams
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
 
 _SALT_BYTES: Final = 16
 _BCRYPT: Final = re.compile(rb"\$2[abxy]\$[0-9]{2}\$[./A-Za-z0-9]{53}")
@@ -49,59 +48,30 @@ _PERMISSIONS: Final = {
     pb.Permission.WRITE: (False, True),
     pb.Permission.READWRITE: (True, True),
 }
-Change = Callable[[Any], AuthCommand | Awaitable[AuthCommand]]
+_COMMANDS: Final[dict[type[Message], Callable[[Any], AuthCommand]]] = {
+    pb.AuthEnableRequest: lambda _: SetAuth(True, secrets.token_bytes(32)),
+    pb.AuthDisableRequest: lambda _: SetAuth(False, b""),
+    pb.AuthUserDeleteRequest: lambda it: DeleteUser(it.name),
+    pb.AuthUserGrantRoleRequest: lambda it: GrantRole(it.user, it.role),
+    pb.AuthUserRevokeRoleRequest: lambda it: RevokeRole(it.name, it.role),
+    pb.AuthRoleAddRequest: lambda it: AddRole(it.name),
+    pb.AuthRoleDeleteRequest: lambda it: DeleteRole(it.role),
+    pb.AuthRoleGrantPermissionRequest: lambda it: GrantPermission(it.name, _permission_in(it)),
+    pb.AuthRoleRevokePermissionRequest: lambda it: RevokePermission(it.role, it.key, it.range_end),
+}
+"""The command for each request that has no password."""
 
 
-class AuthService:
+class AuthService(Service):
     def __init__(self, api: Backend) -> None:
-        self._api = api
+        super().__init__(api)
         self._hashing = asyncio.Semaphore(_HASHES_AT_ONCE)
 
-    def methods(self) -> list[Method]:
-        changes: list[tuple[str, str, type[Message], Change]] = [
-            ("AuthEnable", "enable", pb.AuthEnableRequest, lambda _: SetAuth(True, draw_secret())),
-            ("AuthDisable", "disable", pb.AuthDisableRequest, lambda _: SetAuth(False, b"")),
-            ("UserAdd", "user/add", pb.AuthUserAddRequest, _added),
-            ("UserDelete", "user/delete", pb.AuthUserDeleteRequest, lambda it: DeleteUser(it.name)),
-            ("UserChangePassword", "user/changepw", pb.AuthUserChangePasswordRequest, _changed),
-            ("UserGrantRole", "user/grant", pb.AuthUserGrantRoleRequest, lambda it: GrantRole(it.user, it.role)),
-            ("UserRevokeRole", "user/revoke", pb.AuthUserRevokeRoleRequest, lambda it: RevokeRole(it.name, it.role)),
-            ("RoleAdd", "role/add", pb.AuthRoleAddRequest, lambda it: AddRole(it.name)),
-            ("RoleDelete", "role/delete", pb.AuthRoleDeleteRequest, lambda it: DeleteRole(it.role)),
-            ("RoleGrantPermission", "role/grant", pb.AuthRoleGrantPermissionRequest, _granted),
-            (
-                "RoleRevokePermission",
-                "role/revoke",
-                pb.AuthRoleRevokePermissionRequest,
-                lambda it: RevokePermission(it.role, it.key, it.range_end),
-            ),
-        ]
-        answers: list[tuple[str, str, type[Message], Any]] = [
-            ("Authenticate", "authenticate", pb.AuthenticateRequest, self.authenticate),
-            ("AuthStatus", "status", pb.AuthStatusRequest, self.status),
-            ("UserGet", "user/get", pb.AuthUserGetRequest, self.user),
-            ("UserList", "user/list", pb.AuthUserListRequest, self.users),
-            ("RoleGet", "role/get", pb.AuthRoleGetRequest, self.role),
-            ("RoleList", "role/list", pb.AuthRoleListRequest, self.roles),
-        ]
-        changing = [
-            Method(f"Auth/{name}", f"auth/{page}", request, Role.ADMIN, self._changing(change))
-            for name, page, request, change in changes
-        ]
-        reading = [
-            Method(f"Auth/{name}", f"auth/{page}", request, Role.READER, answer)
-            for name, page, request, answer in answers
-        ]
-        return [*changing, *reading]
-
-    def _changing(self, change: Change) -> Callable[[Any, Call], Awaitable[Message]]:
-        async def answer(request: Message, call: Call) -> Message:
-            self._api.guard.check_admin(call)
-            command = change(request)
-            answered = await self._api.ask(await command if isinstance(command, Awaitable) else command)
-            return pb.AuthResponse(header=self._api.header(answered.revision))
-
-        return answer
+    async def change(self, request: Message, call: Call) -> pb.AuthResponse:
+        """Serve any method that changes users, roles or the auth setting."""
+        self._api.guard.check_admin(call)
+        answer = await self._api.ask(await _command_of(request))
+        return pb.AuthResponse(header=self._api.header(answer.revision))
 
     async def authenticate(self, request: pb.AuthenticateRequest, _call: Call) -> pb.AuthenticateResponse:
         api = self._api
@@ -154,32 +124,26 @@ class AuthService:
         return pb.AuthRoleListResponse(header=self._api.header(), roles=sorted(self._api.store.auth.roles))
 
 
-async def _added(request: pb.AuthUserAddRequest) -> AuthCommand:
-    if request.options.no_password and not request.hashedPassword:
-        return AddUser(request.name, b"")
-    return AddUser(request.name, await _password_of(request))
-
-
-async def _changed(request: pb.AuthUserChangePasswordRequest) -> AuthCommand:
-    if not request.password and not request.hashedPassword:
-        return ChangePassword(request.name, b"")  # as in etcd, this disables login by password
-    return ChangePassword(request.name, await _password_of(request))
-
-
-async def _password_of(request: pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest) -> bytes:
+async def _command_of(request: Message) -> AuthCommand:
+    if not isinstance(request, pb.AuthUserAddRequest | pb.AuthUserChangePasswordRequest):
+        return _COMMANDS[type(request)](request)
     if request.hashedPassword:
         raise Refused(streams.INVALID_ARGUMENT, "etcdserver: a hashed password cannot be taken; give the password")
-    return await _hashed(request.password, secrets.token_bytes(_SALT_BYTES))
+    salt = secrets.token_bytes(_SALT_BYTES)
+    if isinstance(request, pb.AuthUserAddRequest):
+        return AddUser(request.name, b"" if request.options.no_password else await _hashed(request.password, salt))
+    # As in etcd, an empty password disables login by password.
+    return ChangePassword(request.name, await _hashed(request.password, salt) if request.password else b"")
 
 
-def _granted(request: pb.AuthRoleGrantPermissionRequest) -> AuthCommand:
+def _permission_in(request: pb.AuthRoleGrantPermissionRequest) -> Permission:
     asked = request.perm
     if not request.HasField("perm") or asked.permType not in _PERMISSIONS:
         raise Refused(*errors.PERMISSION_MISSING)
     if asked.range_end and asked.range_end != TO_THE_END and asked.range_end <= asked.key:
         raise Refused(*errors.PERMISSION_WRONG)
     reads, writes = _PERMISSIONS[asked.permType]
-    return GrantPermission(request.name, Permission(asked.key, asked.range_end, reads, writes))
+    return Permission(asked.key, asked.range_end, reads, writes)
 
 
 async def _matches(password: str, known: bytes) -> bool:

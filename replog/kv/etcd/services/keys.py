@@ -21,38 +21,16 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.convert import (
-    decided,
-    delete_of,
-    in_steps,
-    key_values,
-    put_of,
-    range_of,
-    transaction_of,
-    written,
-)
-from replog.kv.etcd.methods import Call, Encoded, Method
+from replog.kv.etcd.backend import Service
+from replog.kv.etcd.convert import decided, delete_of, in_steps, key_values, put_of, range_of, transaction_of, written
+from replog.kv.etcd.methods import Call, Encoded
 from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 
 
-class Keys:
-    def __init__(self, api: Backend) -> None:
-        self._api = api
-
-    def methods(self) -> list[Method]:
-        reader, writer, admin = Role.READER, Role.WRITER, Role.ADMIN
-        return [
-            Method("KV/Range", "kv/range", pb.RangeRequest, reader, self.range),
-            Method("KV/Put", "kv/put", pb.PutRequest, writer, self.put),
-            Method("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, writer, self.delete),
-            Method("KV/Txn", "kv/txn", pb.TxnRequest, reader, self.transaction, role_for=_role_for),
-            Method("KV/Compact", "kv/compaction", pb.CompactionRequest, admin, self.compact),
-        ]
-
+class KeyService(Service):
     async def range(self, request: pb.RangeRequest, call: Call) -> Encoded:
         """Read a range at one revision, which is pinned against compaction meanwhile."""
         api, wanted = self._api, range_of(request)
@@ -130,7 +108,7 @@ def _delete_response(header: pb.ResponseHeader, deleted: Deleted) -> Generator[p
         yield pb.DeleteRangeResponse(prev_kvs=some)
 
 
-def _role_for(request: pb.TxnRequest) -> Role:
+def role_for_transaction(request: pb.TxnRequest) -> Role:
     """A transaction needs the writer role if any branch, taken or not, writes."""
     count, nested = 0, [request]
     for each in nested:

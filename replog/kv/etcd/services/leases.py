@@ -7,40 +7,21 @@ from collections.abc import Generator
 from operator import attrgetter
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, decode_answer, draw_lease, encode_command
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import Call, Encoded, Method, next_message
+from replog.kv.etcd.backend import Backend, Service
+from replog.kv.etcd.methods import Call, Encoded, next_message, parse
 from replog.kv.leases import StoredLease
 from replog.kv.sorting import draining, merge_sort
-from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.node.driver.waiters import error_of
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
 
 _RENEWALS_MAX: Final = 512
 """Pending renewals per stream at which reading pauses (backpressure)."""
 
 
-class LeaseService:
-    def __init__(self, api: Backend) -> None:
-        self._api = api
-
-    def methods(self) -> list[Method]:
-        reader, writer = Role.READER, Role.WRITER
-        return [
-            Method("Lease/LeaseGrant", "lease/grant", pb.LeaseGrantRequest, writer, self.grant),
-            Method("Lease/LeaseRevoke", "lease/revoke", pb.LeaseRevokeRequest, writer, self.revoke),
-            Method(
-                "Lease/LeaseKeepAlive", "lease/keepalive", pb.LeaseKeepAliveRequest, writer, converse=self.keep_alive
-            ),
-            Method("Lease/LeaseTimeToLive", "lease/timetolive", pb.LeaseTimeToLiveRequest, reader, self.time_to_live),
-            Method("Lease/LeaseLeases", "lease/leases", pb.LeaseLeasesRequest, reader, self.leases),
-        ]
-
+class LeaseService(Service):
     async def grant(self, request: pb.LeaseGrantRequest, call: Call) -> pb.LeaseGrantResponse:
         self._api.guard.check_token(call)
         if request.TTL > TTL_SECONDS_MAX:
@@ -132,9 +113,7 @@ async def _read_renewals(api: Backend, stream: Stream, asked: asyncio.Queue[int 
     """Queue each lease ID in `asked`, followed by None or the error that ended the stream."""
     try:
         while (data := await next_message(stream, api.options)) is not None:
-            await asked.put(pb.LeaseKeepAliveRequest.FromString(data).ID)
-    except DecodeError:
-        await asked.put(Refused(streams.INVALID_ARGUMENT, "the request does not parse"))
+            await asked.put(parse(pb.LeaseKeepAliveRequest, data).ID)
     except Exception as error:  # noqa: BLE001 - raised after the earlier renewals are answered
         await asked.put(error)
     else:

@@ -12,13 +12,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, Any, Final, cast
 
-from google.protobuf.message import DecodeError, Message
-
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, number_of
+from replog.kv.etcd.backend import Backend, Service, number_of
 from replog.kv.etcd.database.buckets import write_database
-from replog.kv.etcd.methods import Call, Method, Unary, next_message
+from replog.kv.etcd.methods import Call, next_message, parse
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import MemberService
 from replog.kv.snapshot import StoreSnapshot
@@ -39,38 +37,11 @@ UNREAD_SECONDS_MAX: Final = 30.0
 """A download that has stalled for this long is aborted if another client needs its slot."""
 
 
-class Maintenance:
+class MaintenanceService(Service):
     def __init__(self, api: Backend) -> None:
-        self._api = api
+        super().__init__(api)
         self._copies: dict[asyncio.Timeout, float] = {}
         """The active downloads, each with the time since which it has waited for its client."""
-
-    def methods(self) -> list[Method]:
-        reader, admin = Role.READER, Role.ADMIN
-        found: list[tuple[str, str, type[Message], Role, Unary]] = [
-            ("Status", "status", pb.StatusRequest, reader, self.status),
-            ("Defragment", "defragment", pb.DefragmentRequest, admin, self.defragment),
-            ("Hash", "hash", pb.HashRequest, reader, self.hash),
-            ("HashKV", "hashkv", pb.HashKVRequest, reader, self.hash_keys),
-            ("MoveLeader", "transfer-leadership", pb.MoveLeaderRequest, admin, self.move_leader),
-            ("Downgrade", "downgrade", pb.DowngradeRequest, admin, self.downgrade),
-        ]
-        unary = [
-            Method(f"Maintenance/{name}", f"maintenance/{page}", request, role, answer)
-            for name, page, request, role, answer in found
-        ]
-        snapshot = Method(
-            "Maintenance/Snapshot", "maintenance/snapshot", pb.SnapshotRequest, admin, converse=self.snapshot
-        )
-        alarm = Method(
-            "Maintenance/Alarm",
-            "maintenance/alarm",
-            pb.AlarmRequest,
-            reader,
-            self.alarm,
-            role_for=lambda request: reader if request.action == pb.AlarmRequest.GET else admin,
-        )
-        return [alarm, *unary, snapshot]
 
     async def status(self, _request: pb.StatusRequest, _call: Call) -> pb.StatusResponse:
         api, status = self._api, self._api.node.status()
@@ -178,10 +149,7 @@ class Maintenance:
     async def snapshot(self, stream: Stream, call: Call) -> None:
         """Stream an etcd database file, followed by its SHA-256."""
         self._api.guard.check_admin(call)
-        try:
-            pb.SnapshotRequest.FromString(await next_message(stream, self._api.options) or b"")
-        except DecodeError:
-            raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
+        parse(pb.SnapshotRequest, await next_message(stream, self._api.options))
         self._make_room()
         try:
             async with asyncio.timeout(None) as deadline:
@@ -238,6 +206,10 @@ class Maintenance:
                 if deadline not in self._copies:
                     raise TimeoutError
                 self._copies[deadline] = math.inf
+
+
+def role_for_alarm(request: pb.AlarmRequest) -> Role:
+    return Role.READER if request.action == pb.AlarmRequest.GET else Role.ADMIN
 
 
 def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version] | None]:

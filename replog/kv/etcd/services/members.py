@@ -11,33 +11,19 @@ from urllib.parse import urlsplit
 from replog.client.admin import AdminClient
 from replog.errors import NotLeader, Unavailable
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, number_of
-from replog.kv.etcd.methods import Call, Method
+from replog.kv.etcd.backend import Service, number_of
+from replog.kv.etcd.methods import Call
 from replog.net.streams import Refused
 from replog.node.services.admin import change_of
 from replog.node.services.membership_plans import MembershipPlan
 from replog.rpc.admin_pb2 import MemberChange
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
 from replog.types import NodeId
 
 _CHANGE_SECONDS_MAX: Final = 3.0
 
 
-class MemberService:
-    def __init__(self, api: Backend) -> None:
-        self._api = api
-
-    def methods(self) -> list[Method]:
-        reader, admin = Role.READER, Role.ADMIN
-        return [
-            Method("Cluster/MemberList", "cluster/member/list", pb.MemberListRequest, reader, self.list),
-            Method("Cluster/MemberAdd", "cluster/member/add", pb.MemberAddRequest, admin, self.add),
-            Method("Cluster/MemberRemove", "cluster/member/remove", pb.MemberRemoveRequest, admin, self.remove),
-            Method("Cluster/MemberUpdate", "cluster/member/update", pb.MemberUpdateRequest, admin, self.update),
-            Method("Cluster/MemberPromote", "cluster/member/promote", pb.MemberPromoteRequest, admin, self.promote),
-        ]
-
+class MemberService(Service):
     @property
     def _scheme(self) -> str:
         return "https" if self._api.node.config.certificate_files else "http"

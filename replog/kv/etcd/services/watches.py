@@ -14,13 +14,11 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from google.protobuf.message import DecodeError
-
 from replog.errors import Busy, Unavailable
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import Call, Method, next_message
+from replog.kv.etcd.backend import Backend, Service
+from replog.kv.etcd.methods import Call, next_message, parse
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.watch_responses import WatchResponseBuilder
 from replog.kv.versions import Version
@@ -28,7 +26,6 @@ from replog.kv.watch import Watch, WatchQueue, in_parts
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
 
 _CONTROL_RESPONSES_MAX: Final = 1_000
 """Unsent control responses at which reading requests pauses (backpressure)."""
@@ -56,9 +53,9 @@ _NO_WATCH_ID: Final = -1
 """The watch ID of a failed creation, and of a progress notification for the whole stream."""
 
 
-class WatchService:
+class WatchService(Service):
     def __init__(self, api: Backend) -> None:
-        self._api = api
+        super().__init__(api)
         self._headers = Headers(api.header_begins)
         self._newest = 0, b""
 
@@ -67,9 +64,6 @@ class WatchService:
         if revision != self._newest[0]:
             self._newest = revision, self._headers.answer(revision, self._api.node.term)
         return self._newest[1]
-
-    def methods(self) -> list[Method]:
-        return [Method("Watch/Watch", "watch", pb.WatchRequest, Role.READER, converse=self.watch)]
 
     async def watch(self, stream: Stream, call: Call) -> None:
         """Serve a stream until the client disconnects. Watches outlive the client's half-close."""
@@ -167,10 +161,7 @@ class _Watching:
             del data  # an idle stream keeps no message
 
     def _take(self, data: bytes) -> None:
-        try:
-            request = pb.WatchRequest.FromString(data)
-        except DecodeError:
-            raise Refused(streams.INVALID_ARGUMENT, "the request does not parse") from None
+        request = parse(pb.WatchRequest, data)
         match request.WhichOneof("request_union"):
             case "create_request":
                 self._create(request.create_request)
