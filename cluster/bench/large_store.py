@@ -17,7 +17,7 @@ from cluster.bench.processes import Stolen, rss_bytes
 from replog.client.admin import AdminClient
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Delete, end_of
-from replog.kv.versions import KEPT_MS
+from replog.kv.versions.keyspace import KEPT_MS
 from replog.server.local import LocalCluster
 from replog.server.process import quieten_garbage_collection
 from replog.types import NodeId

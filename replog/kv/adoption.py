@@ -20,7 +20,7 @@ from msgspec import Struct
 from replog.kv.commands import TTL_SECONDS_MAX, Adopt, InvalidCommand, Item, check_key
 from replog.kv.errors import NotACopy
 from replog.kv.leases import Leases
-from replog.kv.versions import KeySpace
+from replog.kv.versions.keyspace import KeySpace
 from replog.types import Time
 
 _REVISION_MAX: Final = 2**62

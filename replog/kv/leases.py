@@ -15,8 +15,8 @@ from msgspec import Struct
 
 from replog.kv.commands import TTL_SECONDS_MAX, InvalidCommand
 from replog.kv.errors import LeaseExists, LeaseUnknown
-from replog.kv.versions import Version
-from replog.kv.versions.uncollected import uncollected
+from replog.kv.steps import uncollected
+from replog.kv.versions.version import Version
 from replog.types import Time
 from replog.wal.format.checksum import crc32
 

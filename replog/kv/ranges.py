@@ -13,9 +13,10 @@ from operator import attrgetter
 from typing import Final
 
 from replog.kv.commands import Field, Found, Item, Order, Range
-from replog.kv.sorting import STEP_ITEMS, merge_sort
-from replog.kv.steps import finished
-from replog.kv.versions import KeySpace, Version, count_at, scan, with_values
+from replog.kv.steps import STEP_ITEMS, finished, merge_sort
+from replog.kv.versions.keyspace import KeySpace
+from replog.kv.versions.scans import count_at, scan, with_values
+from replog.kv.versions.version import Version
 
 ITEM_BYTES: Final = 32
 """The size charged per item of a result, in addition to its key and value."""

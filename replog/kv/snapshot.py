@@ -27,8 +27,8 @@ from replog.kv.auth import Auth
 from replog.kv.commands import Item
 from replog.kv.leases import Leases, StoredLease
 from replog.kv.legacy import format_1_kv
-from replog.kv.versions import CompactionPolicy, FrozenVersions, KeySpace, Version
-from replog.kv.versions.version import items_of, marks_of
+from replog.kv.versions.keyspace import CompactionPolicy, FrozenVersions, KeySpace
+from replog.kv.versions.version import Version, items_of, marks_of
 from replog.types import Index, Time
 
 _T = TypeVar("_T")

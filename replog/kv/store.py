@@ -62,20 +62,15 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
-from replog.kv.legacy import format_1_kv, format_1_wire, version_2_kv
+from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, leases_of, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules, plain_puts
-from replog.kv.versions import (
-    MARK_MASK,
-    VERSION_BYTES,
-    CompactionPolicy,
-    Cursor,
-    KeySpace,
-    MemoryVersions,
-    written_to_in_steps,
-)
+from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
+from replog.kv.versions.past import Cursor, written_to
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
+from replog.kv.versions.versions import MemoryVersions
 from replog.kv.watch import WatchHub
 from replog.statemachine import BuiltInStateMachine, CommandError, Digest, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
@@ -396,7 +391,7 @@ class KeyValueStore(BuiltInStateMachine):
         return version_2_kv.ambiguity(payload)
 
     def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:
-        return format_1_wire.is_query(request) if is_query else format_1_wire.is_command(request)
+        return format_1_kv.is_query(request) if is_query else format_1_kv.is_command(request)
 
     def wakes_at(self) -> Time | None:
         lease = None if self.adoption.holds_leases(self.revision) else self.leases.next_end()
@@ -518,9 +513,7 @@ class KeyValueStore(BuiltInStateMachine):
 
         def steps() -> Generator[None, None, Answer]:
             first, newest = Cursor(since, max(0, wanted.skipped)), self.revision
-            found, cursor = yield from written_to_in_steps(
-                versions, wanted.key, wanted.end, first, newest, PAGE_BYTES_MAX
-            )
+            found, cursor = yield from written_to(versions, wanted.key, wanted.end, first, newest, PAGE_BYTES_MAX)
             return Answer(newest, Changed([version.item for version in found], *cursor))
 
         return steps()

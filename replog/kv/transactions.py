@@ -59,9 +59,11 @@ from replog.kv.errors import (
 )
 from replog.kv.leases import Leases
 from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
-from replog.kv.sorting import draining
-from replog.kv.steps import finished
-from replog.kv.versions import LARGE_MIN, MARK_MASK, KeySpace, Version, count_at, count_past, scan, with_values
+from replog.kv.steps import draining, finished
+from replog.kv.versions.keyspace import KeySpace
+from replog.kv.versions.removal import LARGE_MIN
+from replog.kv.versions.scans import count_at, count_past, scan, with_values
+from replog.kv.versions.version import MARK_MASK, Version
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")

@@ -27,7 +27,11 @@ from replog.config import CALLER_BYTES_DEFAULT
 from replog.errors import LocalFailure, Unavailable
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
 from replog.kv.steps import finished
-from replog.kv.versions import Cursor, KeySpace, Removal, Version, written_between, written_to_in_steps
+from replog.kv.versions.keyspace import KeySpace
+from replog.kv.versions.past import Cursor, written_to
+from replog.kv.versions.removal import Removal
+from replog.kv.versions.scans import written_between
+from replog.kv.versions.version import Version
 from replog.kv.watchers import ByKey, Watchers
 from replog.net.quotas import RequestQuota, bytes_for
 
@@ -429,7 +433,7 @@ class WatchQueue:
         """As `catch_up`. The caller pins the watch's revision, and may `forget` it meanwhile."""
         watch.goes_on = True
         hub, cursor = self.hub, Cursor(watch.next, watch.skipped)
-        found, (watch.next, watch.skipped) = yield from written_to_in_steps(
+        found, (watch.next, watch.skipped) = yield from written_to(
             hub.store.versions, watch.key, watch.end, cursor, hub.delivered, bytes_max
         )
         if watch not in self.behind:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
 from replog.kv.commands import TO_THE_END, end_of
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 
 _W = TypeVar("_W")
 _STEM_BYTES_MAX: Final = 256

@@ -18,7 +18,7 @@ from replog.backup.manifest import format_time
 from replog.cluster_version import VERSION_2, VERSION_3
 from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import OS_FILE_SYSTEM, File
-from replog.kv.etcd.database.bolt_reader import is_bolt
+from replog.kv.etcd.database.bolt import is_bolt
 from replog.kv.etcd.database.importing import EtcdDatabase
 from replog.kv.snapshot import check_format
 from replog.kv.store import KeyValueStore

@@ -26,7 +26,7 @@ from replog.errors import Unavailable
 from replog.kv.disk.database import RowSource
 from replog.kv.disk.table import RowTable
 from replog.kv.snapshot import Head
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 
 FORMAT: Final = 1
 SAVED_KEY: Final = b"s"

@@ -8,8 +8,8 @@ from typing import Final
 
 from replog.kv.commands import TO_THE_END
 from replog.kv.disk.database import Rows, RowSource
+from replog.kv.steps import uncollected
 from replog.kv.versions.order import KeyOrder
-from replog.kv.versions.uncollected import uncollected
 
 _ROW_BYTES: Final = 160
 """The memory charged for a buffered row, in addition to its key and value."""

@@ -12,7 +12,7 @@ from replog.kv.leases import Leases
 from replog.kv.ranges import NEWEST
 from replog.kv.steps import finished
 from replog.kv.transactions import OperationPlan, Transactions, has_single_mark, is_large
-from replog.kv.versions import scan
+from replog.kv.versions.scans import scan
 
 _LEASED_AT_ONCE: Final = 8
 """If leases that end together have more keys in total, those are deleted in steps, on a branch."""

@@ -33,11 +33,10 @@ from replog.kv.disk.rows import (
 )
 from replog.kv.disk.table import RowTable, stored_bytes
 from replog.kv.ranges import NEWEST
-from replog.kv.sorting import draining, merge_sort
-from replog.kv.steps import finished
-from replog.kv.versions import MARK_MASK, VERSION_BYTES, KeySpace, Version, scan
-from replog.kv.versions.keyspace import removal_mark
-from replog.kv.versions.version import written_by
+from replog.kv.steps import draining, finished, merge_sort
+from replog.kv.versions.keyspace import KeySpace, removal_mark
+from replog.kv.versions.scans import scan
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, written_by
 from replog.wal.format.checksum import crc32
 
 STEP: Final = 128

@@ -24,7 +24,7 @@ from replog.kv.commands import (
 )
 from replog.kv.commands.auth import Permission
 from replog.kv.etcd import errors
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.net.streams import INVALID_ARGUMENT, Refused
 from replog.rpc.etcd import api_pb2 as pb
 

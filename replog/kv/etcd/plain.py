@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 from replog.kv.commands import PUT
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 
 PUT_BYTES_MAX = 17 * 1024
 """An upper bound on the size of a plain put."""

@@ -23,34 +23,3 @@ Only range reads need the keys in order, so new keys wait in `fresh` until one n
 
 Large deletions (`removal`), history reads (`past`) and range scans (`scans`) are incremental too.
 """
-
-from replog.kv.versions.keyspace import KEPT_MS, CompactionPolicy, FrozenVersions, KeySpace
-from replog.kv.versions.past import Cursor, all_at, written_to, written_to_in_steps
-from replog.kv.versions.removal import LARGE_MIN, Removal
-from replog.kv.versions.scans import count_at, count_past, scan, with_values, written_between
-from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, mark_of
-from replog.kv.versions.versions import Frozen, MemoryVersions
-
-__all__ = [
-    "KEPT_MS",
-    "LARGE_MIN",
-    "MARK_MASK",
-    "VERSION_BYTES",
-    "CompactionPolicy",
-    "Cursor",
-    "Frozen",
-    "FrozenVersions",
-    "KeySpace",
-    "MemoryVersions",
-    "Removal",
-    "Version",
-    "all_at",
-    "count_at",
-    "count_past",
-    "mark_of",
-    "scan",
-    "with_values",
-    "written_between",
-    "written_to",
-    "written_to_in_steps",
-]

@@ -20,8 +20,7 @@ from operator import eq, not_
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
-from replog.kv.steps import finished
-from replog.kv.versions.uncollected import uncollected
+from replog.kv.steps import finished, uncollected
 
 _BLOCK_KEYS: Final = 1_000
 """A block is split when it reaches twice this size."""

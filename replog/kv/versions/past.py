@@ -11,7 +11,6 @@ from collections.abc import Generator, Iterator
 from typing import Final, NamedTuple
 
 from replog.kv.commands import TO_THE_END, is_within
-from replog.kv.steps import finished
 from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.scans import scan
 from replog.kv.versions.version import Version
@@ -36,19 +35,13 @@ def all_at(versions: KeySpace, revision: int) -> Iterator[list[Version]]:
 
 def written_to(
     versions: KeySpace, key: bytes, end: bytes, cursor: Cursor, newest: int, bytes_max: int
-) -> tuple[list[Version], Cursor]:
+) -> Generator[None, None, tuple[list[Version], Cursor]]:
     """Return the next part and the cursor after it: whole revisions, or a slice of one.
 
     `newest` is the last revision to include. `bytes_max` limits keys and values, including previous
-    values; the version that exceeds it is the last of its part.
+    values; the version that exceeds it is the last of its part. This pauses while it reads from
+    disk, so pin the revision of `cursor`.
     """
-    return finished(written_to_in_steps(versions, key, end, cursor, newest, bytes_max))
-
-
-def written_to_in_steps(
-    versions: KeySpace, key: bytes, end: bytes, cursor: Cursor, newest: int, bytes_max: int
-) -> Generator[None, None, tuple[list[Version], Cursor]]:
-    """As `written_to`. It pauses while it reads from disk, so pin the revision of `cursor`."""
     looked_at, is_over = versions.since(cursor.revision, _AT_ONCE + 1, cursor.skipped), versions.step_timer()
     found: list[Version] = []
     size_bytes = whole = found_whole = 0

@@ -13,10 +13,10 @@ from weakref import ref
 from msgspec.structs import replace
 
 from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, encode_put
+from replog.kv.steps import uncollected
 from replog.kv.versions.keyspace import KeySpace, removal_mark
 from replog.kv.versions.order import KeyOrder, Split
 from replog.kv.versions.removal import Removal
-from replog.kv.versions.uncollected import uncollected
 from replog.kv.versions.version import (
     MARK_MASK,
     VERSION_BYTES,

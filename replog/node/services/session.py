@@ -282,7 +282,7 @@ class ServedStream:
         self._replies.reply(request_id, partial(replies.fill_welcome, welcome), 0)
 
     def _is_of_format_1(self, request: pb.Request) -> bool:
-        """Whether the state machine would misread it; see `replog.kv.legacy.format_1_wire`."""
+        """Whether the state machine would misread it; see `replog.kv.legacy.format_1_kv`."""
         if request.propose.session:  # that client had none
             return False
         machine = internal_hooks(self._group.state_machine)

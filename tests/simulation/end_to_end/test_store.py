@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from replog.kv.leases import Leases
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.kv.watch import Watch, WatchQueue
 from replog.node.group import Group
 from replog.testing.shell.cluster import VirtualNode

@@ -21,7 +21,7 @@ from replog.kv.commands import (
     encode_put,
 )
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import VERSION_BYTES
+from replog.kv.versions.version import VERSION_BYTES
 from tests.unit.kv.test_store_beside_a_model import restored
 
 LARGE = bytes(100_000)

@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from replog.cluster_version import VERSION_3
-from replog.kv import ranges, sorting, transactions
+from replog.kv import ranges, steps, transactions
 from replog.kv import store as store_module
 from replog.kv.commands import (
     Changes,
@@ -59,7 +59,7 @@ SCALED_DOWN = (
     (order, "_BLOCK_KEYS", 16),
     (order, "_SORTED_MAX", 16),
     (ranges, "STEP_ITEMS", 16),
-    (sorting, "STEP_ITEMS", 16),
+    (steps, "STEP_ITEMS", 16),
     (convert, "_STEP_ITEMS", 16),
     (json_codec, "_STEP_PIECES", 16),
     (transactions, "LARGE_MIN", 16),

@@ -9,7 +9,7 @@ from replog.kv import store as store_module
 from replog.kv.commands import KEY_BYTES_MAX, TO_THE_END, Delete, Grant, Put, Revoke, Transaction, encode_command
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import plain_puts
-from replog.kv.versions import LARGE_MIN
+from replog.kv.versions.removal import LARGE_MIN
 from tests.unit.kv.test_digest import snapshot_body
 
 KEYS = [b"%d" % number for number in range(40)] + [b"long" * 100]

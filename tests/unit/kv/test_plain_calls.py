@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from replog.kv.commands import encode_put
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.plain import Headers, command_of, commands_of, event, found_one, key_of, watch_id
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.rpc.etcd import api_pb2 as pb
 
 NUMBERS = st.integers(1, 2**63 - 1) | st.integers(1, 300)

@@ -17,7 +17,8 @@ from replog.kv.commands import (
     is_within,
 )
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import LARGE_MIN, all_at
+from replog.kv.versions.past import all_at
+from replog.kv.versions.removal import LARGE_MIN
 from replog.kv.watch import WatchHub, WatchQueue
 
 from .engines import on_both_engines  # noqa: F401

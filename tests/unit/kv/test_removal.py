@@ -22,7 +22,8 @@ from replog.kv.commands import (
     encode_put,
 )
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import KEPT_MS, LARGE_MIN
+from replog.kv.versions.keyspace import KEPT_MS
+from replog.kv.versions.removal import LARGE_MIN
 
 from .operations import payloads
 from .steps import tiny_steps

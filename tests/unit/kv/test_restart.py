@@ -9,8 +9,9 @@ import pytest
 
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, encode_command, encode_put
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import all_at, order, versions
+from replog.kv.versions import order, versions
 from replog.kv.versions.order import KeyOrder
+from replog.kv.versions.past import all_at
 
 
 @pytest.fixture(autouse=True)

@@ -42,7 +42,7 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import AnswerTooLarge, LeaseUnknown, RevisionCompacted, TooManyKeys
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import KEPT_MS
+from replog.kv.versions.keyspace import KEPT_MS
 from replog.statemachine import CommandError, StateMachine
 from replog.types import Entry, EntryKind
 

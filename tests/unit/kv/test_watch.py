@@ -26,7 +26,9 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import KEPT_MS, LARGE_MIN, Version
+from replog.kv.versions.keyspace import KEPT_MS
+from replog.kv.versions.removal import LARGE_MIN
+from replog.kv.versions.version import Version
 from replog.kv.watch import QUEUED_BYTES_MAX, Watch, WatchHub, WatchQueue, in_parts
 from replog.net.quotas import PARTS
 

@@ -1,4 +1,4 @@
-"""A single-pass writer for the file format of bbolt, etcd's storage engine.
+"""A reader and a single-pass writer for the file format of bbolt, etcd's storage engine.
 
 ::
 
@@ -22,9 +22,13 @@ Pages are written bottom-up as they fill, so only one page per level is in memor
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from struct import Struct
+from struct import error as struct_error
 from typing import IO, Final
+
+from replog.errors import BackupCorrupt, FormatUnknown
+from replog.filesystem import File
 
 PAGE_BYTES: Final = 4096
 BRANCH, LEAF, _META_PAGE, _FREE = 1, 2, 4, 16
@@ -40,6 +44,10 @@ BRANCH_ELEMENT = Struct("<IIQ")
 BUCKET = Struct("<QQ")
 """The root page, and a sequence counter that etcd does not use."""
 META = Struct("<IIII16sQQQ")
+_PAGE_SIZES: Final = [1 << bits for bits in range(10, 17)]
+_CHECKSUM_BYTES: Final = 8
+_DEPTH_MAX: Final = 64
+_IS_BUCKET: Final = 1
 
 
 class _Page:
@@ -73,7 +81,7 @@ class BoltWriter:
 
     def finish(self) -> None:
         """Write the root bucket, the meta pages and the freelist."""
-        root = BUCKET.pack(self._write_tree(self._buckets, 1), 0)
+        root = BUCKET.pack(self._write_tree(self._buckets, _IS_BUCKET), 0)
         self._file.seek(0)
         for number in (0, 1):  # bbolt uses the newer meta page and overwrites the older
             meta = META.pack(MAGIC, VERSION, PAGE_BYTES, 0, root, 2, self._pages, number)
@@ -81,7 +89,7 @@ class BoltWriter:
         self._write(2, _FREE, 0, b"")
 
     def _write_tree(self, items: Iterable[tuple[bytes, bytes]], kind: int) -> int:
-        """Write a tree and return its root page. `kind` is 1 for buckets and 0 for values."""
+        """Write a tree and return its root page. `kind` is `_IS_BUCKET`, or 0 for values."""
         leaf = _Page()
         branches: list[_Page] = []
         """From the leaves up."""
@@ -158,3 +166,84 @@ def checksum(data: bytes) -> int:
     for byte in data:
         found = (found ^ byte) * 0x100000001B3 % 2**64
     return found
+
+
+def is_bolt(start: bytes) -> bool:
+    """Whether a file that begins with `start` is a bbolt database."""
+    return start[HEAD.size : HEAD.size + 4] == MAGIC.to_bytes(4, "little")
+
+
+class BoltReader:
+    """Reads the top-level buckets, a page at a time. Raises `BackupCorrupt` or `FormatUnknown`."""
+
+    def __init__(self, file: File) -> None:
+        self._file = file
+        first = self._meta(0)
+        # The page size is the writer's, so without the first meta page we search for the second.
+        metas = [meta for meta in (first, *map(self._meta, [first[1]] if first else _PAGE_SIZES)) if meta]
+        if not metas:
+            raise self._corrupt("no meta page matches its checksum")
+        _, self._page_bytes, self._pages, root = max(metas)
+        if file.size() < (needed := self._pages * self._page_bytes):
+            raise BackupCorrupt(f"{file.path}: the etcd snapshot is truncated: it has {file.size()} of {needed} bytes")
+        self._buckets = {name: value for flags, name, value in self._tree(root) if flags & _IS_BUCKET}
+
+    def has(self, bucket: bytes) -> bool:
+        return bucket in self._buckets
+
+    def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The keys and values of a bucket, in key order. An absent bucket is empty."""
+        if bucket in self._buckets:
+            for _, key, value in self._tree(self._buckets[bucket]):
+                yield key, value
+
+    def _meta(self, offset: int) -> tuple[int, int, int, bytes] | None:
+        """The transaction id, page size, page count and root bucket; None if it is invalid."""
+        data = self._file.pread(META.size + _CHECKSUM_BYTES, offset + HEAD.size)
+        fields, stored = data[: META.size], int.from_bytes(data[META.size :], "little")
+        if len(fields) < META.size or checksum(fields) != stored:
+            return None
+        _, version, page_bytes, _, root, _, pages, transaction = META.unpack(fields)
+        if version != VERSION:
+            raise FormatUnknown(self._file.path, version, VERSION, "bbolt format")
+        return (transaction, page_bytes, pages, root) if page_bytes in _PAGE_SIZES else None
+
+    def _tree(self, bucket: bytes) -> Iterator[tuple[int, bytes, bytes]]:
+        """The flags, key and value of each element. A small bucket has its only page inline."""
+        previous = b""
+        try:
+            root, _ = BUCKET.unpack_from(bucket)
+            for element in self._elements(self._page(root) if root else bucket[BUCKET.size :], 0):
+                if element[1] <= previous:  # this also ends a cycle of pages
+                    raise self._corrupt("its keys are out of order")
+                previous = element[1]
+                yield element
+        except struct_error:
+            raise self._corrupt("an element extends past its page") from None
+
+    def _elements(self, page: bytes, depth: int) -> Iterator[tuple[int, bytes, bytes]]:
+        number, kind, count, _ = HEAD.unpack_from(page)
+        if kind not in (LEAF, BRANCH) or depth > _DEPTH_MAX or (depth and not count):
+            raise self._corrupt(f"page {number} is not part of a tree")
+        for at in range(HEAD.size, HEAD.size + count * LEAF_ELEMENT.size, LEAF_ELEMENT.size):
+            if kind == BRANCH:
+                yield from self._elements(self._page(BRANCH_ELEMENT.unpack_from(page, at)[2]), depth + 1)
+                continue
+            flags, offset, key_bytes, value_bytes = LEAF_ELEMENT.unpack_from(page, at)
+            key_end = at + offset + key_bytes
+            if key_end + value_bytes > len(page):
+                raise self._corrupt(f"an element extends past page {number}")
+            yield flags, page[at + offset : key_end], page[key_end : key_end + value_bytes]
+
+    def _page(self, number: int) -> bytes:
+        """A page with its overflow pages."""
+        size = self._page_bytes
+        if number < self._pages:
+            page = self._file.pread(size, number * size)
+            found, _, _, overflow = HEAD.unpack_from(page)
+            if found == number and number + overflow < self._pages:
+                return page + self._file.pread(overflow * size, (number + 1) * size) if overflow else page
+        raise self._corrupt(f"page {number} is missing or invalid")
+
+    def _corrupt(self, defect: str) -> BackupCorrupt:
+        return BackupCorrupt(f"{self._file.path}: the etcd snapshot is corrupt: {defect}")

@@ -26,7 +26,7 @@ from replog.kv.etcd.convert import key_value, permission
 from replog.kv.etcd.database.bolt import BoltWriter
 from replog.kv.leases import StoredLease
 from replog.kv.snapshot import StoreSnapshot
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.etcd import database_pb2 as stored
 from replog.types import Term

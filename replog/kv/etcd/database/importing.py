@@ -18,11 +18,11 @@ from replog.filesystem import File
 from replog.kv.auth import Auth, User
 from replog.kv.commands import KEY_BYTES_MAX, TTL_SECONDS_MAX, Item
 from replog.kv.commands.auth import Permission
-from replog.kv.etcd.database.bolt_reader import BoltReader
+from replog.kv.etcd.database.bolt import BoltReader
 from replog.kv.leases import StoredLease
 from replog.kv.snapshot import Head, write_state
-from replog.kv.versions import MARK_MASK, CompactionPolicy
-from replog.kv.versions.version import written_by
+from replog.kv.versions.keyspace import CompactionPolicy
+from replog.kv.versions.version import MARK_MASK, written_by
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.etcd import database_pb2 as stored
 from replog.wal.format.checksum import crc32

@@ -34,7 +34,7 @@ from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import Call, next_message, parse
 from replog.kv.lock import entering, place_of
 from replog.kv.ranges import gathered
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.kv.watch import WatchQueue
 from replog.net import streams
 from replog.net.streams import Refused, Stream

@@ -12,7 +12,7 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.methods import Call, Encoded, next_message, parse
 from replog.kv.leases import StoredLease
-from replog.kv.sorting import draining, merge_sort
+from replog.kv.steps import draining, merge_sort
 from replog.net.streams import Refused, Stream
 from replog.node.driver.waiters import error_of
 from replog.rpc.etcd import api_pb2 as pb

@@ -21,7 +21,9 @@ from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import MemberService
 from replog.kv.snapshot import StoreSnapshot
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import Cursor, Version, all_at, mark_of, with_values, written_to_in_steps
+from replog.kv.versions.past import Cursor, all_at, written_to
+from replog.kv.versions.scans import with_values
+from replog.kv.versions.version import Version, mark_of
 from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.node.node import Node
@@ -220,7 +222,7 @@ def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[li
     yield from with_values(store.versions, all_at(store.versions, compacted))
     cursor = Cursor(compacted + 1)
     while cursor.revision <= revision:
-        steps = written_to_in_steps(store.versions, b"\0", TO_THE_END, cursor, revision, PAGE_BYTES_MAX)
+        steps = written_to(store.versions, b"\0", TO_THE_END, cursor, revision, PAGE_BYTES_MAX)
         versions, cursor = yield from steps
         yield versions
 

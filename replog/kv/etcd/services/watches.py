@@ -21,7 +21,7 @@ from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.methods import Call, next_message, parse
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.watch_responses import WatchResponseBuilder
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.kv.watch import Watch, WatchQueue, in_parts
 from replog.net import streams
 from replog.net.streams import Refused, Stream

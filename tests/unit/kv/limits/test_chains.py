@@ -9,7 +9,8 @@ import pytest
 
 from replog.kv.commands import Delete, Put
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import Version, versions
+from replog.kv.versions import versions
+from replog.kv.versions.version import Version
 from tests.unit.kv.limits.applying import apply
 
 

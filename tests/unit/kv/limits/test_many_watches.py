@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from replog.kv import watch
 from replog.kv.commands import Compact, Delete, encode_command, encode_put, end_of, is_within
 from replog.kv.store import KeyValueStore
-from replog.kv.versions import Version
+from replog.kv.versions.version import Version
 from replog.kv.watch import WatchHub, WatchQueue
 from replog.kv.watchers import Watchers
 from tests.unit.kv.steps import tiny_steps
