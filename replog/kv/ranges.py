@@ -26,14 +26,7 @@ _STEP_BYTES: Final = 1024 * 1024
 """One step copies values of about this size."""
 _STEP_VALUES: Final = 16
 """One step merges this many items by their values, each of which may be large."""
-_SORT_KEYS: Final = {
-    Field.KEY: attrgetter("key"),
-    Field.VALUE: attrgetter("value"),
-    Field.VERSION: attrgetter("version"),
-    Field.CREATED: attrgetter("created"),
-    Field.REVISION: attrgetter("revision"),
-    Field.LEASE: attrgetter("lease"),
-}
+FIELD_GETTERS: Final = {field: attrgetter(field.name.lower()) for field in Field}
 _Steps = Iterator[list[Version]]
 """Each list is the result of one step, and may be empty."""
 
@@ -55,7 +48,7 @@ def gathered(parts: Iterable[Found]) -> Generator[None, None, Found]:
     return Found(items, part.count, part.more)
 
 
-def read_range(versions: KeySpace, wanted: Range, revision: int) -> Iterator[Found]:
+def read_range(versions: KeySpace, wanted: Range, revision: int) -> Generator[Found, None, None]:
     """The answer to `wanted` at `revision`, one part for each step.
 
     The items of all parts belong together. Only the last part has the `count`, and `more`.
@@ -126,7 +119,7 @@ def _sorted(versions: KeySpace, steps: _Steps, wanted: Range, needed: int | None
 
     As in etcd, equal ones stay in key order, in both directions.
     """
-    key, reverse = _SORT_KEYS[wanted.field], wanted.order == Order.DESCENDING
+    key, reverse = FIELD_GETTERS[wanted.field], wanted.order == Order.DESCENDING
     if wanted.order == Order.NONE and limit_of(wanted) and not _is_filtered(wanted):
         steps = _first(steps, wanted.limit + 1)  # as in etcd, a sort without an order is within the page
     if wanted.field == Field.VALUE:

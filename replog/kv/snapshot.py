@@ -77,16 +77,13 @@ _heads = msgspec.msgpack.Decoder(Head)
 _items = msgspec.msgpack.Decoder(list[Item])
 
 
-class Damage:
+class Damage(Struct):
     """Reports memory corruption from the snapshot thread to the store's digest.
 
     `found` is 0 as long as every item matches its mark.
     """
 
-    __slots__ = ("found",)
-
-    def __init__(self) -> None:
-        self.found = 0
+    found: int = 0
 
 
 class StoreSnapshot:

@@ -16,10 +16,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
+from functools import cached_property
 from itertools import islice
 from struct import Struct
 from threading import Lock
-from typing import BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final, TypeVar, cast
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -77,6 +78,7 @@ from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
+_R = TypeVar("_R")
 _DIGEST_MODULUS: Final = 2**64
 _ABSENT: Final = bytes(8)
 IDLE_WRITES: Final = 2048
@@ -118,7 +120,7 @@ class KeyValueStore(BuiltInStateMachine):
         self.adoption = Adoption()
         self.alarms: frozenset[tuple[int, int]] = frozenset()
         """The raised alarms, as member ID and kind."""
-        self.on_written: Callable[[], None] = _ignore
+        self.on_written: Callable[[], None] = lambda: None
         """Called when the revision has grown, except by `restore`, which runs in another thread."""
         self.changing = Lock()
         """Held while `restore` swaps the state, which happens outside the node's thread."""
@@ -153,18 +155,23 @@ class KeyValueStore(BuiltInStateMachine):
         return result
 
     def apply_batch(
-        self,
-        first_index: Index,
-        term: Term,
-        time: Time,
-        payloads: Sequence[bytes],
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
     ) -> list[bytes | CommandError]:
         """Apply the commands in order. A rejected command yields a `CommandError`."""
         return self._apply_some(first_index, term, time, payloads, _never)
 
-    @property
+    @cached_property
     def _can_pause(self) -> bool:
-        return getattr(self.apply_batch, "__func__", None) is _OWN_APPLY
+        return self.__inherits("apply_batch")
+
+    @cached_property
+    def _can_pause_queries(self) -> bool:
+        return self.__inherits("query", "query_batch", "queries_at_once", "find")
+
+    def __inherits(self, *methods: str) -> bool:
+        """Whether the application overrides none of `methods`, which stepwise work would bypass."""
+        classes = type(self).__mro__
+        return all(vars(each).keys().isdisjoint(methods) for each in (self, *classes[: classes.index(KeyValueStore)]))
 
     def _apply_some(
         self,
@@ -259,7 +266,9 @@ class KeyValueStore(BuiltInStateMachine):
                 yield from self._transactions.prepare_expiry([lease], self.revision)
                 self.revision = self._transactions.revoke(lease, self.revision)
             case Compact(revision):
-                self._transactions.check_compaction(revision, self.revision)
+                self.check_revision(revision)
+                if revision <= self.versions.compacted:
+                    raise RevisionCompacted(revision, self.versions.compacted)
                 self.versions.compacted = revision
             case Adopt():
                 self.adoption = adopt(self.versions, self.leases, self.adoption, command, self.revision, self.time)
@@ -372,7 +381,7 @@ class KeyValueStore(BuiltInStateMachine):
         self.cluster_version = version
 
     def frees_space(self, command: bytes) -> bool:
-        """See `StateMachine.frees_space`."""
+        """Whether the command is accepted on a nearly full disk: it adds no keys or leases."""
         return screening.frees_space(command)
 
     def _replog_memory_needed(self) -> int:
@@ -422,7 +431,7 @@ class KeyValueStore(BuiltInStateMachine):
 
     def check_revision(self, revision: int) -> None:
         """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` is readable."""
-        self._transactions.check_revision(revision, self.revision)
+        self.versions.check_revision(revision, self.revision)
 
     def query(self, request: bytes) -> bytes:
         """Answer an encoded query. Raises `InvalidCommand` or a `StoreRefusal`."""
@@ -439,7 +448,7 @@ class KeyValueStore(BuiltInStateMachine):
         check_key(wanted.key)
         if isinstance(wanted, Changes):
             return finished(self._changes(wanted))
-        self._transactions.check_revision(wanted.revision, self.revision)
+        self.check_revision(wanted.revision)
         return Answer(self.revision, find_range(self.versions, _one_page(wanted)))
 
     def read(self, wanted: Range) -> Generator[Found, None, None]:
@@ -447,26 +456,26 @@ class KeyValueStore(BuiltInStateMachine):
         check_key(wanted.key)
         self.check_revision(wanted.revision)
         revision = wanted.revision or self.revision
-        return self._in_steps(read_range(self.versions, wanted, revision), revision, Found([], 0))
+        return self._in_steps(read_range(self.versions, wanted, revision), revision)
 
-    def _in_steps(self, steps: Iterator[_T], revision: int, nothing: _T) -> Generator[_T, None, None]:
+    def _in_steps(self, steps: Generator[_T, None, _R], revision: int) -> Generator[_T, None, _R]:
         """Keep `revision` readable for `steps`, even if the store is compacted between two steps.
 
         The returned generator raises `Unavailable` if a snapshot replaces the state. The caller
         must exhaust or close it.
         """
 
-        def guarded(versions: KeySpace) -> Generator[_T, None, None]:
+        def guarded(versions: KeySpace) -> Generator[Any, None, _R]:
             with versions.pinned(max(0, revision)):
-                yield nothing
+                yield  # consumed below, so that the pin holds before the first step
                 while True:
                     with self.changing:
                         if self.versions is not versions:
                             raise Unavailable("a snapshot replaced this node's state during the read; try again")
                         try:
                             step = next(steps)
-                        except StopIteration:
-                            return
+                        except StopIteration as done:
+                            return cast("_R", done.value)
                     yield step
 
         started = guarded(self.versions)
@@ -490,20 +499,7 @@ class KeyValueStore(BuiltInStateMachine):
             assert revision == newest
             return Answer(revision, result)
 
-        return self._finishing(steps(), self.versions.compacted)
-
-    def _finishing(self, steps: Generator[None, None, _T], revision: int) -> Generator[None, None, _T]:
-        """`_in_steps` for steps that return a result."""
-        results: list[_T] = []
-
-        def collecting() -> Iterator[None]:
-            results.append((yield from steps))
-
-        def returning(guarded: Generator[None, None, None]) -> Generator[None, None, _T]:
-            yield from guarded
-            return results[0]
-
-        return returning(self._in_steps(collecting(), revision, None))
+        return self._in_steps(steps(), self.versions.compacted)
 
     def _changes(self, wanted: Changes) -> Generator[None, None, Answer]:
         """One page of changes. It is empty if this node has not reached the revision yet."""
@@ -524,13 +520,13 @@ class KeyValueStore(BuiltInStateMachine):
         The store may be written between pages, but not compacted. `read` tolerates both.
         """
         check_key(wanted.key)
-        self._transactions.check_revision(wanted.revision, self.revision)
+        self.check_revision(wanted.revision)
         page = find_range(self.versions, replace(wanted, bytes_max=page_bytes_max))
         yield page
         revision, limit = wanted.revision or self.revision, wanted.limit
         while page.more and page.items and limit != len(page.items):
             limit -= len(page.items) if limit else 0
-            self._transactions.check_revision(revision, self.revision)
+            self.check_revision(revision)
             wanted = replace(
                 wanted, key=page.items[-1].key + b"\0", revision=revision, limit=limit, bytes_max=page_bytes_max
             )
@@ -543,8 +539,7 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception | Generator[None, None, bytes]]:
         """Like `query_batch`, but a potentially long query yields a generator of steps."""
-        kind = type(self)
-        if (kind.query, kind.query_batch, kind.queries_at_once, kind.find) != _OWN_QUERIES:
+        if not self._can_pause_queries:
             return self.query_batch(requests)
         return self._query_batch(requests, self._start_query)
 
@@ -558,7 +553,7 @@ class KeyValueStore(BuiltInStateMachine):
             return _encoded(self.evaluate_in_steps(wanted, encodes=True))
         if isinstance(wanted, Changes) and self.versions.read_cost > 1:
             check_key(wanted.key)
-            return _encoded(self._finishing(self._changes(wanted), wanted.since))
+            return _encoded(self._in_steps(self._changes(wanted), wanted.since))
         return encode_answer(self.find(wanted))
 
     def _query_batch(self, requests: Sequence[bytes], query: Callable[[bytes], _T]) -> list[bytes | Exception | _T]:
@@ -611,7 +606,7 @@ class KeyValueStore(BuiltInStateMachine):
             self.applied_index,
             self.time,
             count,
-            self.history.copy(),
+            replace(self.history),
             sorted(self.alarms),
             self.auth.copy(),
             self.leases.freeze(),
@@ -653,13 +648,6 @@ class KeyValueStore(BuiltInStateMachine):
         former.release()
 
 
-_OWN_QUERIES: Final = KeyValueStore.query, KeyValueStore.query_batch, KeyValueStore.queries_at_once, KeyValueStore.find
-"""A subclass that overrides one of these gets every query through it."""
-
-
-_OWN_APPLY: Final = KeyValueStore.apply_batch
-
-
 def _never() -> bool:
     return False
 
@@ -686,10 +674,6 @@ def _answer_in_steps(revision: int, steps: Iterator[Found]) -> Generator[None, N
 
 def _encoded(steps: Generator[None, None, Answer]) -> Generator[None, None, bytes]:
     return encode_answer((yield from steps))
-
-
-def _ignore() -> None:
-    """The default `on_written`."""
 
 
 def _refused(error: Exception) -> CommandError:

@@ -48,17 +48,9 @@ from replog.kv.commands import (
     is_too_deep,
     is_within,
 )
-from replog.kv.errors import (
-    AnswerTooLarge,
-    KeyUnknown,
-    KeyWrittenTwice,
-    RevisionCompacted,
-    RevisionInFuture,
-    TooManyKeys,
-    TooManyOperations,
-)
+from replog.kv.errors import AnswerTooLarge, KeyUnknown, KeyWrittenTwice, TooManyKeys, TooManyOperations
 from replog.kv.leases import Leases
-from replog.kv.ranges import ITEM_BYTES, fitting, limit_of, select, select_from
+from replog.kv.ranges import FIELD_GETTERS, ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.steps import draining, finished
 from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.removal import LARGE_MIN
@@ -81,80 +73,9 @@ _HOLDS: Final[dict[Relation, Callable[[Any, Any], bool]]] = {
     Relation.LESS: operator.lt,
     Relation.NOT_EQUAL: operator.ne,
 }
-_NUMBERS: Final[dict[Field, Callable[[Version], int]]] = {
-    Field.VERSION: operator.attrgetter("version"),
-    Field.CREATED: operator.attrgetter("created"),
-    Field.REVISION: operator.attrgetter("revision"),
-    Field.LEASE: operator.attrgetter("lease"),
-}
 
 
 # -- Checks that need no state -------------------------------------------------------------------
-
-
-class Draft:
-    """An overlay of a transaction's pending writes on the store.
-
-    A transaction's ranges see its own writes. The overlay lets their results be computed and
-    measured before anything is written, while the transaction can still be rejected.
-
-    Relies on `check_operation`: no key is put twice, or after it was deleted.
-    """
-
-    def __init__(self, versions: KeySpace, revision: int) -> None:
-        """`revision`: the one that the transaction will have."""
-        self._versions = versions
-        self._revision = revision
-        self.writes: list[Put | Delete] = []
-        """Callers append here. Writes are merged only on a read, which most transactions lack."""
-        self._made: dict[bytes, Version] = {}
-        self._keys: list[bytes] = []
-        """Invariant: the keys of `_made`, sorted."""
-        self._borders: list[bytes] = []
-        """The sorted starts and ends of deleted ranges, alternating. The last may be open."""
-
-    def between(self, key: bytes, end: bytes) -> Iterator[Version]:
-        """The live versions of a range, in the order of their keys."""
-        found = self._versions.between(key, end)
-        if keys := self.put_between(key, end):
-            others = (version for version in found if version.key not in self._made)
-            found = iter(merge(others, map(self._made.__getitem__, keys), key=attrgetter("key")))
-        if not self._borders:
-            return found
-        return (version for version in found if bisect_right(self._borders, version.key) % 2 == 0)
-
-    def affects(self, key: bytes, end: bytes) -> bool:
-        """Whether the range may differ from what the store has."""
-        return bool(self.put_between(key, end) or self._borders)
-
-    def put_between(self, key: bytes, end: bytes) -> list[bytes]:
-        """The keys of a range that were put."""
-        for write in self.writes:
-            if isinstance(write, Put):
-                self._put(write)
-            else:
-                self._delete(write.key, write.end or write.key + b"\0")
-        self.writes.clear()
-        last = None if end == TO_THE_END else bisect_left(self._keys, end or key + b"\0")
-        return self._keys[bisect_left(self._keys, key) : last]
-
-    def _put(self, put: Put) -> None:
-        key, revision = put.key, self._revision
-        before = self._versions.live(key) or Version(key, b"", revision, revision, 0, None)
-        written = before.put if put.value is None else encode_put(key, put.value)
-        lease = before.lease if put.lease is None else put.lease
-        self._made[key] = Version(key, written, revision, before.created, before.version + 1, None, lease)
-        insort(self._keys, key)
-
-    def _delete(self, key: bytes, end: bytes) -> None:
-        # An odd index lies inside a deleted range, which is extended and needs no new border.
-        first = bisect_left(self._borders, key)
-        begins = [] if first % 2 else [key]
-        if end == TO_THE_END:
-            self._borders[first:] = begins
-        elif key < end:
-            last = bisect_right(self._borders, end)
-            self._borders[first:last] = begins if last % 2 else [*begins, end]
 
 
 def check_operation(operation: Operation) -> None:
@@ -297,6 +218,71 @@ def is_large(leased: set[bytes]) -> bool:
 _Steps = Generator[None, None, _T]
 
 
+class Draft:
+    """An overlay of a transaction's pending writes on the store.
+
+    A transaction's ranges see its own writes. The overlay lets their results be computed and
+    measured before anything is written, while the transaction can still be rejected.
+
+    Relies on `check_operation`: no key is put twice, or after it was deleted.
+    """
+
+    def __init__(self, versions: KeySpace, revision: int) -> None:
+        """`revision`: the one that the transaction will have."""
+        self._versions = versions
+        self._revision = revision
+        self.writes: list[Put | Delete] = []
+        """Callers append here. Writes are merged only on a read, which most transactions lack."""
+        self._made: dict[bytes, Version] = {}
+        self._keys: list[bytes] = []
+        """Invariant: the keys of `_made`, sorted."""
+        self._borders: list[bytes] = []
+        """The sorted starts and ends of deleted ranges, alternating. The last may be open."""
+
+    def between(self, key: bytes, end: bytes) -> Iterator[Version]:
+        """The live versions of a range, in the order of their keys."""
+        found = self._versions.between(key, end)
+        if keys := self.put_between(key, end):
+            others = (version for version in found if version.key not in self._made)
+            found = iter(merge(others, map(self._made.__getitem__, keys), key=attrgetter("key")))
+        if not self._borders:
+            return found
+        return (version for version in found if bisect_right(self._borders, version.key) % 2 == 0)
+
+    def affects(self, key: bytes, end: bytes) -> bool:
+        """Whether the range may differ from what the store has."""
+        return bool(self.put_between(key, end) or self._borders)
+
+    def put_between(self, key: bytes, end: bytes) -> list[bytes]:
+        """The keys of a range that were put."""
+        for write in self.writes:
+            if isinstance(write, Put):
+                self._put(write)
+            else:
+                self._delete(write.key, write.end or write.key + b"\0")
+        self.writes.clear()
+        last = None if end == TO_THE_END else bisect_left(self._keys, end or key + b"\0")
+        return self._keys[bisect_left(self._keys, key) : last]
+
+    def _put(self, put: Put) -> None:
+        key, revision = put.key, self._revision
+        before = self._versions.live(key) or Version(key, b"", revision, revision, 0, None)
+        written = before.put if put.value is None else encode_put(key, put.value)
+        lease = before.lease if put.lease is None else put.lease
+        self._made[key] = Version(key, written, revision, before.created, before.version + 1, None, lease)
+        insort(self._keys, key)
+
+    def _delete(self, key: bytes, end: bytes) -> None:
+        # An odd index lies inside a deleted range, which is extended and needs no new border.
+        first = bisect_left(self._borders, key)
+        begins = [] if first % 2 else [key]
+        if end == TO_THE_END:
+            self._borders[first:] = begins
+        elif key < end:
+            last = bisect_right(self._borders, end)
+            self._borders[first:last] = begins if last % 2 else [*begins, end]
+
+
 class _Items:
     """Collects the items of a result. With `encodes`, long lists are encoded incrementally."""
 
@@ -356,7 +342,7 @@ class OperationPlan:
         """Plan `operation`. Raises a `StoreRefusal` if any part of it would fail."""
         match operation:
             case Range():
-                _check_revision(self._versions, operation.revision, self._newest)
+                self._versions.check_revision(operation.revision, self._newest)
                 yield from self._look_at(operation.key, operation.end, operation.revision, with_draft=True)
                 yield from self._add_range(operation)
             case Delete():
@@ -477,20 +463,13 @@ class OperationPlan:
             field: Callable[[Version], Any] = operator.methodcaller("value_begins", len(expected) + 1)
             steps = with_values(self._versions, steps)
         else:
-            field = _NUMBERS[compare.field]
+            field = FIELD_GETTERS[compare.field]
         for found in steps:
             if not all(map(holds, map(field, found), repeat(expected))):
                 return False
             is_empty = is_empty and not found
             yield
         return not is_empty or (not isinstance(expected, bytes) and holds(0, expected))
-
-
-def _check_revision(versions: KeySpace, revision: int, newest: int) -> None:
-    if revision > newest:
-        raise RevisionInFuture(revision, newest)
-    if 0 < revision < versions.compacted:
-        raise RevisionCompacted(revision, versions.compacted)
 
 
 class Transactions:
@@ -504,17 +483,6 @@ class Transactions:
         self._prepared: tuple[int, int, Any] | None = None
         """The cached result of `_prepare_revoke`: lease, revision and what the engine prepared."""
         versions.on_superseded = leases.detach
-
-    def check_revision(self, revision: int, newest: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` is readable."""
-        _check_revision(self._versions, revision, newest)
-
-    def check_compaction(self, revision: int, newest: int) -> None:
-        """Raise `RevisionInFuture` or `RevisionCompacted` unless `revision` can be compacted."""
-        if revision > newest:
-            raise RevisionInFuture(revision, newest)
-        if revision <= self._versions.compacted:
-            raise RevisionCompacted(revision, self._versions.compacted)
 
     def run(self, operation: Operation, newest: int, *, encodes: bool = False) -> _Steps[tuple[Result, int]]:
         """Run `operation` in steps; return its result and the store's new revision.
@@ -583,7 +551,7 @@ class Transactions:
         for some in draining([*keys]) if versions.is_removing_range else ():
             keys.difference_update([key for key in some if versions.live(key) is None])
             yield
-        prepared = yield from versions.prepare_leased(newest + 1, keys, is_large=is_large(keys))
+        prepared = (yield from versions.prepare_leased(keys)) if is_large(keys) else None
         self._prepared = lease, newest, prepared
 
     def revoke(self, lease: int, newest: int) -> int:

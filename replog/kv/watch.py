@@ -58,10 +58,6 @@ _PART_BYTES_MAX: Final = 16 * 1024 * 1024
 _VERSION_BYTES: Final = 200
 
 
-def _nothing() -> None:
-    return
-
-
 class Watched(Protocol):
     """What the hub needs of `replog.kv.store.KeyValueStore`."""
 
@@ -112,9 +108,9 @@ class WatchHub:
         self.watches = 0
         """The number of watches, including those that are behind."""
         self.room = RequestQuota("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
-        self.joined: Callable[[], None] = _nothing
+        self.joined: Callable[[], None] = lambda: None
         """Called when a watch begins, and `left` when it ends."""
-        self.left: Callable[[], None] = _nothing
+        self.left: Callable[[], None] = lambda: None
         self._ended: list[Watch] = []
         self._parts_bytes = 0
         self._parts_bytes_max = bytes_for("history for watches", caller_bytes_max)

@@ -89,8 +89,7 @@ class RocksDatabase:
         self._reclaiming: Thread | None = None
         self.may_have_garbage = not create
         """A rewrite had no space or has failed, or the last run may have interrupted one."""
-        self._merges = False
-        self._has_met_full_disk = False
+        self._merges = self._has_met_full_disk = self._is_closed = False
         self._views: WeakSet[FrozenRows] = WeakSet()
         self._check_suspect()
         self._options = _options(self._rocksdb, cache_bytes, create=create)
@@ -296,7 +295,7 @@ class RocksDatabase:
         return False
 
     def _failed(self, error: Exception, read: Callable[[Any], object] | None = None) -> Exception:
-        if getattr(self, "_db", ...) is None:
+        if self._is_closed:
             return Unavailable(_CLOSED)
         if self._is_corruption(error, read):
             return self.corrupt(str(error))
@@ -317,6 +316,7 @@ class RocksDatabase:
     def close(self) -> None:
         """Wait for a commit in flight, and abort compactions and views. Idempotent."""
         with self._committing:
+            self._is_closed = True
             db, self._db = self._db, None
             if db is None:
                 return

@@ -103,35 +103,16 @@ class Tables:
 
     def current(self, key: bytes, row: bytes) -> StoredVersion:
         """The version of a row of `live`."""
-        found = decode_current(row)
+        it = decode_current(row)
         return StoredVersion(
-            key,
-            b"",
-            found.revision,
-            found.created,
-            found.version,
-            None,
-            found.lease,
-            self,
-            found.position,
-            found.inline,
+            key, b"", it.revision, it.created, it.version, None, it.lease, self, it.position, it.inline
         )
 
     def written(self, position: bytes, row: bytes) -> StoredVersion:
         """The version of a row of `history`."""
-        found, revision = decode_written(row), POSITION.unpack(position)[0]
+        it, revision = decode_written(row), POSITION.unpack(position)[0]
         return StoredVersion(
-            found.key,
-            b"",
-            revision,
-            found.created,
-            found.version,
-            None,
-            found.lease,
-            self,
-            position,
-            found.inline,
-            found.previous,
+            it.key, b"", revision, it.created, it.version, None, it.lease, self, position, it.inline, it.previous
         )
 
     def at(self, position: bytes | None) -> StoredVersion | None:

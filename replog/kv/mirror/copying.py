@@ -90,7 +90,7 @@ class Copying:
         self._say("copied: clients may use the target now; comparing both sides", 0, 0)
         if reading.revision != revision:
             try:
-                reading = await read_all(self._source, _ignore, revision=revision)
+                reading = await read_all(self._source, revision=revision)
             except HistoryLost:
                 raise Differs(
                     f"copied up to revision {revision}, but could not verify the copy: {self._source.where} has"
@@ -163,7 +163,3 @@ class Copying:
             digest=digest,
             keys_written_since=await keys_written_since(self._source, reading.revision),
         )
-
-
-def _ignore(_done: int, _total: int) -> None:
-    """A no-op progress callback."""

@@ -42,7 +42,13 @@ class Reading:
     items: list[Item]
 
 
-async def read_all(client: EtcdClient, tell: Tell, *, revision: int = 0, keys_only: bool = False) -> Reading:
+def no_progress(_done: int, _total: int) -> None:
+    """The default `Tell`."""
+
+
+async def read_all(
+    client: EtcdClient, tell: Tell = no_progress, *, revision: int = 0, keys_only: bool = False
+) -> Reading:
     """Read all keys at `revision`, or at the current one if it is 0.
 
     Raises `HistoryLost` if compaction keeps overtaking the read.

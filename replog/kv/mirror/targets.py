@@ -8,12 +8,14 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Final, Protocol
 
+from google.protobuf.message import Message
+
 from replog.errors import CommandFailed, ProposalTooLarge
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TTL_SECONDS_MAX, Adopt, Item
 from replog.kv.errors import NotACopy
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
-from replog.kv.mirror.reading import Reading, Tell, read_all, read_leases
+from replog.kv.mirror.reading import Reading, Tell, no_progress, read_all, read_leases
 from replog.rpc.etcd import api_pb2 as pb
 
 _STEP_BYTES: Final = 512 * 1024
@@ -35,8 +37,8 @@ class CopyTarget(Protocol):
 
     keeps_revisions: bool
 
-    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
-        """Make the keys equal to `reading`. Returns how many had to be written or deleted."""
+    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> None:
+        """Make the keys equal to `reading`."""
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         """Apply later writes. `leases` has the TTLs of the new leases that `items` refer to."""
@@ -62,8 +64,8 @@ class Adopting:
         self._client = client
         self._source = self._revision = 0
 
-    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
-        known = await read_all(self._client, _ignore, keys_only=True)
+    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> None:
+        known = await read_all(self._client, keys_only=True)
         self._source, self._revision = reading.cluster_number or 1, known.revision
         there = {item.key: item.revision for item in known.items}
         new: list[Item] = []
@@ -85,7 +87,6 @@ class Adopting:
             done += len(step)
             tell(done, len(new))
         await self._adopt([], reading.revision, missing)
-        return len(new)
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         for step in _steps(items):
@@ -99,17 +100,9 @@ class Adopting:
         self._source = 0
         await self._adopt([], self._revision, [])
 
-    async def _adopt(
-        self,
-        items: list[Item],
-        revision: int,
-        leases: list[tuple[int, int]],
-        *,
-        is_complete: bool = False,
-        has_all_leases: bool = False,
-    ) -> None:
+    async def _adopt(self, items: list[Item], revision: int, leases: list[tuple[int, int]], **flags: bool) -> None:
         try:
-            await self._store.ask(Adopt(self._source, revision, items, leases, is_complete, has_all_leases))
+            await self._store.ask(Adopt(self._source, revision, items, leases, **flags))
         except ProposalTooLarge as error:
             raise NotACopy(f"revision {revision} is too large for one command: {error}. {_ADVICE}") from None
         except CommandFailed as error:
@@ -138,8 +131,8 @@ class Putting:
         """The shortest TTL so far."""
         self._has_shorter = asyncio.Event()
 
-    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> int:
-        there = {item.key: item for item in (await read_all(self._client, _ignore)).items}
+    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> None:
+        there = {item.key: item for item in (await read_all(self._client)).items}
         if there and not self._replaces:
             raise NotACopy(
                 f"{self._client.where} has {len(there)} keys already. Check the address, or delete them with --replace"
@@ -159,11 +152,10 @@ class Putting:
                 new.append(item)
         new.sort(key=lambda item: item.created if item.lease else item.revision)
         await self._write([Item(key, 0, b"", 0, 0) for key in there] + new, tell)
-        return len(there) + len(new)
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         await self._grant(leases)
-        await self._write(items, _ignore, follows=True)
+        await self._write(items, no_progress, follows=True)
 
     def can_finish(self, leases: Mapping[int, int]) -> bool:
         return not _changed(self._leases, leases)
@@ -226,13 +218,7 @@ class Putting:
             await self._quietly("LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse, "not found")
             self._leases.pop(lease, None)
 
-    async def _quietly(
-        self,
-        method: str,
-        request: pb.LeaseGrantRequest | pb.LeaseRevokeRequest,
-        response: type[pb.LeaseGrantResponse | pb.LeaseRevokeResponse],
-        done_already: str,
-    ) -> None:
+    async def _quietly(self, method: str, request: Message, response: type[Message], done_already: str) -> None:
         try:
             await self._client.call(f"Lease/{method}", request, response)
         except EtcdRefused as error:
@@ -317,7 +303,3 @@ def _transactions(items: Iterable[Item], *, follows: bool) -> Iterator[list[Item
         size_bytes += grown_bytes
     if step:
         yield [*step.values()]
-
-
-def _ignore(_done: int, _total: int) -> None:
-    """A no-op progress callback."""

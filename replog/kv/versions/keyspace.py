@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
-from msgspec.structs import astuple
 
 from replog.kv.commands import HISTORY_BYTES_MAX, Item
+from replog.kv.errors import RevisionCompacted, RevisionInFuture
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.version import MARK_MASK, Version
 from replog.types import Time
@@ -55,13 +55,6 @@ class CompactionPolicy(Struct, array_like=True):
             return 0
         forgotten, self.middle_revision, self.middle_bytes = self.middle_revision, revision, self.written_bytes
         return forgotten
-
-    def copy(self) -> CompactionPolicy:
-        return CompactionPolicy(*astuple(self))
-
-
-def _ignore(_: Iterable[Version]) -> None:
-    return
 
 
 class Counted(NamedTuple):
@@ -122,7 +115,7 @@ class KeySpace(ABC):
         """The sum of the marks of all writes ever made."""
         self.size_bytes = 0
         """Invariant: `size_of` all versions that are not freed yet. It counts against the quota."""
-        self.on_superseded: Callable[[Iterable[Version]], None] = _ignore
+        self.on_superseded: Callable[[Iterable[Version]], None] = lambda _: None
         """Detaches deleted or overwritten versions from their leases, except those of `put`."""
         self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
         """A cache for `replog.kv.versions.scans.count_at`."""
@@ -248,6 +241,13 @@ class KeySpace(ABC):
     def leased(self) -> Iterable[tuple[bytes, int]]:
         """The keys that have a lease, each with its ID. No removal may be pending."""
 
+    def check_revision(self, revision: int, newest: int) -> None:
+        """Raise unless `revision` is readable in a store at revision `newest`."""
+        if revision > newest:
+            raise RevisionInFuture(revision, newest)
+        if 0 < revision < self.compacted:
+            raise RevisionCompacted(revision, self.compacted)
+
     def outlives_compaction(self, newest: Version) -> bool:
         """Whether its key is live, or was deleted after the last compaction."""
         return bool(newest.version) or newest.revision > self.compacted
@@ -285,11 +285,8 @@ class KeySpace(ABC):
         """Whether a pending range removal has keys that are still attached to their leases."""
         return any(isinstance(removal.whose, tuple) for removal in self.removals)
 
-    def prepare_leased(self, revision: int, keys: set[bytes], *, is_large: bool) -> Generator[None, None, Any]:
-        """Do the slow part of deleting a lease's `keys`, in steps that change nothing.
-
-        Returns the argument for `remove_leased`, or None unless the deletion `is_large`.
-        """
+    def prepare_leased(self, keys: set[bytes]) -> Generator[None, None, Any]:
+        """Do the slow part of `remove_leased` in steps that change nothing; return `prepared`."""
         raise NotImplementedError
 
     def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Any = None) -> None:

@@ -257,15 +257,8 @@ class MemoryVersions(KeySpace):
         """The work per key is deferred to a `Removal`."""
         self._remove_later(revision, (key, end), self._ordered().take(key, end), marks_sum)
 
-    def prepare_leased(
-        self,
-        revision: int,  # noqa: ARG002 - the tombstones are made later
-        keys: set[bytes],
-        *,
-        is_large: bool,
-    ) -> Generator[None, None, Split | None]:
-        """See `KeyOrder.split`."""
-        return (yield from self._ordered().split(keys)) if is_large else None
+    def prepare_leased(self, keys: set[bytes]) -> Generator[None, None, Split | None]:
+        return self._ordered().split(keys)
 
     def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Split | None = None) -> None:
         self._remove_later(revision, lease, self._ordered().take_these(keys, prepared), None)

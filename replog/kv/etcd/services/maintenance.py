@@ -7,7 +7,7 @@ import hashlib
 import math
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, Any, Final, cast
@@ -140,7 +140,7 @@ class MaintenanceService(Service):
         api.guard.check_admin(call)
         revision, compacted, found = request.revision or store.revision, store.versions.compacted, 0
         store.check_revision(revision)
-        with closing(store._in_steps(_written(store, compacted, revision), compacted, None)) as steps:
+        with closing(store._in_steps(_written(store, compacted, revision), compacted)) as steps:
             for versions in steps:
                 found = crc32(b"".join([mark_of(each).to_bytes(4, "little") for each in versions or ()]), found)
                 await api.query_time.wait()
@@ -214,7 +214,7 @@ def role_for_alarm(request: pb.AlarmRequest) -> Role:
     return Role.READER if request.action == pb.AlarmRequest.GET else Role.ADMIN
 
 
-def _written(store: KeyValueStore, compacted: int, revision: int) -> Iterator[list[Version] | None]:
+def _written(store: KeyValueStore, compacted: int, revision: int) -> Generator[list[Version] | None, None, None]:
     """Yield the keys at `compacted`, then all writes from there up to `revision`. None is a pause.
 
     The store may be written meanwhile, and compacted if `compacted` is pinned.

@@ -297,7 +297,7 @@ class _Watching:
         watched = self._by_watch[watch]
         with self._response as response, self._api.hub.room_for_history() as bytes_max:
             while self._api.hub.has_history_of(watch):
-                steps = self._api.store._finishing(self._queue.catch_up_in_steps(watch, bytes_max), watch.next)
+                steps = self._api.store._in_steps(self._queue.catch_up_in_steps(watch, bytes_max), watch.next)
                 try:
                     versions = await self._api.query_time.finish(steps)
                 except Unavailable:  # a snapshot has replaced the state; read this part from the new one
