@@ -9,16 +9,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-from replog.errors import (
-    Busy,
-    DeadlineExceeded,
-    NodeStopped,
-    NotLeader,
-    OutcomeUnknown,
-    ReplogError,
-    SessionExpired,
-    Unavailable,
-)
+from replog import errors
+from replog.errors import ReplogError
 
 _PAUSE_SECONDS_MAX: Final = 0.5
 _PAUSE_LEADERLESS_SECONDS_MAX: Final = 0.2
@@ -40,14 +32,14 @@ class Retry(Enum):
 
 
 _RULES: Final[tuple[tuple[type[ReplogError], Retry], ...]] = (
-    (NotLeader, Retry.ELSEWHERE),
+    (errors.NotLeader, Retry.ELSEWHERE),
     (NotSent, Retry.ELSEWHERE),
-    (NodeStopped, Retry.ELSEWHERE),
-    (Unavailable, Retry.ELSEWHERE),
-    (OutcomeUnknown, Retry.ELSEWHERE),
-    (DeadlineExceeded, Retry.ELSEWHERE),  # a node that cannot confirm a read may be partitioned
-    (Busy, Retry.LATER),
-    (SessionExpired, Retry.LATER),  # in a new session, if the command was never sent before
+    (errors.NodeStopped, Retry.ELSEWHERE),
+    (errors.Unavailable, Retry.ELSEWHERE),
+    (errors.OutcomeUnknown, Retry.ELSEWHERE),
+    (errors.DeadlineExceeded, Retry.ELSEWHERE),  # a node that cannot confirm a read may be partitioned
+    (errors.Busy, Retry.LATER),
+    (errors.SessionExpired, Retry.LATER),  # in a new session, if the command was never sent before
 )
 
 
@@ -62,7 +54,7 @@ def pause_seconds_max(error: BaseException | None) -> float:
     It is lower while there is no leader, because a pause that begins just before an election ends
     prolongs the outage for the caller.
     """
-    return _PAUSE_LEADERLESS_SECONDS_MAX if isinstance(error, NotLeader) else _PAUSE_SECONDS_MAX
+    return _PAUSE_LEADERLESS_SECONDS_MAX if isinstance(error, errors.NotLeader) else _PAUSE_SECONDS_MAX
 
 
 def final_error(error: BaseException, *, maybe_appended: bool, what: str, reads: bool = False) -> BaseException:
@@ -70,13 +62,15 @@ def final_error(error: BaseException, *, maybe_appended: bool, what: str, reads:
 
     `maybe_appended`: some attempt has an unknown outcome. `reads`: the request is read-only.
     """
-    if maybe_appended and not isinstance(error, (OutcomeUnknown, SessionExpired)):
-        unknown = OutcomeUnknown(f"{what}: outcome unknown, because an attempt got no response; last error: {error}")
+    if maybe_appended and not isinstance(error, (errors.OutcomeUnknown, errors.SessionExpired)):
+        unknown = errors.OutcomeUnknown(
+            f"{what}: outcome unknown, because an attempt got no response; last error: {error}"
+        )
         unknown.__cause__ = error
         return unknown
-    if isinstance(error, (NotLeader, NotSent, NodeStopped)):
+    if isinstance(error, (errors.NotLeader, NotSent, errors.NodeStopped)):
         unreached = "no node could answer in time" if reads else "no leader was reached in time, nothing was appended"
-        unavailable = Unavailable(f"{what}: {unreached}; last error: {error}")
+        unavailable = errors.Unavailable(f"{what}: {unreached}; last error: {error}")
         unavailable.__cause__ = error
         return unavailable
     return error

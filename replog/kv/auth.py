@@ -11,20 +11,8 @@ from typing import Final
 from msgspec import Struct
 
 from replog.kv.commands import TO_THE_END
-from replog.kv.commands.auth import (
-    AddRole,
-    AddUser,
-    AuthCommand,
-    ChangePassword,
-    DeleteRole,
-    DeleteUser,
-    GrantPermission,
-    GrantRole,
-    Permission,
-    RevokePermission,
-    RevokeRole,
-    SetAuth,
-)
+from replog.kv.commands import auth as commands
+from replog.kv.commands.auth import AuthCommand, Permission
 from replog.kv.errors import StoreRefusal
 
 ROOT: Final = "root"
@@ -62,44 +50,44 @@ class Auth(Struct, array_like=True):
 
     def apply(self, command: AuthCommand) -> None:
         match command:
-            case SetAuth(is_on, secret):
+            case commands.SetAuth(is_on, secret):
                 self._set(is_on, secret)
-            case AddUser(name, password):
+            case commands.AddUser(name, password):
                 self._check_new(name, "user", name in self.users, len(self.users))
                 self.users[name] = User(name, password, [], self.revision)
-            case DeleteUser(name):
+            case commands.DeleteUser(name):
                 self._check_root(name == ROOT)
                 self._user(name)
                 del self.users[name]
-            case ChangePassword(name, password):
+            case commands.ChangePassword(name, password):
                 self.users[name] = User(name, password, self._user(name).roles, self.revision)
-            case GrantRole(name, role):
+            case commands.GrantRole(name, role):
                 user = self._user(name)
                 if role != ROOT:
                     self._role(role)
                 self._give_roles(user, sorted({*user.roles, role}))
-            case RevokeRole(name, role):
+            case commands.RevokeRole(name, role):
                 self._check_root(name == ROOT and role == ROOT)
                 user = self._user(name)
                 if role not in user.roles:
                     raise AuthRefused("role is not granted to the user")
                 self._give_roles(user, [each for each in user.roles if each != role])
-            case AddRole(name):
+            case commands.AddRole(name):
                 self._check_new(name, "role", name in self.roles, len(self.roles))
                 self.roles[name] = []
-            case DeleteRole(name):
+            case commands.DeleteRole(name):
                 self._check_root(name == ROOT)
                 self._role(name)
                 del self.roles[name]
                 for user in [*self.users.values()]:
                     if name in user.roles:
                         self._give_roles(user, [each for each in user.roles if each != name])
-            case GrantPermission(role, permission):
+            case commands.GrantPermission(role, permission):
                 others = self._others(role, permission.key, permission.end)
                 if len(others) >= NAMES_MAX:
                     raise AuthRefused(f"a role has at most {NAMES_MAX} permissions")
                 self.roles[role] = sorted([*others, permission], key=lambda each: (each.key, each.end))
-            case RevokePermission(role, key, end):
+            case commands.RevokePermission(role, key, end):
                 others = self._others(role, key, end)
                 if len(others) == len(self.roles[role]):
                     raise AuthRefused("permission is not granted to the role")

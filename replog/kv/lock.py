@@ -12,19 +12,8 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, Self
 
 from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
-from replog.kv.commands import (
-    TTL_SECONDS_MAX,
-    Compare,
-    Field,
-    Found,
-    Order,
-    Put,
-    Range,
-    Relation,
-    Transaction,
-    check_key,
-    end_of,
-)
+from replog.kv import commands
+from replog.kv.commands import Compare, Field, Found, Order, Put, Range, Relation, Transaction
 from replog.kv.errors import RevisionCompacted
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.lease import RENEWALS, LeaseKeeper
@@ -62,8 +51,8 @@ class KeyValueLock:
     """
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
-        check_number("ttl", ttl, 1, TTL_SECONDS_MAX)
-        self.name = check_key(name)
+        check_number("ttl", ttl, 1, commands.TTL_SECONDS_MAX)
+        self.name = commands.check_key(name)
         self.ttl = ttl
         self._client = client
         self._contender = _Contender(client, self.name, ttl)
@@ -176,7 +165,7 @@ class _Contender(LeaseKeeper):
         prefix = self._name + b"/"
         own_and_previous = Range(
             key=prefix,
-            end=end_of(prefix),
+            end=commands.end_of(prefix),
             order=Order.DESCENDING,
             field=Field.CREATED,
             created_max=self.token,

@@ -20,6 +20,7 @@ from typing import Any, Final, TypeVar, cast
 
 from msgspec import Raw, msgpack
 
+from replog.kv import errors
 from replog.kv.commands import (
     ANSWER_BYTES_MAX,
     KEY_BYTES_MAX,
@@ -48,7 +49,6 @@ from replog.kv.commands import (
     is_too_deep,
     is_within,
 )
-from replog.kv.errors import AnswerTooLarge, KeyUnknown, KeyWrittenTwice, TooManyKeys, TooManyOperations
 from replog.kv.leases import Leases
 from replog.kv.ranges import FIELD_GETTERS, ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.steps import draining, finished
@@ -124,14 +124,14 @@ def check_counts(transaction: Transaction, operations_max: int, past_ranges_max:
     for each in nested:
         count += len(each.compare) + len(each.success) + len(each.failure)
         if count > operations_max:
-            raise TooManyOperations(operations_max)
+            raise errors.TooManyOperations(operations_max)
         for operation in (*each.success, *each.failure):
             if type(operation) is Transaction:
                 nested.append(operation)
             elif type(operation) is Range and operation.revision and operation.end:
                 past_ranges += 1
     if past_ranges > past_ranges_max:
-        raise TooManyOperations(past_ranges_max, "ranges of several keys at a revision")
+        raise errors.TooManyOperations(past_ranges_max, "ranges of several keys at a revision")
 
 
 def _check_shape(transaction: Transaction, operations_max: int) -> None:
@@ -143,7 +143,7 @@ def _check_shape(transaction: Transaction, operations_max: int) -> None:
 def _check_transaction(transaction: Transaction, room: int, operations_max: int) -> None:
     room -= max(len(transaction.compare), len(transaction.success), len(transaction.failure))
     if room < 0:
-        raise TooManyOperations(operations_max)
+        raise errors.TooManyOperations(operations_max)
     for compare in transaction.compare:
         check_key(compare.key)
         if (type(compare.expected) is bytes) != (compare.field == Field.VALUE) or compare.field == Field.KEY:
@@ -189,7 +189,7 @@ def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, i
         while begun and not is_within(key, *begun[0][1]):
             heappop(begun)
         if key == last or (begun and begun[0][0] < turn):
-            raise KeyWrittenTwice(key)
+            raise errors.KeyWrittenTwice(key)
         last = key
 
 
@@ -358,7 +358,7 @@ class OperationPlan:
                     self._leases.find(operation.lease)
                 is_partial = operation.value is None or operation.lease is None
                 if is_partial and self._versions.live(operation.key) is None:
-                    raise KeyUnknown(operation.key)
+                    raise errors.KeyUnknown(operation.key)
                 if operation.previous:
                     self._measure(self._versions.between(operation.key, b""))
                 self.writes += 1
@@ -443,7 +443,7 @@ class OperationPlan:
         else:
             self._uncounted = count_past(self._versions, key, end, revision)
         if (end or count) and self._looked_at and self._looked_at + count > KEYS_LOOKED_AT_MAX:
-            raise TooManyKeys(KEYS_LOOKED_AT_MAX)
+            raise errors.TooManyKeys(KEYS_LOOKED_AT_MAX)
         self._looked_at += count
         self._last_count = count
 
@@ -452,7 +452,7 @@ class OperationPlan:
         for version in versions:
             self._room_bytes -= ITEM_BYTES + (len(version.key) if keys_only else version.size_bytes)
             if self._room_bytes < 0:
-                raise AnswerTooLarge(ANSWER_BYTES_MAX)
+                raise errors.AnswerTooLarge(ANSWER_BYTES_MAX)
 
     def _holds(self, compare: Compare) -> _Steps[bool]:
         if compare.end:

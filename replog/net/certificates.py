@@ -19,15 +19,7 @@ from typing import Final
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.security.description import (
-    WARNING_DAYS,
-    client_problem,
-    is_signed,
-    remaining,
-    server_problem,
-    shown,
-    valid_until,
-)
+from replog.security import description
 from replog.security.identity import identity_in
 from replog.security.pem import fits, normalized_file, read_certificates, read_keys, read_normalized
 from replog.security.trust import RevocationListError, TrustStore, read_revoked
@@ -108,15 +100,19 @@ class Certificates:
     def _warn(self) -> None:
         """Warn of expiry at most once a day."""
         left, now = timedelta(seconds=self.seconds_left), self._clock()
-        if left > timedelta(days=WARNING_DAYS) or now < self._warned_at + _WARNING_SECONDS:
+        if left > timedelta(days=description.WARNING_DAYS) or now < self._warned_at + _WARNING_SECONDS:
             return
         self._warned_at = now
-        path, when = self._files.certificate, remaining(left)
+        path, when = self._files.certificate, description.remaining(left)
         if left > timedelta():
-            logger.warning("%s expires %s (%s): %s", path, when, shown(self.valid_until), _RENEW)
+            logger.warning("%s expires %s (%s): %s", path, when, description.shown(self.valid_until), _RENEW)
         else:
             logger.error(
-                "%s expired %s (%s), so peers and clients reject it: %s", path, when, shown(self.valid_until), _RENEW
+                "%s expired %s (%s), so peers and clients reject it: %s",
+                path,
+                when,
+                description.shown(self.valid_until),
+                _RENEW,
             )
 
     def _read_changed(self) -> None:
@@ -172,7 +168,7 @@ class Certificates:
             server.num_tickets = 0  # a resumed session could outlive its certificate
             server.set_alpn_protocols([HTTP2, HTTP1])
         files = self._files
-        ends = valid_until(files)  # first, since its error names a missing file
+        ends = description.valid_until(files)  # first, since its error names a missing file
         if self._node is not None:
             _check_files_of(self._node, files)
         for context in (client, server) if server is not None else (client,):
@@ -203,16 +199,16 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
             files.certificate,
             f"the certificate of node {node}; this one is for {found} (`replog cert node {node}` creates one)",
         )
-    if not is_signed(files):
+    if not description.is_signed(files):
         raise ConfigError(
             "certificates",
             files.authority,
             f"the CA that signed {files.certificate} ({certificate.issuer.rfc4514_string()}); "
             "copy both again, or add the intermediate CA to one of them",
         )
-    if problem := server_problem(certificate):
+    if problem := description.server_problem(certificate):
         raise ConfigError("certificates", files.certificate, f"a certificate that clients accept; {problem}")
-    if problem := client_problem(certificate):  # not fatal: a single-node cluster works anyway
+    if problem := description.client_problem(certificate):  # not fatal: a single-node cluster works anyway
         logger.error("%s: %s", files.certificate, problem)
     if os.path.exists(files.key) and is_public(files.key):
         logger.warning("%s: private key is world-readable: chmod 600", files.key)

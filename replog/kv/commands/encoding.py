@@ -21,9 +21,7 @@ from replog.kv.commands.requests import (
     check_key,
     only_reads,
 )
-from replog.kv.commands.results import (
-    Answer,
-)
+from replog.kv.commands.results import Answer
 
 _T = TypeVar("_T")
 PUT: Final = 1

@@ -4,20 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replog.errors import (
-    Busy,
-    CommandFailed,
-    DeadlineExceeded,
-    DiskFull,
-    MembershipRefused,
-    NodeStopped,
-    NotLeader,
-    OutcomeUnknown,
-    ProposalTooLarge,
-    QueryFailed,
-    TryLater,
-    UnknownNode,
-)
+from replog import errors
 from replog.kv.auth import AuthRefused
 from replog.kv.commands import InvalidCommand
 from replog.kv.errors import StoreRefusal
@@ -86,29 +73,29 @@ def refused(error: Exception, *, has_leader: bool) -> Refused | None:
             return error
         case AuthRefused():
             return _auth_refused(str(error))
-        case CommandFailed() if error.kind == AuthRefused.__name__:
+        case errors.CommandFailed() if error.kind == AuthRefused.__name__:
             return _auth_refused(error.detail)
         case StoreRefusal():
             return Refused(*_REFUSALS[type(error).__name__])
-        case CommandFailed() | QueryFailed() if error.kind in _REFUSALS:
+        case errors.CommandFailed() | errors.QueryFailed() if error.kind in _REFUSALS:
             return Refused(*_REFUSALS[error.kind])
-        case CommandFailed() | QueryFailed() | InvalidCommand():
+        case errors.CommandFailed() | errors.QueryFailed() | InvalidCommand():
             return Refused(_INVALID, f"etcdserver: {error}")
-        case ProposalTooLarge():
+        case errors.ProposalTooLarge():
             return Refused(*TOO_LARGE)
-        case DiskFull():
+        case errors.DiskFull():
             return Refused(*NO_SPACE)
-        case Busy():
+        case errors.Busy():
             return Refused(*TOO_MANY_REQUESTS)
-        case NodeStopped():
+        case errors.NodeStopped():
             return Refused(*STOPPED)
-        case NotLeader():
+        case errors.NotLeader():
             return Refused(*LEADER_CHANGED)
-        case OutcomeUnknown() | DeadlineExceeded() | TimeoutError() | TryLater():
+        case errors.OutcomeUnknown() | errors.DeadlineExceeded() | TimeoutError() | errors.TryLater():
             return Refused(*(TIMED_OUT if has_leader else NO_LEADER))
-        case UnknownNode():
+        case errors.UnknownNode():
             return Refused(*MEMBER_UNKNOWN)
-        case MembershipRefused():
+        case errors.MembershipRefused():
             return Refused(FAILED_PRECONDITION, f"etcdserver: {error}")
     return None
 

@@ -15,20 +15,8 @@ from google.protobuf.message import Message
 
 from replog.kv.auth import ROOT
 from replog.kv.commands import TO_THE_END
-from replog.kv.commands.auth import (
-    AddRole,
-    AddUser,
-    AuthCommand,
-    ChangePassword,
-    DeleteRole,
-    DeleteUser,
-    GrantPermission,
-    GrantRole,
-    Permission,
-    RevokePermission,
-    RevokeRole,
-    SetAuth,
-)
+from replog.kv.commands import auth as commands
+from replog.kv.commands.auth import AuthCommand, Permission
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.convert import permission
@@ -49,15 +37,15 @@ _PERMISSIONS: Final = {
     pb.Permission.READWRITE: (True, True),
 }
 _COMMANDS: Final[dict[type[Message], Callable[[Any], AuthCommand]]] = {
-    pb.AuthEnableRequest: lambda _: SetAuth(True, secrets.token_bytes(32)),
-    pb.AuthDisableRequest: lambda _: SetAuth(False, b""),
-    pb.AuthUserDeleteRequest: lambda it: DeleteUser(it.name),
-    pb.AuthUserGrantRoleRequest: lambda it: GrantRole(it.user, it.role),
-    pb.AuthUserRevokeRoleRequest: lambda it: RevokeRole(it.name, it.role),
-    pb.AuthRoleAddRequest: lambda it: AddRole(it.name),
-    pb.AuthRoleDeleteRequest: lambda it: DeleteRole(it.role),
-    pb.AuthRoleGrantPermissionRequest: lambda it: GrantPermission(it.name, _permission_in(it)),
-    pb.AuthRoleRevokePermissionRequest: lambda it: RevokePermission(it.role, it.key, it.range_end),
+    pb.AuthEnableRequest: lambda _: commands.SetAuth(True, secrets.token_bytes(32)),
+    pb.AuthDisableRequest: lambda _: commands.SetAuth(False, b""),
+    pb.AuthUserDeleteRequest: lambda it: commands.DeleteUser(it.name),
+    pb.AuthUserGrantRoleRequest: lambda it: commands.GrantRole(it.user, it.role),
+    pb.AuthUserRevokeRoleRequest: lambda it: commands.RevokeRole(it.name, it.role),
+    pb.AuthRoleAddRequest: lambda it: commands.AddRole(it.name),
+    pb.AuthRoleDeleteRequest: lambda it: commands.DeleteRole(it.role),
+    pb.AuthRoleGrantPermissionRequest: lambda it: commands.GrantPermission(it.name, _permission_in(it)),
+    pb.AuthRoleRevokePermissionRequest: lambda it: commands.RevokePermission(it.role, it.key, it.range_end),
 }
 """The command for each request that has no password."""
 
@@ -131,9 +119,11 @@ async def _command_of(request: Message) -> AuthCommand:
         raise Refused(streams.INVALID_ARGUMENT, "etcdserver: a hashed password cannot be taken; give the password")
     salt = secrets.token_bytes(_SALT_BYTES)
     if isinstance(request, pb.AuthUserAddRequest):
-        return AddUser(request.name, b"" if request.options.no_password else await _hashed(request.password, salt))
+        return commands.AddUser(
+            request.name, b"" if request.options.no_password else await _hashed(request.password, salt)
+        )
     # As in etcd, an empty password disables login by password.
-    return ChangePassword(request.name, await _hashed(request.password, salt) if request.password else b"")
+    return commands.ChangePassword(request.name, await _hashed(request.password, salt) if request.password else b"")
 
 
 def _permission_in(request: pb.AuthRoleGrantPermissionRequest) -> Permission:

@@ -6,23 +6,11 @@ from collections.abc import Generator
 from contextlib import closing
 from itertools import chain
 
-from replog.kv.commands import (
-    OPERATIONS_MAX,
-    Compact,
-    Decided,
-    Deleted,
-    Found,
-    Put,
-    Range,
-    Transaction,
-    Written,
-    decode_revision,
-    encode_put,
-)
+from replog.kv import commands
+from replog.kv.commands import Compact, Decided, Deleted, Found, Put, Range, Transaction, Written
 from replog.kv.errors import TooManyOperations
-from replog.kv.etcd import errors
+from replog.kv.etcd import convert, errors
 from replog.kv.etcd.backend import Service
-from replog.kv.etcd.convert import decided, delete_of, in_steps, key_values, put_of, range_of, transaction_of, written
 from replog.kv.etcd.methods import Call, Encoded
 from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
@@ -33,24 +21,24 @@ from replog.security.identity import Role
 class KeyService(Service):
     async def range(self, request: pb.RangeRequest, call: Call) -> Encoded:
         """Read a range at one revision, which is pinned against compaction meanwhile."""
-        api, wanted = self._api, range_of(request)
+        api, wanted = self._api, convert.range_of(request)
         await api.read(stale=request.serializable)
         api.guard.check(call, wanted)
         return await api.assemble(call, _range_response(api.header(), api.store.read(wanted)))
 
     async def put(self, request: pb.PutRequest, call: Call) -> pb.PutResponse:
-        api, put = self._api, put_of(request)
+        api, put = self._api, convert.put_of(request)
         api.guard.check(call, put)
         if put.value is not None and put.lease == 0 and not put.previous:
-            revision = decode_revision(await api.write(encode_put(put.key, put.value)))
+            revision = commands.decode_revision(await api.write(commands.encode_put(put.key, put.value)))
             await api.until_known(revision)
             return pb.PutResponse(header=api.header(revision))
         answer = await api.ask(put, needs_room=True)
         assert isinstance(answer.result, Written)
-        return written(api.header(answer.revision), answer.result.previous)
+        return convert.written(api.header(answer.revision), answer.result.previous)
 
     async def delete(self, request: pb.DeleteRangeRequest, call: Call) -> Encoded:
-        delete = delete_of(request)
+        delete = convert.delete_of(request)
         self._api.guard.check(call, delete)
         answer = await self._api.ask(delete)
         assert isinstance(answer.result, Deleted)
@@ -61,7 +49,7 @@ class KeyService(Service):
         if request.ByteSize() > api.options.request_bytes_max:
             raise Refused(*errors.TOO_LARGE)
         _check_count(request)
-        transaction = transaction_of(request)
+        transaction = convert.transaction_of(request)
         await api.query_time.wait()  # each of these phases takes some ms for the largest request
         check_size(transaction, api.options.operations_max)
         kinds = _kinds_in(transaction)
@@ -76,7 +64,7 @@ class KeyService(Service):
             answer = await api.ask(transaction, needs_room=Put in kinds)
         assert isinstance(answer.result, Decided)
         await api.query_time.wait()
-        return await api.query_time.finish(decided(api.header(answer.revision), answer.result))
+        return await api.query_time.finish(convert.decided(api.header(answer.revision), answer.result))
 
     async def compact(self, request: pb.CompactionRequest, _call: Call) -> pb.CompactionResponse:
         api = self._api
@@ -99,12 +87,12 @@ def _range_response(
     with closing(parts):
         yield pb.RangeResponse(header=header)
         for part in parts:
-            yield pb.RangeResponse(kvs=key_values(part.items), count=part.count, more=part.more)
+            yield pb.RangeResponse(kvs=convert.key_values(part.items), count=part.count, more=part.more)
 
 
 def _delete_response(header: pb.ResponseHeader, deleted: Deleted) -> Generator[pb.DeleteRangeResponse, None, None]:
     yield pb.DeleteRangeResponse(header=header, deleted=deleted.count)
-    for some in in_steps(deleted.previous):
+    for some in convert.in_steps(deleted.previous):
         yield pb.DeleteRangeResponse(prev_kvs=some)
 
 
@@ -116,7 +104,7 @@ def role_for_transaction(request: pb.TxnRequest) -> Role:
             kind, count = operation.WhichOneof("request"), count + 1
             if kind in ("request_put", "request_delete_range"):
                 return Role.WRITER
-            if count > OPERATIONS_MAX:
+            if count > commands.OPERATIONS_MAX:
                 return Role.READER  # `_check_count` refuses it
             if kind == "request_txn":
                 nested.append(operation.request_txn)
@@ -140,8 +128,8 @@ def _check_count(request: pb.TxnRequest) -> None:
     count, nested = 0, [request]
     for each in nested:
         count += len(each.compare) + len(each.success) + len(each.failure)
-        if count > OPERATIONS_MAX:
-            raise TooManyOperations(OPERATIONS_MAX)
+        if count > commands.OPERATIONS_MAX:
+            raise TooManyOperations(commands.OPERATIONS_MAX)
         nested += [one.request_txn for one in (*each.success, *each.failure) if one.HasField("request_txn")]
 
 
