@@ -70,7 +70,7 @@ def _up(**options: Any) -> None:
 def _delete(key: kv.Key, request: Request = Request()) -> None:
     """Remove KEY; prints the revision that was removed. Exit code 1 when there was none."""
     command = Delete(key_of(key), previous=True)
-    answer = ask(request, lambda store: store.ask(command, timeout=request.timeout))
+    answer = ask(request, lambda store: store.execute(command, timeout=request.timeout))
     assert isinstance(answer.result, Deleted)
     revision = next((item.revision for item in answer.result.previous), None)
     if request.as_json:

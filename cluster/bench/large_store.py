@@ -134,7 +134,7 @@ def _tasks(nodes: list[AdminClient], store: KeyValueClient) -> list[tuple[str, C
     return [
         ("nothing else", lambda: asyncio.sleep(_SETTLE_SECONDS)),
         *[("all nodes write a snapshot", lambda: _snapshots(nodes))] * SNAPSHOTS,
-        ("every key is deleted", lambda: store.ask(Delete(_PREFIX, end_of(_PREFIX)), timeout=60.0)),
+        ("every key is deleted", lambda: store.execute(Delete(_PREFIX, end_of(_PREFIX)), timeout=60.0)),
         ("all of that is compacted", compact),
     ]
 

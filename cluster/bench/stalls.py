@@ -197,7 +197,7 @@ class _Requests:
             for each in range(20)
         ]
         yield "native: a transaction of 20 such deletions", partial(store.transaction, [], parts)
-        yield "native: revoke the large lease", partial(store.ask, Revoke(_LEASE))
+        yield "native: revoke the large lease", partial(store.execute, Revoke(_LEASE))
         yield "native: delete all other keys", self._delete
         yield (
             "gRPC: a watch gets that deletion, with the old values",
@@ -218,7 +218,7 @@ class _Requests:
         self._old = await self._store.put(b"mark", b"")
 
     async def _attach(self) -> None:
-        await self._store.ask(Grant(_LEASE, 86_400))
+        await self._store.execute(Grant(_LEASE, 86_400))
         await self._propose(Put(_key(each), _VALUE, _LEASE) for each in range(0, self._keys, 5))
 
     async def _grant(self) -> None:
@@ -237,7 +237,7 @@ class _Requests:
             await self._store.transaction([], [Delete(_BEGIN, _END, previous=True), Put(b"mark", b"", -1)])
 
     async def _delete(self) -> None:
-        self._deleted = (await self._store.ask(Delete(_BEGIN, _END))).revision
+        self._deleted = (await self._store.execute(Delete(_BEGIN, _END))).revision
 
     async def _call(self, method: str, request: Message) -> None:
         await self._channel.unary_unary(f"/etcdserverpb.{method}")(request.SerializeToString())

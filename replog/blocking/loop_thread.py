@@ -166,7 +166,7 @@ class LoopThread:
             check_seconds("timeout", timeout)
         call = WaitedCall(begin)
         try:
-            self._add(call, surely=threading.get_ident() == threading.main_thread().ident)
+            self._add(call, always_wakes=threading.get_ident() == threading.main_thread().ident)
             is_done = call.wait(math.inf if timeout is None else timeout + _GRACE_SECONDS)
         except BaseException:
             self._abandon(call)
@@ -180,14 +180,14 @@ class LoopThread:
         """Schedule a coroutine on the loop. Only the loop's shutdown cancels it."""
         self._check_process()
         call = WaitedCall(begin)
-        self._add(call, surely=True)
+        self._add(call, always_wakes=True)
         return call
 
     def submit(self, begin: Begin[_R]) -> Future[_R]:
         """Like `run_later`, with a future for the result."""
         self._check_process()
         call = SubmittedCall(begin)
-        self._add(call, surely=threading.get_ident() == threading.main_thread().ident)
+        self._add(call, always_wakes=threading.get_ident() == threading.main_thread().ident)
         return call.future
 
     def run_to_end(self, begin: Begin[object]) -> None:
@@ -203,7 +203,7 @@ class LoopThread:
             call.wait()
             call.result()
 
-    async def ask(self, begin: Begin[_R], timeout: float | None = None, *, reads: bool = False) -> _R:
+    async def arun(self, begin: Begin[_R], timeout: float | None = None, *, reads: bool = False) -> _R:
         """Like `run`, from another event loop."""
         self._check_process()
         if timeout is not None:
@@ -250,16 +250,16 @@ class LoopThread:
                 " or replog.ReplogClient and `await`; or `await asyncio.to_thread(...)` around this call"
             )
 
-    def _add(self, call: LoopCall[Any], *, surely: bool = False) -> None:
+    def _add(self, call: LoopCall[Any], *, always_wakes: bool = False) -> None:
         """Enqueue `call`.
 
-        `surely` wakes the loop unconditionally, without setting `_is_woken`. Ctrl-C can interrupt
+        `always_wakes` wakes the loop without setting `_is_woken`. Ctrl-C can interrupt
         the main thread between any two steps, so other callers must not rely on its wake-up.
         """
         self._calls.append(call)
         if self._is_over:
             self._refuse_calls()
-        elif surely:
+        elif always_wakes:
             self._wake(self._begin_calls)
         elif not self._is_woken:
             self._is_woken = True

@@ -49,9 +49,7 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lock is guaranteed to be held even if no further renewal
-        succeeds.
-        """
+        """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
         if self.lost.is_set() or self._held.lost.is_set():
             return 0.0
         return max(0.0, self._held._ends + self._ahead - time.monotonic())

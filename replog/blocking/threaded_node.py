@@ -71,7 +71,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         """See `replog.Node.start`."""
         thread = self._start_thread()
         try:
-            await thread.ask(self._inner.start)
+            await thread.arun(self._inner.start)
         except BaseException:
             await asyncio.shield(thread.aclose())
             raise
@@ -97,7 +97,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         """See `replog.Node.wait_stopped`."""
         thread = self._loop_thread
         with suppress(NodeStopped):
-            await thread.ask(self._inner.wait_stopped)
+            await thread.arun(self._inner.wait_stopped)
 
     def _newest_index(self) -> Index:
         return self.applied_index
@@ -107,5 +107,5 @@ class ThreadedNode(NodeInThread, ObjectAccess):
 
     async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
-        await self._loop_thread.ask(lambda: self._inner._before_objects(timeout, reads=reads), timeout, reads=True)
+        await self._loop_thread.arun(lambda: self._inner._before_objects(timeout, reads=reads), timeout, reads=True)
         self._objects_ready = self._inner._objects_ready

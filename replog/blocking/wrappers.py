@@ -101,7 +101,9 @@ def threaded(method: Callable[..., Any]) -> Callable[..., Any]:
     async def wrapper(self: Wrapper, /, *args: Any, **kwargs: Any) -> Any:
         if call.needs_no_loop(self):
             return method(self._inner, *args, **kwargs)
-        return await self._loop_thread.ask(call.begin(self, args, kwargs), call.timeout(args, kwargs), reads=call.reads)
+        return await self._loop_thread.arun(
+            call.begin(self, args, kwargs), call.timeout(args, kwargs), reads=call.reads
+        )
 
     return wrapper
 

@@ -191,7 +191,7 @@ async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
     """Open an etcd API client for the replog cluster."""
     login = _login_of("--replog-user", user)
     tls = where.tls or None
-    certificates = Certificates(tls, listens=False, asks_for=HTTP2) if tls is not None else None
+    certificates = Certificates(tls, listens=False, alpn=HTTP2) if tls is not None else None
     warn_once = cache(print_warning)
     async with AsyncExitStack() as stack:
         channels = {

@@ -16,7 +16,7 @@ from replog.client.old_status import completed
 from replog.config import MIB, check_address
 from replog.errors import MalformedMessage, OutcomeUnknown, PeerRefused, PermissionDenied, ReplogError, Unavailable
 from replog.net.certificates import HTTP2, Certificates
-from replog.net.dial import CertificateRejected, ConnectFailed, connect, why_distrusted
+from replog.net.dial import CertificateRejected, ConnectFailed, connect, diagnose_certificates
 from replog.net.grpc.client import GrpcConnection, NotProcessed
 from replog.net.grpc.status import status_name
 from replog.net.streams import INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED, UNAVAILABLE, Refused
@@ -235,7 +235,7 @@ class AdminClient:
                 "this AdminClient belongs to another event loop (or to the parent of a fork); create a new one"
             )
         if self._tls is not None and self._certificates is None:
-            self._certificates = Certificates(self._tls, listens=False, asks_for=HTTP2)
+            self._certificates = Certificates(self._tls, listens=False, alpn=HTTP2)
         self._loop, deadline = loop, loop.time() + self.timeout
         try:
             async with asyncio.timeout_at(deadline):
@@ -259,7 +259,7 @@ class AdminClient:
 
     async def _certificate_problem(self) -> str:
         """A server that rejects our certificate, or needs one, just closes the connection."""
-        return await why_distrusted(
+        return await diagnose_certificates(
             self.address, Certificates(self._tls, listens=False) if self._tls is not None else None
         )
 

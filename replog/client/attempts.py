@@ -70,18 +70,18 @@ class Attempts:
             call.maybe_appended = True
         if isinstance(error, SessionExpired):
             self._sessions.cluster_time = error.time
-            if not call.begin_anew():
+            if not call.renew_session():
                 call.end(error)
                 return
         call.last_error = error
         call.leader_announced = self._connections.leader_announced
         if isinstance(error, NotLeader):
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)
-            call.hand_on = self._through_others and error.leader is not None and not call.hinted
+            call.needs_forwarding = self._through_others and error.leader is not None and not call.hinted
         else:
             call.hinted = isinstance(error, SessionExpired)
             if decide(error) is Retry.ELSEWHERE:
-                self._tracker.turn_from(call.sent_to)
+                self._tracker.move_on_from(call.sent_to)
         if decide(error) is Retry.ELSEWHERE:
             self._connections.leave(call.sent_to)
         if call.attempt is not None:

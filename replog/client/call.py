@@ -23,9 +23,7 @@ if TYPE_CHECKING:
 
 OnFailure = Callable[["Call", ReplogError], None]
 Due = list[Any]
-"""Heap entry: deadline (loop time), a unique tiebreaker, and the call, or None once it has
-ended.
-"""
+"""Heap entry: deadline (loop time), a tiebreaker, and the call, or None once it has ended."""
 
 
 class Call:
@@ -51,7 +49,7 @@ class Call:
     """The address of the latest attempt."""
     hinted = False
     """The last response gave a remedy: another leader, or a new session."""
-    hand_on = False
+    needs_forwarding = False
     """The last response named a leader that this client cannot reach."""
     hints_followed = 0
     """Consecutive redirects without backoff."""
@@ -143,7 +141,7 @@ class Call:
             self._end_trace(type(error).__name__)
         self._finish()
 
-    def begin_anew(self) -> bool:
+    def renew_session(self) -> bool:
         """The session has expired. Returns whether the request can continue in a new one."""
         return False
 

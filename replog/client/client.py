@@ -268,16 +268,12 @@ class ReplogClient(ObjectAccess):
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> bool:
-        """Wait up to `seconds` for a query `method` to return a true value; return whether it
-        did.
-        """
+        """Wait up to `seconds` for the query `method` to be true, and return whether it is."""
         self._enter()
         return await wait_for(self._attempts, seconds, query_of(method), *args, **kwargs)
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
-        """Return the next page of commands applied after index `since`. `changes` builds on
-        this.
-        """
+        """Return the next page of commands applied after index `since`. See also `changes`."""
         check_number("since", since, 0, INDEX_MAX)
         self._enter()
         call = FollowCall(since, objects, timeout=self._timeout, on_failure=self._attempts.on_failure)
@@ -313,14 +309,14 @@ class ReplogClient(ObjectAccess):
         seconds /= tries
         while True:
             tries -= 1
-            asked = address or tracker.current
+            target = address or tracker.current
             try:
-                async with AdminClient(asked, timeout=seconds, tls=self._tls or "") as admin:
+                async with AdminClient(target, timeout=seconds, tls=self._tls or "") as admin:
                     return await admin.status()
             except Unreachable:
                 if not tries:
                     raise
-                tracker.failed(asked)
+                tracker.failed(target)
 
     @property
     def leader_address(self) -> str:
@@ -328,9 +324,7 @@ class ReplogClient(ObjectAccess):
         return self._leader_tracker.current
 
     def connect_in(self, context: Context) -> None:
-        """Open connections in `context`, so that they do not inherit a caller's context
-        variables.
-        """
+        """Open connections in `context`, so that they inherit no caller's context variables."""
         self._connections.context = context
 
     def _forward_for(self, history_id: Callable[[], str], objection: Callable[[str], str]) -> None:

@@ -45,7 +45,7 @@ class TooLate(NotSent):
     """The handshake timed out; the node may be up."""
 
 
-class Connection:
+class NodeConnection:
     """Usable after `open`. Once it is `broken`, all its calls have failed."""
 
     def __init__(
@@ -54,7 +54,7 @@ class Connection:
         cluster_id: str,
         message_bytes_max: int,
         *,
-        on_broken: Callable[[Connection], None],
+        on_broken: Callable[[NodeConnection], None],
         may_leave: Callable[[], bool] = lambda: True,
         on_leader: Callable[[str, str], None] | None = None,
         certificates: Certificates | None = None,
@@ -67,7 +67,7 @@ class Connection:
         """
         self.address = address
         self.broken = False
-        self.fell_silent = False
+        self.timed_out = False
         """It broke because of a keepalive timeout."""
         self.has_shared_name = False
         """The host name stands for several machines, so a new connection may reach another node."""
@@ -82,7 +82,7 @@ class Connection:
         self._queue: deque[Call] = deque()
         self._awaited: dict[int, Call] = {}
         self._next_id = _HELLO_ID + 1
-        self._greeted: asyncio.Future[bytes] | None = None
+        self._hello_reply: asyncio.Future[bytes] | None = None
         """The reply to the hello."""
         self._is_writing_later = False
         self._frames = FramedConnection(
@@ -103,21 +103,21 @@ class Connection:
         """
         try:
             async with asyncio.timeout(seconds):
-                await self._greet()
+                await self._handshake()
         except TimeoutError:
             await self.close()
             raise TooLate(f"no answer from {self.address} within {seconds:g} s") from None
         except BaseException:
             await self.close()
             raise
-        said = self.welcome.election_timeout_ms / 1000 or _SILENCE_SECONDS_UNKNOWN
-        self._frames.silence_seconds_max = min(max(said, SILENCE_SECONDS_MIN), SILENCE_SECONDS_MAX)
+        announced = self.welcome.election_timeout_ms / 1000 or _SILENCE_SECONDS_UNKNOWN
+        self._frames.silence_seconds_max = min(max(announced, SILENCE_SECONDS_MIN), SILENCE_SECONDS_MAX)
 
     def _on_shared_name(self) -> None:
         self.has_shared_name = True
 
-    async def _greet(self) -> None:
-        self._greeted = asyncio.get_running_loop().create_future()
+    async def _handshake(self) -> None:
+        self._hello_reply = asyncio.get_running_loop().create_future()
         headers = [(FORWARDING_HEADER, "1")] if self._forwards_for is not None else []
         try:
             await dial(
@@ -137,7 +137,7 @@ class Connection:
         hello = pb.Request(id=_HELLO_ID, hello=versions)
         self._frames.write((pb.Requests(requests=[hello]).SerializeToString(),))
         try:
-            replies = pb.Replies.FromString(await self._greeted).replies
+            replies = pb.Replies.FromString(await self._hello_reply).replies
         except DecodeError:
             raise PeerRefused(f"{self.address}: the response is not a replog reply") from None
         if len(replies) != 1 or replies[0].WhichOneof("content") != "welcome":
@@ -176,8 +176,8 @@ class Connection:
 
     async def close(self) -> None:
         """Close the connection, failing the calls in flight."""
-        if self._greeted is not None:
-            self._greeted.cancel()  # no effect if the handshake is complete
+        if self._hello_reply is not None:
+            self._hello_reply.cancel()  # no effect if the handshake is complete
         self._break("closed by this client")
         self._frames.close()
 
@@ -218,9 +218,9 @@ class Connection:
     # -- receiving --------------------------------------------------------------------------------
 
     def _deliver(self, payloads: list[bytes]) -> None:
-        greeted = self._greeted
-        if greeted is not None and not greeted.done():
-            greeted.set_result(payloads[0])
+        hello_reply = self._hello_reply
+        if hello_reply is not None and not hello_reply.done():
+            hello_reply.set_result(payloads[0])
             payloads = payloads[1:]
         awaited = self._awaited
         for data in payloads:
@@ -239,11 +239,11 @@ class Connection:
                     awaited.pop(reply.id, None)
 
     def _end(self, error: Exception | None) -> None:
-        self.fell_silent = isinstance(error, TimeoutError)
+        self.timed_out = isinstance(error, TimeoutError)
         reason = str(error) if error is not None else "the node ended the session"
-        greeted = self._greeted
-        if greeted is not None and not greeted.done():
-            greeted.set_exception(self._refusal(error, reason))
+        hello_reply = self._hello_reply
+        if hello_reply is not None and not hello_reply.done():
+            hello_reply.set_exception(self._refusal(error, reason))
         self._break(reason)
 
     def _refusal(self, error: Exception | None, reason: str) -> ReplogError:
@@ -256,9 +256,7 @@ class Connection:
         return NotSent(f"{self.address}: {reason}")
 
     def _break(self, reason: str) -> None:
-        """Fail all calls. Each call knows whether it was in flight, and so has an unknown
-        outcome.
-        """
+        """Fail all calls. Those that were in flight have an unknown outcome."""
         if self.broken:
             return
         self.broken = True

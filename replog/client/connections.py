@@ -8,7 +8,7 @@ from contextvars import Context
 from functools import partial
 from typing import Final
 
-from replog.client.connection import Connection, TooLate
+from replog.client.connection import NodeConnection, TooLate
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import NotSent
 from replog.config import MIB
@@ -47,26 +47,26 @@ class Connections:
         alive.
         """
         self.forwards_for: Callable[[], str] | None = None
-        """As in `Connection`."""
+        """As in `NodeConnection`."""
         self.objection: Callable[[str], str] = lambda _node: ""
         """Why no request may go to a node that has answered; empty if it may."""
         self.leader_announced = asyncio.Event()
         """Set, and replaced, when a node announces a new leader."""
-        self._greeting_seconds = GREETING_SECONDS_MIN
-        self._open: dict[str, Connection] = {}
-        self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[Connection]]] = {}
+        self._handshake_seconds = GREETING_SECONDS_MIN
+        self._open: dict[str, NodeConnection] = {}
+        self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[NodeConnection]]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, PeerRefused] = {}
         """The errors of configured addresses that refused this client."""
 
-    def get(self, address: str) -> Connection | None:
+    def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
         if connection is not None and self.objection(connection.welcome.node):
             self._close_later(self._open.pop(address))
             return None
         return connection if connection is not None and not connection.broken else None
 
-    async def to_leader(self) -> Connection:
+    async def to_leader(self) -> NodeConnection:
         """A connection to the presumed leader. Raises `NotSent` or `PeerRefused`."""
         address = self._tracker.current
         connection = await self._to(address)
@@ -82,7 +82,7 @@ class Connections:
         if connection is not None and connection.has_shared_name:
             asyncio.get_running_loop().call_soon(self._close_if_idle, connection)  # it still holds the failed call
 
-    def _close_if_idle(self, connection: Connection) -> None:
+    def _close_if_idle(self, connection: NodeConnection) -> None:
         if self._open.get(connection.address) is connection and connection.is_idle:
             self._close_later(self._open.pop(connection.address))
 
@@ -99,32 +99,32 @@ class Connections:
         while self._closing:
             await asyncio.wait(self._closing)
 
-    async def _to(self, address: str) -> Connection:
+    async def _to(self, address: str) -> NodeConnection:
         connection = self.get(address)
         if connection is not None:
             return connection
         if address not in self._opening:
-            turn = ConnectPermit()
-            task = asyncio.get_running_loop().create_task(self._connect(address, turn), context=self.context)
-            task.add_done_callback(partial(_connect_ended, turn))
-            self._opening[address] = turn, task
-        turn, opening = self._opening[address]
-        await turn.granted.wait()
+            permit = ConnectPermit()
+            task = asyncio.get_running_loop().create_task(self._connect(address, permit), context=self.context)
+            task.add_done_callback(partial(_connect_ended, permit))
+            self._opening[address] = permit, task
+        permit, opening = self._opening[address]
+        await permit.granted.wait()
         done, _ = await asyncio.wait([opening], timeout=CONNECT_PATIENCE_SECONDS)
         if done:
             return opening.result()
         self._tracker.failed(address)
         raise NotSent(f"no answer from {address} within {CONNECT_PATIENCE_SECONDS} s")
 
-    async def _connect(self, address: str, turn: ConnectPermit) -> Connection:
+    async def _connect(self, address: str, permit: ConnectPermit) -> NodeConnection:
         try:
-            await turn.wait()
+            await permit.wait()
             return await self._connect_now(address)
         finally:
             self._opening.pop(address, None)
 
-    async def _connect_now(self, address: str) -> Connection:
-        connection = Connection(
+    async def _connect_now(self, address: str) -> NodeConnection:
+        connection = NodeConnection(
             address,
             self._cluster_id,
             MESSAGE_BYTES_MAX,
@@ -138,18 +138,18 @@ class Connections:
         # Even if all callers time out earlier, the next one should start at another node.
         late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._tracker.failed, address)
         try:
-            await connection.open(self._greeting_seconds)
+            await connection.open(self._handshake_seconds)
             self._check_node(connection)
         except (NotSent, PeerRefused) as error:
             self._tracker.failed(address)
             if isinstance(error, TooLate):
-                self._greeting_seconds = min(2 * self._greeting_seconds, GREETING_SECONDS_MAX)
+                self._handshake_seconds = min(2 * self._handshake_seconds, GREETING_SECONDS_MAX)
             if isinstance(error, PeerRefused):
                 self._on_refused(address, error)
             raise
         finally:
             late.cancel()
-        self._greeting_seconds = GREETING_SECONDS_MIN
+        self._handshake_seconds = GREETING_SECONDS_MIN
         self._refusals.pop(address, None)
         self._tracker.met(connection.welcome.node, address)
         if self._follow_leader:
@@ -157,7 +157,7 @@ class Connections:
         self._open[address] = connection
         return connection
 
-    def _check_node(self, connection: Connection) -> None:
+    def _check_node(self, connection: NodeConnection) -> None:
         if objection := self.objection(connection.welcome.node):
             self._close_later(connection)
             raise NotSent(objection)
@@ -175,26 +175,26 @@ class Connections:
         if len(self._refusals) < len(configured):
             raise NotSent(str(error)) from error
 
-    def _on_broken(self, connection: Connection) -> None:
+    def _on_broken(self, connection: NodeConnection) -> None:
         """Drop a broken connection. Its calls have already failed."""
         if self._open.get(connection.address) is connection:
             del self._open[connection.address]
             self._tracker.failed(connection.address)
         self._close_later(connection)
-        if connection.fell_silent:
+        if connection.timed_out:
             # The same outage may have killed the others, and each would cost a caller a timeout.
             for other in [other for other in self._open.values() if other.is_idle]:
                 del self._open[other.address]
                 self._close_later(other)
 
-    def _close_later(self, connection: Connection) -> None:
+    def _close_later(self, connection: NodeConnection) -> None:
         task = asyncio.get_running_loop().create_task(connection.close())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
 
-def _connect_ended(turn: ConnectPermit, task: asyncio.Task[Connection]) -> None:
-    """Release the permit, and keep asyncio from logging an exception that nobody retrieves."""
-    turn.end()
+def _connect_ended(permit: ConnectPermit, task: asyncio.Task[NodeConnection]) -> None:
+    """Release the permit, and keep asyncio from logging an exception that is never retrieved."""
+    permit.end()
     if not task.cancelled():
         task.exception()

@@ -69,9 +69,9 @@ async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, 
     clock = asyncio.get_running_loop().time
     ends, pause = clock() + seconds, _POLL_SECONDS_MIN
     while True:
-        asked = clock()
+        sent_at = clock()
         try:
-            if method.decode_result(await _ask(attempts, request, max(ends - asked, 0.001))):
+            if method.decode_result(await _poll(attempts, request, max(ends - sent_at, 0.001))):
                 return True
         except QueryFailed as failure:
             raise exception_of(failure, method.scope, is_exact=is_exact(request)) from failure
@@ -80,7 +80,7 @@ async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, 
         except TryLater:
             pass  # no leader at the moment
         now = clock()
-        if now - asked >= _POLL_SECONDS_MAX and now < ends:
+        if now - sent_at >= _POLL_SECONDS_MAX and now < ends:
             pause = _POLL_SECONDS_MIN  # the node did wait, so no backoff is needed
             continue
         if now + pause >= ends:
@@ -99,17 +99,17 @@ class LongPolls:
         self._check_loop = check_loop
         self._count = 0
 
-    async def ask(self, request: bytes, max_age: float) -> bytes:
+    async def query(self, request: bytes, max_age: float) -> bytes:
         """Like `ReplogClient.query`. It may return early with an unchanged result."""
         self._check_loop()
         self._count += 1
         try:
-            return await _ask(self._attempts, request, self._timeout, max_age, waits=self._count <= LONG_POLLS_MAX)
+            return await _poll(self._attempts, request, self._timeout, max_age, waits=self._count <= LONG_POLLS_MAX)
         finally:
             self._count -= 1
 
 
-async def _ask(
+async def _poll(
     attempts: Attempts, request: bytes, seconds: float, max_age: float | None = None, *, waits: bool = True
 ) -> bytes:
     call = QueryCall(timeout=seconds, on_failure=attempts.on_failure)

@@ -3,7 +3,7 @@
 A hint names the leader and its advertised address, which may be unreachable from here, as with
 containers. So the client prefers the address at which that node last responded.
 
-An address that failed is skipped for `PASSED_OVER_SECONDS`. After that it is tried again, as the
+An address that failed is skipped for `SKIP_SECONDS`. After that it is tried again, as the
 node may be back and may lead.
 """
 
@@ -14,7 +14,7 @@ from typing import Final
 
 from replog.types import NodeId
 
-PASSED_OVER_SECONDS: Final = 1.0
+SKIP_SECONDS: Final = 1.0
 """Long enough to try the other nodes first, short enough to find a restarted leader."""
 MET_ADDRESSES_MAX: Final = 32
 
@@ -34,13 +34,13 @@ class LeaderTracker:
         """Peer addresses from the latest handshake. Tried when all others fail."""
         self._found_at: dict[NodeId, str] = {}
         """The address at which each node last responded, the most recent last."""
-        self._passed_over: dict[str, float] = {}
+        self._skipped_until: dict[str, float] = {}
         """Until when each failed address is skipped."""
         self.current = self.configured[0]
 
     def met(self, node: NodeId, address: str) -> None:
         """Record that `node` responded at `address`."""
-        self._passed_over.pop(address, None)
+        self._skipped_until.pop(address, None)
         known = self._found_at.get(node)
         if known in self.configured and known != address and address not in self.configured:
             return  # it has two addresses, and the configured one is meant for this client
@@ -65,7 +65,7 @@ class LeaderTracker:
                 if candidate and candidate != by and not self._fails(candidate):
                     self.current = candidate
                     return True
-        self.turn_from(by)
+        self.move_on_from(by)
         return False
 
     def announced(self, leader: NodeId, address: str) -> None:
@@ -77,11 +77,11 @@ class LeaderTracker:
     def failed(self, address: str) -> None:
         """Record that `address` is unreachable."""
         now = self._clock()
-        self._passed_over = {other: until for other, until in self._passed_over.items() if until > now}
-        self._passed_over[address] = now + PASSED_OVER_SECONDS
-        self.turn_from(address)
+        self._skipped_until = {other: until for other, until in self._skipped_until.items() if until > now}
+        self._skipped_until[address] = now + SKIP_SECONDS
+        self.move_on_from(address)
 
-    def turn_from(self, address: str) -> None:
+    def move_on_from(self, address: str) -> None:
         """Move on to the next address, unless another call already has."""
         if self.current != address:
             return
@@ -93,5 +93,5 @@ class LeaderTracker:
         self.current = next((other for other in candidates if not self._fails(other)), others[0] if others else address)
 
     def _fails(self, address: str) -> bool:
-        until = self._passed_over.get(address)
+        until = self._skipped_until.get(address)
         return until is not None and until > self._clock()

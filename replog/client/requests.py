@@ -44,7 +44,7 @@ class BatchCall(Call):
     callers would move in lockstep, and client and node would wait for each other.
     """
 
-    answered_at_once_min = 1_024
+    resolved_together_max = 1_024
     """Batches up to this size are resolved together: a second message and sync would cost more than
     pipelining saves.
     """
@@ -111,7 +111,7 @@ class BatchCall(Call):
         elif errors is None and count == 1:
             set_result(self.futures[0], results[0])  # fast path for a single command
         elif errors is None:
-            half = min(count, max(self.answered_at_once_min, (count + 1) // 2))
+            half = min(count, max(self.resolved_together_max, (count + 1) // 2))
             set_results(self.futures[:half], results[:half])
             if half < count:
                 self._loop.call_soon(set_results, self.futures[half:count], results[half:])
@@ -172,7 +172,7 @@ class ProposeCall(BatchCall):
     def fill(self, request: pb.Request) -> None:
         request.propose.commands.extend(self.items)
         request.propose.together = self.whole is not None
-        if self.hand_on:
+        if self.needs_forwarding:
             request.propose.hand_on = True
         self._numbers.fill(request.propose)
         if len(self.futures) > 1:
@@ -184,7 +184,7 @@ class ProposeCall(BatchCall):
         self._numbers.answered(before - len(self.items))
         return is_last
 
-    def begin_anew(self) -> bool:
+    def renew_session(self) -> bool:
         return not self.maybe_appended and self._numbers.renew()
 
     def _finish(self) -> None:
@@ -195,7 +195,7 @@ class ProposeCall(BatchCall):
 class QueryCall(BatchCall):
     what = "query"
     is_read = True
-    answered_at_once_min = 512
+    resolved_together_max = 512
     consistency: Consistency = "linearizable"
     staleness_max_ms = 0
     waits = False

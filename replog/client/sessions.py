@@ -56,9 +56,9 @@ class ClientSession:
 class SessionSource:
     """The client's current session, which is replaced when it is too old."""
 
-    def __init__(self, clock: Callable[[], float], draw: Callable[[], int] = lambda: secrets.randbits(63)) -> None:
+    def __init__(self, clock: Callable[[], float], new_id: Callable[[], int] = lambda: secrets.randbits(63)) -> None:
         self._clock = clock
-        self._draw = draw
+        self._new_id = new_id
         self._present: ClientSession | None = None
         self.cluster_time: Time = 0
         """The latest cluster time reported by a node."""
@@ -72,7 +72,7 @@ class SessionSource:
             or now > session.used + _IDLE_SECONDS_MAX
             or (not session.is_open and now > session.born + _OPENS_SECONDS_MAX)
         ):
-            session = self._present = ClientSession(2**63 | self._draw(), self.cluster_time, now)
+            session = self._present = ClientSession(2**63 | self._new_id(), self.cluster_time, now)
         return session, session.take(count, now)
 
     def leave(self, session: ClientSession) -> None:

@@ -42,7 +42,7 @@ class Roster(NamedTuple):
     known: tuple[int, ...] = ()
 
 
-class Testimony(NamedTuple):
+class IncarnationEvidence(NamedTuple):
     incarnation: int
     term: Term
     next_index: Index
@@ -83,8 +83,8 @@ class Identity:
     on_roster_seen: Callable[[NodeId, int, Roster], None] = lambda _node, _incarnation, _roster: None
     is_related: Callable[[Roster], bool] = lambda _roster: False
     on_replacement_seen: Callable[[NodeId, int], None] = _ignore
-    testify: Callable[[NodeId, int], Testimony | None] = lambda _node, _own_incarnation: None
-    on_testimony: Callable[[NodeId, int, Testimony], None] = lambda _node, _expected, _testimony: None
+    testify: Callable[[NodeId, int], IncarnationEvidence | None] = lambda _node, _own_incarnation: None
+    on_testimony: Callable[[NodeId, int, IncarnationEvidence], None] = lambda _node, _expected, _testimony: None
     on_log_seen: Callable[[NodeId], None] = _ignore
     on_epoch_seen: Callable[[NodeId, int], None] = _ignore
     promises: Callable[[], DurableHistory] = DurableHistory
@@ -164,7 +164,7 @@ class Identity:
             return self._refused(ORIGIN, origin or NOT_RESTORED, self.origin() or NOT_RESTORED)
         if hello.source == self.node_id:
             return self._refused("source", hello.source, "an id other than this node's")
-        refused = self._judge_run(hello.source, hello)
+        refused = self._validate_run(hello.source, hello)
         if refused is None:
             if settings is not None:
                 self.on_settings_seen(hello.source, settings)
@@ -183,7 +183,7 @@ class Identity:
                 "start it without initial_members"
             )
         is_target = accepted.node == target
-        refused = self._judge_run(target, accepted) if is_target else self._refused("node", accepted.node, target)
+        refused = self._validate_run(target, accepted) if is_target else self._refused("node", accepted.node, target)
         if refused is None:
             return
         if refused.field == "incarnation" and self._is_admissible(accepted):
@@ -207,10 +207,10 @@ class Identity:
                 self._insisting.add(node)
             return
         self.on_incarnation_seen(node, refused.incarnation)
-        is_stranger = (refused.field, refused.expected) == ("source", A_MEMBER)
+        is_unknown = (refused.field, refused.expected) == ("source", A_MEMBER)
         # A wiped node is refused for its incarnation too, but its own membership does not have it.
         is_replaced = refused.field == "incarnation" and self.expected_incarnation(self.node_id) == self.incarnation
-        if (is_stranger or is_replaced) and self.expected_incarnation(node) in (0, refused.incarnation):
+        if (is_unknown or is_replaced) and self.expected_incarnation(node) in (0, refused.incarnation):
             self.on_rejected(node, describe(refused))
         if refused.field == "incarnation":
             self.on_log_seen(node)  # otherwise it would expect no incarnation
@@ -231,7 +231,9 @@ class Identity:
         term_max, index_max = self.reach()
         is_possible = shown.term < term_max and shown.next_index < index_max and shown.run < INDEX_MAX
         if is_possible and expected.isdecimal() and len(expected) < 20:
-            testimony = Testimony(shown.incarnation, shown.term, shown.next_index, shown.run, tuple(shown.members))
+            testimony = IncarnationEvidence(
+                shown.incarnation, shown.term, shown.next_index, shown.run, tuple(shown.members)
+            )
             self.on_testimony(node, int(expected), testimony)
 
     def _may_be_foreign(self, node: NodeId) -> bool:
@@ -245,7 +247,7 @@ class Identity:
     def _is_recorded(self, node: NodeId, incarnation: int) -> bool:
         return incarnation != 0 and self.expected_incarnation(node) == incarnation
 
-    def _judge_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
+    def _validate_run(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> pb.Refused | None:
         incarnation, epoch, joining = shown.incarnation, shown.epoch, shown.joining
         is_credible = isinstance(shown, pb.Accepted) or not self._may_be_foreign(node)
         if is_credible and shown.roster.index and (epoch == self.epoch or self.joining()):

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
 from replog.deprecated.aliases import (
+    Alias,
     accept_keywords,
     add_internal,
     add_method,
@@ -140,6 +141,25 @@ def of_blocking_changes(cls: _Class) -> _Class:
 def of_identity(cls: _Class) -> _Class:
     add_renamed(cls, "judge", "validate_hello")
     add_renamed(cls, "judge_accepted", "validate_accepted")
+    return cls
+
+
+def of_key_value_client(cls: _Class) -> _Class:
+    add_renamed(cls, "ask", "execute")
+    return cls
+
+
+def of_etcd_api(cls: _Class) -> _Class:
+    def ask(self: Any, command: Any, *, needs_room: bool = False) -> Any:
+        return self.execute(command, adds_data=needs_room)
+
+    cls.__init__ = accept_keywords(cls.__init__, "EtcdApi", {"on_lone_read": "on_single_read"})
+    add_method(cls, "ask", "use execute()", ask)
+    add_renamed(cls, "has_room", "fits_quota")
+    add_renamed(cls, "tell_refused", "audit_refusal")
+    cls.rooms = Alias(
+        "EtcdApi.rooms", "use call_quotas", attrgetter("call_quotas"), lambda api, new: setattr(api, "call_quotas", new)
+    )
     return cls
 
 

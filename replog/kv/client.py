@@ -9,6 +9,7 @@ from typing import Final, Self, TypeVar
 from replog.client.client import ReplogClient
 from replog.client.follow import LongPolls
 from replog.client.requests import Consistency
+from replog.deprecated import attributes
 from replog.errors import ClientClosed, CommandFailed, QueryFailed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
@@ -49,6 +50,7 @@ _AGE_SECONDS_MAX: Final = 2.0
 """A watch leaves a node whose state is older than this, because it may be partitioned."""
 
 
+@attributes.of_key_value_client
 class KeyValueClient:
     """A client of the key-value store, built on a `ReplogClient` and raising the same errors.
 
@@ -66,14 +68,12 @@ class KeyValueClient:
     # -- writing ----------------------------------------------------------------------------------
 
     async def put(self, key: bytes, value: bytes, *, lease: int = 0, timeout: float | None = None) -> int:
-        """Set `key` and return the new revision. With `lease`, the key is deleted when that
-        ends.
-        """
+        """Set `key` and return the new revision. The key is deleted when its `lease` ends."""
         check_bytes("key", key)
         check_bytes("value", value)
         if lease:
             _check_lease(lease)
-            return (await self.ask(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
+            return (await self.execute(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
         return commands.decode_revision(await self.client.propose(commands.encode_put(key, value), timeout=timeout))
 
     async def put_many(self, items: Sequence[tuple[bytes, bytes]], *, timeout: float | None = None) -> list[int]:
@@ -97,15 +97,13 @@ class KeyValueClient:
     async def delete(self, key: bytes, *, timeout: float | None = None) -> int:
         """Delete `key` and return the revision of the deletion, or 0 if the key was absent."""
         check_bytes("key", key)
-        answer = await self.ask(Delete(commands.check_key(key)), timeout=timeout)
+        answer = await self.execute(Delete(commands.check_key(key)), timeout=timeout)
         return answer.revision if _result(answer, Deleted).count else 0
 
     async def compare_and_set(
         self, key: bytes, value: bytes, expected: bytes | int | None, *, timeout: float | None = None
     ) -> CasResult:
-        """Atomically set `key` if it matches `expected`: a value, a revision, or None for
-        absent.
-        """
+        """Atomically set `key` if it matches `expected`: a value, a revision or None (absent)."""
         check_bytes("key", key)
         check_bytes("value", value)
         if expected is not None and not isinstance(expected, (bytes, int)):
@@ -145,7 +143,7 @@ class KeyValueClient:
                     raise CommandFailed(error.kind, error.detail) from None
         return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
 
-    async def ask(self, command: Command, *, timeout: float | None = None) -> Answer:
+    async def execute(self, command: Command, *, timeout: float | None = None) -> Answer:
         """Propose any command of `replog.kv.commands` and return its answer."""
         return commands.decode_answer(await self.client.propose(commands.encode_checked(command), timeout=timeout))
 
@@ -154,28 +152,26 @@ class KeyValueClient:
     async def grant(self, ttl: int, *, timeout: float | None = None) -> int:
         """Create a lease that expires after `ttl` seconds without a renewal, and return its ID."""
         check_number("ttl", ttl, 1, TTL_SECONDS_MAX)
-        lease = commands.draw_lease()
-        await self.ask(Grant(lease, ttl), timeout=timeout)
+        lease = commands.new_lease_id()
+        await self.execute(Grant(lease, ttl), timeout=timeout)
         return lease
 
     async def renew(self, lease: int, *, timeout: float | None = None) -> bool:
         """Reset a lease to its full TTL. Returns False if the lease no longer exists."""
         _check_lease(lease)
-        return _result(await self.ask(Renew(lease), timeout=timeout), Leased).ttl > 0
+        return _result(await self.execute(Renew(lease), timeout=timeout), Leased).ttl > 0
 
     async def revoke(self, lease: int, *, timeout: float | None = None) -> None:
         """Revoke a lease and delete the keys attached to it."""
         _check_lease(lease)
-        await self.ask(Revoke(lease), timeout=timeout)
+        await self.execute(Revoke(lease), timeout=timeout)
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
-        """Discard versions that were replaced or deleted before `revision`. Needs the admin
-        role.
-        """
+        """Discard the versions replaced or deleted before `revision`. Needs the admin role."""
         check_number("revision", revision)
-        await self._ask_as_admin(Compact(revision), timeout)
+        await self._execute_as_admin(Compact(revision), timeout)
 
-    async def _ask_as_admin(self, command: Compact | Keep, timeout: float | None) -> None:
+    async def _execute_as_admin(self, command: Compact | Keep, timeout: float | None) -> None:
         """Send `command` in its own batch, because a permission error fails the whole batch."""
         (result,) = await self.client.propose_many([commands.encode_checked(command)], timeout=timeout)
         if not isinstance(result, bytes):
@@ -191,7 +187,7 @@ class KeyValueClient:
         """
         check_number("revisions", revisions)
         check_number("size_bytes", size_bytes)
-        await self._ask_as_admin(Keep(revisions, size_bytes), timeout)
+        await self._execute_as_admin(Keep(revisions, size_bytes), timeout)
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -258,30 +254,30 @@ class KeyValueClient:
         check_bytes("key", key)
         check_bytes("end", end)
         check_number("since", since)
-        goes_on = not since
-        if goes_on:
+        resumes = not since
+        if resumes:
             since = (await self.range(Range(key=commands.check_key(key), count_only=True))).revision + 1
         clock = asyncio.get_running_loop().time
         pause, skipped = _PAUSE_SECONDS_MIN, 0
         while True:
-            wanted = commands.encode_query(Changes(commands.check_key(key), end, since, skipped, goes_on))
-            asked = clock()
+            wanted = commands.encode_query(Changes(commands.check_key(key), end, since, skipped, resumes))
+            sent_at = clock()
             try:
-                answer = commands.decode_answer(await self._long_polls.ask(wanted, _AGE_SECONDS_MAX))
+                answer = commands.decode_answer(await self._long_polls.query(wanted, _AGE_SECONDS_MAX))
             except ClientClosed:
                 raise
             except (TryLater, TryElsewhere):
                 await asyncio.sleep(_PAUSE_SECONDS_MAX)
                 continue
             changed = _result(answer, Changed)
-            if changed.items or clock() - asked >= _PAUSE_SECONDS_MAX:
+            if changed.items or clock() - sent_at >= _PAUSE_SECONDS_MAX:
                 pause = _PAUSE_SECONDS_MIN
             elif changed.following > answer.revision:  # no events, yet the node did not wait
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             for item in changed.items:
                 yield item
-            since, skipped, goes_on = changed.following, changed.skipped, True
+            since, skipped, resumes = changed.following, changed.skipped, True
 
     async def close(self) -> None:
         """Close the underlying `ReplogClient`."""

@@ -26,15 +26,15 @@ _ENTERED: Final[ContextVar[tuple[tuple[KeyValueLock, _Contender], ...]]] = Conte
 """The blocks that the current task is in, or was started in."""
 
 
-def place_of(name: bytes, lease: int) -> bytes:
+def waiter_key(name: bytes, lease: int) -> bytes:
     """The key under which the owner of `lease` queues for the lock."""
     return b"%b/%x" % (name, lease)
 
 
-def entering(place: bytes, value: bytes, lease: int) -> Transaction:
+def enqueue_transaction(key: bytes, value: bytes, lease: int) -> Transaction:
     """A transaction that creates the key, or reads it if it exists."""
-    is_absent = Compare(place, Relation.EQUAL, Field.CREATED, 0)
-    return Transaction([is_absent], [Put(place, value, lease)], [Range(key=place)])
+    is_absent = Compare(key, Relation.EQUAL, Field.CREATED, 0)
+    return Transaction([is_absent], [Put(key, value, lease)], [Range(key=key)])
 
 
 class KeyValueLock:
@@ -120,7 +120,7 @@ class _Contender(LeaseKeeper):
         sent = loop.time()
         self._lease_id = await self._client.grant(int(self._ttl))
         try:
-            self.key = place_of(self._name, self._lease_id)
+            self.key = waiter_key(self._name, self._lease_id)
             sent = await self._wait(sent)
         except BaseException as error:
             self._was_lost = isinstance(error, LeaseLost)
@@ -161,7 +161,7 @@ class _Contender(LeaseKeeper):
             return False
 
     async def _until_first(self) -> None:
-        self.token = (await self._client.ask(entering(self.key, b"", self._lease_id))).revision
+        self.token = (await self._client.execute(enqueue_transaction(self.key, b"", self._lease_id))).revision
         prefix = self._name + b"/"
         own_and_previous = Range(
             key=prefix,

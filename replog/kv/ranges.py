@@ -154,22 +154,22 @@ def _item_of(version: Version, wanted: Range) -> Item:
 
 def fitting(steps: Iterable[list[Version]], wanted: Range) -> Iterator[tuple[list[Item], bool]]:
     """Yield the items that fit the limits, in steps, each with whether more were omitted."""
-    taken, limit, room_bytes = 0, limit_of(wanted), wanted.bytes_max
+    taken, limit, remaining_bytes = 0, limit_of(wanted), wanted.bytes_max
     for step in steps:
         items: list[Item] = []
-        pauses_at = room_bytes - _STEP_BYTES
+        pauses_at = remaining_bytes - _STEP_BYTES
         for version in step:
             if taken == limit:
                 yield items, True
                 return
             item = _item_of(version, wanted)
-            room_bytes -= ITEM_BYTES + len(item.key) + len(item.value)
-            if room_bytes < 0 and taken:
+            remaining_bytes -= ITEM_BYTES + len(item.key) + len(item.value)
+            if remaining_bytes < 0 and taken:
                 yield items, True
                 return
             items.append(item)
             taken += 1
-            if room_bytes < pauses_at:
+            if remaining_bytes < pauses_at:
                 yield items, False
-                items, pauses_at = [], room_bytes - _STEP_BYTES
+                items, pauses_at = [], remaining_bytes - _STEP_BYTES
         yield items, False

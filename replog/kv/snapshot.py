@@ -21,7 +21,7 @@ from typing import BinaryIO, Final, TypeVar
 import msgspec
 from msgspec import Struct
 
-from replog.errors import FormatUnknown, SnapshotDamaged
+from replog.errors import FormatUnknown, SnapshotCorrupt
 from replog.kv.adoption import Adoption
 from replog.kv.auth import Auth
 from replog.kv.commands import Item
@@ -77,7 +77,7 @@ _heads = msgspec.msgpack.Decoder(Head)
 _items = msgspec.msgpack.Decoder(list[Item])
 
 
-class Damage(Struct):
+class MemoryCorruption(Struct):
     """Reports memory corruption from the snapshot thread to the store's digest.
 
     `found` is 0 as long as every item matches its mark.
@@ -89,13 +89,13 @@ class Damage(Struct):
 class StoreSnapshot:
     """The store at one log index, written in another thread while the store keeps applying."""
 
-    def __init__(self, head: Head, versions: FrozenVersions, damage: Damage) -> None:
+    def __init__(self, head: Head, versions: FrozenVersions, corruption: MemoryCorruption) -> None:
         self.head = head
         self._versions = versions
-        self._damage = damage
+        self._corruption = corruption
 
     def write(self, sink: BinaryIO) -> None:
-        """Raises `SnapshotDamaged` if an item has been corrupted in memory."""
+        """Raises `SnapshotCorrupt` if an item has been corrupted in memory."""
         sink.write(_MAGIC)
         _write_block(sink, self.head.stored())
         for versions in self.parts():
@@ -103,7 +103,7 @@ class StoreSnapshot:
         sink.write(_LENGTH.pack(0))
 
     def parts(self) -> Iterator[list[Version]]:
-        """Yield all versions in order, in parts. Raises `SnapshotDamaged` like `write`.
+        """Yield all versions in order, in parts. Raises `SnapshotCorrupt` like `write`.
 
         After each part the thread sleeps for as long as it worked, which leaves the GIL to the
         node's loop at least half of the time.
@@ -125,8 +125,8 @@ class StoreSnapshot:
         found = marks_of(versions)
         if found != marks:
             at = next(at for at, mark in enumerate(marks) if mark != found[at])
-            self._damage.found = found[at] - marks[at]
-            raise SnapshotDamaged(
+            self._corruption.found = found[at] - marks[at]
+            raise SnapshotCorrupt(
                 f"the item of key {versions[at].key[:64]!r} at revision {versions[at].revision} has changed in memory"
             )
 
@@ -155,7 +155,7 @@ def _write_block(sink: BinaryIO, content: tuple[object, ...] | list[Item]) -> No
 
 
 def read_state(source: BinaryIO, versions: KeySpace) -> Head:
-    """Read a whole snapshot body into the empty `versions`. Raises `SnapshotDamaged`."""
+    """Read a whole snapshot body into the empty `versions`. Raises `SnapshotCorrupt`."""
     magic = source.read(len(_MAGIC))
     if magic == format_1_kv.SNAPSHOT_MAGIC:
         index, old = format_1_kv.read_snapshot(source)
@@ -167,12 +167,12 @@ def read_state(source: BinaryIO, versions: KeySpace) -> Head:
 
 
 def leases_of(head: Head, versions: KeySpace) -> Leases:
-    """The leases of `head` with their keys in `versions`. Raises `SnapshotDamaged`."""
+    """The leases of `head` with their keys in `versions`. Raises `SnapshotCorrupt`."""
     leases = Leases(head.leases, head.extended_leases)
     for key, number in versions.leased():
         lease = leases.by_id.get(number)
         if lease is None:
-            raise SnapshotDamaged(f"key {key[:64]!r} refers to the missing lease {number}")
+            raise SnapshotCorrupt(f"key {key[:64]!r} refers to the missing lease {number}")
         lease.keys.add(key)
     return leases
 
@@ -190,10 +190,10 @@ def _check_version(magic: bytes) -> None:
 def _read_head(magic: bytes, source: BinaryIO) -> Head:
     _check_version(magic)
     if magic != _MAGIC:
-        raise SnapshotDamaged(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
+        raise SnapshotCorrupt(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
     head = _read_block(source, _heads)
     if head is None:
-        raise SnapshotDamaged("key-value snapshot has no header")
+        raise SnapshotCorrupt("key-value snapshot has no header")
     return head
 
 
@@ -204,7 +204,7 @@ def read_items(source: BinaryIO, count: int) -> Iterator[Item]:
         found += len(items)
         yield from items
     if found != count or source.read(1):
-        raise SnapshotDamaged(f"key-value snapshot of {count} items has {found}, or has trailing data")
+        raise SnapshotCorrupt(f"key-value snapshot of {count} items has {found}, or has trailing data")
 
 
 def _read_block(source: BinaryIO, decoder: msgspec.msgpack.Decoder[_T]) -> _T | None:
@@ -215,8 +215,8 @@ def _read_block(source: BinaryIO, decoder: msgspec.msgpack.Decoder[_T]) -> _T | 
         return None
     data = source.read(length) if length > 0 else b""
     if len(data) != length:
-        raise SnapshotDamaged("key-value snapshot is truncated")
+        raise SnapshotCorrupt("key-value snapshot is truncated")
     try:
         return decoder.decode(data)
     except msgspec.MsgspecError as error:
-        raise SnapshotDamaged(f"key-value snapshot has an invalid block of {length} bytes: {error}") from None
+        raise SnapshotCorrupt(f"key-value snapshot has an invalid block of {length} bytes: {error}") from None

@@ -65,11 +65,11 @@ from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
-from replog.kv.snapshot import Damage, Head, StoreSnapshot, check_format, leases_of, read_state
+from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, check_format, leases_of, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules, plain_puts
 from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
-from replog.kv.versions.past import Cursor, written_to
+from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
 from replog.kv.versions.versions import MemoryVersions
 from replog.kv.watch import WatchHub
@@ -125,7 +125,7 @@ class KeyValueStore(BuiltInStateMachine):
         self.changing = Lock()
         """Held while `restore` swaps the state, which happens outside the node's thread."""
         self._transactions = Transactions(self.versions, self.leases)
-        self._damage = Damage()
+        self._corruption = MemoryCorruption()
         self.__digested = 0
         """The revision at the last `_replog_digest`."""
         self._copied_bytes = 0
@@ -329,7 +329,7 @@ class KeyValueStore(BuiltInStateMachine):
         versions = self.versions
         versions.compacted, versions.kept = max(versions.compacted, forgotten), max(versions.kept, forgotten)
         if versions.kept < versions.compacted:
-            versions.forget(time, at_once=bool(self.alarms))
+            versions.forget(time, immediately=bool(self.alarms))
         if self._is_idle:  # otherwise each batch frees its share, which bounds latency
             self._clean_while_idle()
         self._is_idle = True
@@ -411,21 +411,21 @@ class KeyValueStore(BuiltInStateMachine):
 
     def state_digest(self) -> bytes:
         """Return the 8-byte digest of the state, in constant time."""
-        total = self.versions.sum + self.leases.sum + self._damage.found + self.auth.revision * MARK_MASK
+        total = self.versions.sum + self.leases.sum + self._corruption.found + self.auth.revision * MARK_MASK
         return (total % _DIGEST_MODULUS).to_bytes(8, "little")
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - the scrub has a cursor
         """Add what `state_digest` lacks, and verify some memory against it for the next time."""
         yield from ()
         count, self.__digested = _SCRUBBED_IDLE if self.__digested == self.revision else _SCRUBBED, self.revision
-        self._damage.found = self._damage.found or self.versions.scrub(count)
+        self._corruption.found = self._corruption.found or self.versions.scrub(count)
         numbers = {
             "the revision": self.revision,
             "the compaction": self.versions.compacted,
             "the alarms": sorted(self.alarms),
         }
         parts = {name: crc32(msgpack.encode(value)) for name, value in numbers.items()}
-        return Digest(parts, is_corrupt=bool(self._damage.found))
+        return Digest(parts, is_corrupt=bool(self._corruption.found))
 
     # -- queries ----------------------------------------------------------------------------------
 
@@ -508,7 +508,7 @@ class KeyValueStore(BuiltInStateMachine):
             raise RevisionCompacted(since, versions.compacted)
 
         def steps() -> Generator[None, None, Answer]:
-            first, newest = Cursor(since, max(0, wanted.skipped)), self.revision
+            first, newest = HistoryCursor(since, max(0, wanted.skipped)), self.revision
             found, cursor = yield from written_to(versions, wanted.key, wanted.end, first, newest, PAGE_BYTES_MAX)
             return Answer(newest, Changed([version.item for version in found], *cursor))
 
@@ -592,7 +592,7 @@ class KeyValueStore(BuiltInStateMachine):
     def snapshot(self) -> StoreSnapshot:
         """Freeze the state. The cost depends on the number of leases, not of keys."""
         frozen = self.versions.freeze()
-        return StoreSnapshot(self._head(len(frozen)), frozen, self._damage)
+        return StoreSnapshot(self._head(len(frozen)), frozen, self._corruption)
 
     def _replog_blank_type(self) -> type[KeyValueStore] | None:
         is_built_in = vars(type(self)).get("_counts_as", type(self)) is KeyValueStore
@@ -630,7 +630,7 @@ class KeyValueStore(BuiltInStateMachine):
     def restore(self, source: BinaryIO) -> None:
         """Replace the state with that of a snapshot.
 
-        Raises `SnapshotDamaged` and keeps the old state if `source` is not a valid snapshot body.
+        Raises `SnapshotCorrupt` and keeps the old state if `source` is not a valid snapshot body.
         """
         versions = MemoryVersions()
         head = read_state(source, versions)
@@ -644,7 +644,7 @@ class KeyValueStore(BuiltInStateMachine):
             self.revision, self.applied_index, self.time = head.revision, head.applied_index, head.time
             self.history, self.alarms = head.history, frozenset(head.alarms)
             self.auth, self.adoption = head.auth, head.adoption
-            self._damage, self._paused, self._expiring = Damage(), None, None
+            self._corruption, self._paused, self._expiring = MemoryCorruption(), None, None
         former.release()
 
 

@@ -24,7 +24,7 @@ from replog.kv import errors
 from replog.kv.commands import (
     ANSWER_BYTES_MAX,
     KEY_BYTES_MAX,
-    KEYS_LOOKED_AT_MAX,
+    KEYS_SCANNED_MAX,
     OPERATIONS_MAX,
     TO_THE_END,
     TOO_DEEP,
@@ -140,9 +140,9 @@ def _check_shape(transaction: Transaction, operations_max: int) -> None:
     _check_transaction(transaction, operations_max, operations_max)
 
 
-def _check_transaction(transaction: Transaction, room: int, operations_max: int) -> None:
-    room -= max(len(transaction.compare), len(transaction.success), len(transaction.failure))
-    if room < 0:
+def _check_transaction(transaction: Transaction, remaining: int, operations_max: int) -> None:
+    remaining -= max(len(transaction.compare), len(transaction.success), len(transaction.failure))
+    if remaining < 0:
         raise errors.TooManyOperations(operations_max)
     for compare in transaction.compare:
         check_key(compare.key)
@@ -150,7 +150,7 @@ def _check_transaction(transaction: Transaction, room: int, operations_max: int)
             raise InvalidCommand(f"a comparison of {compare.field.name} with {type(compare.expected).__name__}")
     for operation in (*transaction.success, *transaction.failure):
         if isinstance(operation, Transaction):
-            _check_transaction(operation, room, operations_max)
+            _check_transaction(operation, remaining, operations_max)
         else:
             check_key(operation.key)
 
@@ -159,20 +159,20 @@ def _writes(operations: Sequence[Operation]) -> tuple[set[bytes], list[_Interval
     """The keys that are put and the ranges that are deleted. Raises `KeyWrittenTwice`.
 
     Only one of two branches runs, so both may write the same key. As in etcd, a nested transaction
-    may delete what an earlier nested one has put. So each write has a rank (`turn`): deletions
+    may delete what an earlier nested one has put. So each write has a rank: deletions
     first, then the nested transactions in order, then puts.
     """
     puts: list[tuple[bytes, int]] = []
     deletes: list[tuple[_Interval, int]] = []
-    for turn, operation in enumerate(operations):
+    for rank, operation in enumerate(operations):
         if type(operation) is Put:
             puts.append((operation.key, len(operations)))
         elif type(operation) is Delete:
             deletes.append(((operation.key, operation.end), -1))
         elif type(operation) is Transaction:
             success, failure = _writes(operation.success), _writes(operation.failure)
-            puts += [(key, turn) for key in success[0] | failure[0]]
-            deletes += [(interval, turn) for interval in success[1] + failure[1]]
+            puts += [(key, rank) for key in success[0] | failure[0]]
+            deletes += [(interval, rank) for interval in success[1] + failure[1]]
     _check_apart(puts, deletes)
     return {key for key, _ in puts}, [interval for interval, _ in deletes]
 
@@ -182,13 +182,13 @@ def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, i
     ahead = sorted(deletes, reverse=True)
     begun: list[tuple[int, _Interval]] = []
     last = None
-    for key, turn in sorted(puts):
+    for key, rank in sorted(puts):
         while ahead and ahead[-1][0][0] <= key:
-            interval, its_turn = ahead.pop()
-            heappush(begun, (its_turn, interval))
+            interval, delete_rank = ahead.pop()
+            heappush(begun, (delete_rank, interval))
         while begun and not is_within(key, *begun[0][1]):
             heappop(begun)
-        if key == last or (begun and begun[0][0] < turn):
+        if key == last or (begun and begun[0][0] < rank):
             raise errors.KeyWrittenTwice(key)
         last = key
 
@@ -330,8 +330,8 @@ class OperationPlan:
         self._newest = newest
         self._encodes = encodes
         self._draft = Draft(versions, newest + 1)
-        self._room_bytes = ANSWER_BYTES_MAX
-        self._looked_at = 0
+        self._remaining_bytes = ANSWER_BYTES_MAX
+        self._scanned = 0
         """The number of keys in the ranges so far."""
         self._last_count = 0
         """The number of keys in the last range."""
@@ -343,10 +343,10 @@ class OperationPlan:
         match operation:
             case Range():
                 self._versions.check_revision(operation.revision, self._newest)
-                yield from self._look_at(operation.key, operation.end, operation.revision, with_draft=True)
+                yield from self._count_keys(operation.key, operation.end, operation.revision, with_draft=True)
                 yield from self._add_range(operation)
             case Delete():
-                yield from self._look_at(operation.key, operation.end, with_draft=True)
+                yield from self._count_keys(operation.key, operation.end, with_draft=True)
                 if operation.previous or self._is_deferred(operation):
                     yield from self._add_deleted(operation)
                 else:
@@ -408,7 +408,7 @@ class OperationPlan:
 
     def _is_deferred(self, delete: Delete) -> bool:
         """Whether this is one of many deletions, which together would take too long at once."""
-        return self._looked_at > LARGE_MIN and _DEFERRED_MIN <= self._versions.count(delete.key, delete.end) < LARGE_MIN
+        return self._scanned > LARGE_MIN and _DEFERRED_MIN <= self._versions.count(delete.key, delete.end) < LARGE_MIN
 
     def _add_deleted(self, delete: Delete) -> _Steps[None]:
         wanted = Range(key=delete.key, end=delete.end, keys_only=not delete.previous, bytes_max=sys.maxsize)
@@ -424,7 +424,7 @@ class OperationPlan:
             yield
         self.deleted.append((items.result(), marks_sum))
 
-    def _look_at(self, key: bytes, end: bytes, revision: int = 0, *, with_draft: bool = False) -> _Steps[None]:
+    def _count_keys(self, key: bytes, end: bytes, revision: int = 0, *, with_draft: bool = False) -> _Steps[None]:
         """Count the keys of a range, including pending puts. Raises `TooManyKeys`.
 
         Without this limit, a short transaction with many long ranges could stall all nodes for
@@ -433,30 +433,30 @@ class OperationPlan:
         if not end and not revision:
             return
         if self._uncounted is not None:
-            self._looked_at += yield from self._uncounted
+            self._scanned += yield from self._uncounted
             self._uncounted = None
         count = len(self._draft.put_between(key, end)) if end and with_draft else 0
         if not revision:
             count += self._versions.count(key, end)
-        elif self._looked_at:
+        elif self._scanned:
             count += yield from count_past(self._versions, key, end, revision)
         else:
             self._uncounted = count_past(self._versions, key, end, revision)
-        if (end or count) and self._looked_at and self._looked_at + count > KEYS_LOOKED_AT_MAX:
-            raise errors.TooManyKeys(KEYS_LOOKED_AT_MAX)
-        self._looked_at += count
+        if (end or count) and self._scanned and self._scanned + count > KEYS_SCANNED_MAX:
+            raise errors.TooManyKeys(KEYS_SCANNED_MAX)
+        self._scanned += count
         self._last_count = count
 
     def _measure(self, versions: Iterable[Version], *, keys_only: bool = False) -> None:
         """Charge `versions` to the result's size limit. Raises `AnswerTooLarge`."""
         for version in versions:
-            self._room_bytes -= ITEM_BYTES + (len(version.key) if keys_only else version.size_bytes)
-            if self._room_bytes < 0:
+            self._remaining_bytes -= ITEM_BYTES + (len(version.key) if keys_only else version.size_bytes)
+            if self._remaining_bytes < 0:
                 raise errors.AnswerTooLarge(ANSWER_BYTES_MAX)
 
     def _holds(self, compare: Compare) -> _Steps[bool]:
         if compare.end:
-            yield from self._look_at(compare.key, compare.end)
+            yield from self._count_keys(compare.key, compare.end)
         holds, expected, is_empty = _HOLDS[compare.relation], compare.expected, True
         steps = scan(self._versions, compare.key, compare.end, self._newest)
         if isinstance(expected, bytes):  # compare only a prefix: the value may be megabytes long

@@ -28,14 +28,14 @@ from replog.errors import LocalFailure, Unavailable
 from replog.kv.commands import Changes, InvalidCommand, decode_query, encode_query
 from replog.kv.steps import finished
 from replog.kv.versions.keyspace import KeySpace
-from replog.kv.versions.past import Cursor, written_to
+from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.scans import written_between
 from replog.kv.versions.version import Version
 from replog.kv.watchers import ByKey, Watchers
 from replog.net.quotas import RequestQuota, bytes_for
 
-_AT_ONCE: Final = 2048
+_STEP_ITEMS: Final = 2048
 """Versions per round, and watches cancelled per step."""
 _WORK_MAX: Final = 16_384
 """The work per step before yielding to the event loop. Queueing a version costs 1."""
@@ -70,7 +70,7 @@ class Watched(Protocol):
 class Watch:
     """A subscription to a key range, from a revision on."""
 
-    __slots__ = ("end", "goes_on", "key", "next", "queue", "skipped")
+    __slots__ = ("end", "is_established", "key", "next", "queue", "skipped")
 
     def __init__(self, queue: WatchQueue, key: bytes, end: bytes, start: int) -> None:
         """`start` is the first revision to report."""
@@ -81,14 +81,14 @@ class Watch:
         """The revision to read from. Older ones are not wanted or were already delivered."""
         self.skipped = 0
         """Versions of that revision already read. Nonzero if `catch_up` stopped inside it."""
-        self.goes_on = False
+        self.is_established = False
         """The watch is established, so it may also read recently compacted history."""
 
     def __repr__(self) -> str:
         return f"<Watch {self.key!r} to {self.end!r} from revision {self.next}>"
 
 
-_News = Iterator[tuple[dict[Watch, None], list[Version] | None]]
+_Events = Iterator[tuple[dict[Watch, None], list[Version] | None]]
 """Groups of watches with their events; None means that they must read the history."""
 
 
@@ -98,16 +98,14 @@ class WatchHub:
     def __init__(self, store: Watched, caller_bytes_max: int = CALLER_BYTES_DEFAULT) -> None:
         self.store = store
         self.delivered = store.revision
-        """When the round ends, every watch that is not behind has all events up to this
-        revision.
-        """
+        """When the round ends, watches that are not behind have all events up to this revision."""
         self._watchers: Watchers[Watch] = Watchers()
         self._round: Iterator[bool] | None = None
         self._woken: set[WatchQueue] = set()
         self._wait_for_round: set[WatchQueue] = set()
         self.watches = 0
         """The number of watches, including those that are behind."""
-        self.room = RequestQuota("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
+        self.quota = RequestQuota("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
         self.joined: Callable[[], None] = lambda: None
         """Called when a watch begins, and `left` when it ends."""
         self.left: Callable[[], None] = lambda: None
@@ -145,24 +143,24 @@ class WatchHub:
                     self._wait_for_round.pop().wake()
             woken, self._woken = self._woken, set()
             for queue in woken:
-                queue.on_news()
+                queue.on_events()
         if self._round is None:
             self.poll()
         else:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._deliver)
 
-    def has_handed_on(self, queue: WatchQueue) -> bool:
+    def has_delivered(self, queue: WatchQueue) -> bool:
         """Whether everything up to `delivered` is queued. If not, `queue` is woken once it is."""
         if self._round is not None:
             self._wait_for_round.add(queue)
         return self._round is None
 
-    def _hand_on(self, first: int, news: _News) -> Iterator[bool]:
+    def _dispatch(self, first: int, events: _Events) -> Iterator[bool]:
         """A round from the revision `first` on. It yields between its steps."""
         last = self.delivered
         work = steps = 0
-        for group, versions in news:
+        for group, versions in events:
             count = len(versions) if versions else 0
             for watch in [*group] or (None,):
                 if work >= _WORK_MAX:
@@ -186,20 +184,20 @@ class WatchHub:
         versions, first = self.store.versions, self.delivered + 1
         if first < versions.kept:  # as when a snapshot has replaced the state
             self.delivered = versions.kept - 1
-            return self._hand_on(first, ((group, None) for group in self._watchers.groups()))
-        parts = [*versions.news(first, _AT_ONCE)]
+            return self._dispatch(first, ((group, None) for group in self._watchers.groups()))
+        parts = [*versions.events_from(first, _STEP_ITEMS)]
         if not parts:
             self.delivered = versions.since(first, 1)[0].revision
-            return self._hand_on(first, self._affected_by(versions, self.delivered))
+            return self._dispatch(first, self._affected_by(versions, self.delivered))
         newest = 0
         for some, removal in parts:
             newest = removal.revision if removal is not None else some[-1].revision if some else newest
         self.delivered = newest or max(self.delivered, self.store.revision)
         if len(parts) > 1:
-            return self._hand_on(first, self._with_removals(parts))
+            return self._dispatch(first, self._with_removals(parts))
         groups = self._watchers.by_key(_WORK_MAX // _WATCH_WORK // (len(some) or 1))
         if groups is None:
-            return self._hand_on(first, self._watchers.of(some))
+            return self._dispatch(first, self._watchers.of(some))
         for version in some:  # this takes a third less time than steps
             if version.key in groups:
                 for watch in [*groups[version.key]]:
@@ -208,7 +206,7 @@ class WatchHub:
                         watch.queue.add(watch, version)
         return None
 
-    def _affected_by(self, versions: KeySpace, revision: int) -> _News:
+    def _affected_by(self, versions: KeySpace, revision: int) -> _Events:
         """Make the watches of a revision that is too large for one round read the history."""
         steps = written_between(versions, revision, revision)
         while versions is self.store.versions and revision >= versions.kept:
@@ -218,7 +216,7 @@ class WatchHub:
             yield {}, some * versions.read_cost**2  # charges the work of reading them
         yield from ((group, None) for group in self._watchers.groups())
 
-    def _with_removals(self, parts: list[tuple[list[Version], Removal | None]]) -> _News:
+    def _with_removals(self, parts: list[tuple[list[Version], Removal | None]]) -> _Events:
         """Find the events of a round with removals. Watches with too many read the history."""
         versions, ordered = self.store.versions, [(ByKey(some), removal) for some, removal in parts]
         for group in filter(None, self._watchers.groups()):
@@ -229,7 +227,7 @@ class WatchHub:
                 found += some.between(key, end)
                 if removal is not None and (count := removal.keys.count(key, end)):
                     is_known = versions is self.store.versions and versions.kept < removal.revision
-                    if len(found) + count > _AT_ONCE or not is_known:
+                    if len(found) + count > _STEP_ITEMS or not is_known:
                         yield group, None
                         break
                     found += [versions.deletion(removal, each) for each in removal.keys.between(key, end)]
@@ -239,10 +237,10 @@ class WatchHub:
     def has_history_of(self, watch: Watch) -> bool:
         """Whether the store still knows all that a watch has missed."""
         versions = self.store.versions
-        return watch.next >= (versions.kept if watch.goes_on else versions.compacted)
+        return watch.next >= (versions.kept if watch.is_established else versions.compacted)
 
     @contextmanager
-    def room_for_history(self) -> Iterator[int]:
+    def history_budget(self) -> Iterator[int]:
         """Reserve a byte budget for `catch_up`, held until the reader has sent the events."""
         bytes_max = max(_PART_BYTES, min(_PART_BYTES_MAX, (self._parts_bytes_max - self._parts_bytes) // 2))
         self._parts_bytes += bytes_max
@@ -266,7 +264,7 @@ class WatchHub:
         self.poll()
         queue = WatchQueue(self, None)  # the session has counted the request
         watch = queue.watch(wanted.key, wanted.end, max(1, wanted.since))
-        watch.goes_on |= wanted.goes_on
+        watch.is_established |= wanted.goes_on
         try:
             if queue.behind:
                 with self.store.changing:
@@ -290,26 +288,26 @@ class WatchHub:
     def count_in(self, client: str | None, keys_bytes: int) -> None:
         """Charge one watch to `client`. Raises `Busy`."""
         if client is not None:
-            self.room.take(client, keys_bytes)
+            self.quota.take(client, keys_bytes)
         self.watches += 1
         self.joined()
 
     def count_out(self, client: str | None, keys_bytes: int) -> None:
         """Undo `count_in`."""
         if client is not None:
-            self.room.give_back(client, keys_bytes)
+            self.quota.give_back(client, keys_bytes)
         self.watches -= 1
         self.left()
 
     def forget_all(self, watches: Iterable[Watch]) -> None:
         """Cancel the watches of a departed reader, in bounded steps."""
-        is_under_way = bool(self._ended)
+        is_scheduled = bool(self._ended)
         self._ended += watches
-        if self._ended and not is_under_way:
+        if self._ended and not is_scheduled:
             asyncio.get_running_loop().call_soon(self._forget_some)
 
     def _forget_some(self) -> None:
-        for _ in range(min(len(self._ended), _AT_ONCE)):
+        for _ in range(min(len(self._ended), _STEP_ITEMS)):
             watch = self._ended.pop()
             watch.queue.forget(watch)
         if self._ended:
@@ -317,7 +315,7 @@ class WatchHub:
 
     def join(self, watch: Watch) -> None:
         """Deliver all revisions after `delivered` to `watch`."""
-        watch.goes_on = True
+        watch.is_established = True
         self._watchers.add(watch, watch.key, watch.end)
 
     def leave(self, watch: Watch) -> None:
@@ -335,8 +333,8 @@ class WatchQueue:
         self.behind: dict[Watch, None] = {}
         self._queued: dict[Watch, list[Version]] = {}
         self.queued_bytes = 0
-        self._news = asyncio.Event()
-        self.on_news: Callable[[], None] = self._news.set  # as `wake`, without a cycle
+        self._wakeup = asyncio.Event()
+        self.on_events: Callable[[], None] = self._wakeup.set  # as `wake`, without a cycle
         """Called when the hub has queued events. The callback may take them synchronously."""
 
     def __bool__(self) -> bool:
@@ -390,15 +388,15 @@ class WatchQueue:
         self.queued_bytes -= _bytes_of(dropped)
 
     def wake(self) -> None:
-        self._news.set()
+        self._wakeup.set()
 
     # -- emptied by the reader --------------------------------------------------------------------
 
     async def wait(self) -> None:
         """Until something is queued or behind, or `wake` was called."""
         if not self._queued and not self.behind:
-            await self._news.wait()
-        self._news.clear()
+            await self._wakeup.wait()
+        self._wakeup.clear()
 
     def take(self) -> dict[Watch, list[Version]]:
         """What is queued, in the order of revisions for each watch."""
@@ -427,8 +425,8 @@ class WatchQueue:
 
     def catch_up_in_steps(self, watch: Watch, bytes_max: int) -> Generator[None, None, list[Version]]:
         """As `catch_up`. The caller pins the watch's revision, and may `forget` it meanwhile."""
-        watch.goes_on = True
-        hub, cursor = self.hub, Cursor(watch.next, watch.skipped)
+        watch.is_established = True
+        hub, cursor = self.hub, HistoryCursor(watch.next, watch.skipped)
         found, (watch.next, watch.skipped) = yield from written_to(
             hub.store.versions, watch.key, watch.end, cursor, hub.delivered, bytes_max
         )

@@ -17,7 +17,7 @@ from replog.kv.versions.version import Version
 _W = TypeVar("_W")
 _STEM_BYTES_MAX: Final = 256
 """Each distinct stem length costs one lookup per version."""
-_AT_ONCE: Final = 32
+_STEP_ITEMS: Final = 32
 """Versions examined per step."""
 _WHOLE: Final = b"", TO_THE_END
 """Stands for the range of all keys with a stem."""
@@ -79,10 +79,10 @@ class Watchers(Generic[_W]):
         """Yield each matching group with its versions. An empty group marks an idle step."""
         exact, stems = self._exact, self._stems
         found: dict[bytes, list[Version]] = {}
-        for at in range(0, len(versions), _AT_ONCE):
+        for at in range(0, len(versions), _STEP_ITEMS):
             if at:
                 yield {}, []
-            for version in versions[at : at + _AT_ONCE]:
+            for version in versions[at : at + _STEP_ITEMS]:
                 if version.key in exact:
                     found.setdefault(version.key, []).append(version)
         for key, own in found.items():
@@ -90,10 +90,10 @@ class Watchers(Generic[_W]):
                 yield exact[key], own
         for length in [*self._lengths]:
             found = {}
-            for at in range(0, len(versions), _AT_ONCE):
+            for at in range(0, len(versions), _STEP_ITEMS):
                 if at:
                     yield {}, []
-                for version in versions[at : at + _AT_ONCE]:
+                for version in versions[at : at + _STEP_ITEMS]:
                     if (stem := version.key[:length]) in stems and len(stem) == length:
                         found.setdefault(stem, []).append(version)
             for stem, below in found.items():
@@ -112,14 +112,14 @@ class ByKey:
     def __init__(self, versions: list[Version]) -> None:
         keys = [version.key for version in versions]
         self._versions = versions
-        self._places = sorted(range(len(keys)), key=keys.__getitem__)
-        self._keys = [keys[place] for place in self._places]
+        self._positions = sorted(range(len(keys)), key=keys.__getitem__)
+        self._keys = [keys[position] for position in self._positions]
 
     def between(self, key: bytes, end: bytes) -> list[Version]:
         """The versions in a range, in write order."""
         low = bisect_left(self._keys, key)
         high = len(self._keys) if end == TO_THE_END else bisect_left(self._keys, end, low)
-        return [self._versions[place] for place in sorted(self._places[low:high])] if low < high else []
+        return [self._versions[position] for position in sorted(self._positions[low:high])] if low < high else []
 
 
 def _filed(key: bytes, end: bytes) -> tuple[bytes, tuple[bytes, bytes]]:

@@ -29,7 +29,7 @@ from replog.types import NodeId
 
 logger = named_logger("replog.net")
 
-LOOK_SECONDS: Final = 1.0
+RELOAD_SECONDS: Final = 1.0
 _WARNING_SECONDS: Final = 24 * 3600.0
 _REVOCATION_ERROR_SECONDS: Final = 60.0
 _RENEW: Final = "renew it (`replog cert renew`); no restart is needed"
@@ -47,24 +47,24 @@ class Certificates:
         *,
         node: NodeId | None = None,
         listens: bool = True,
-        asks_for: str = HTTP1,
+        alpn: str = HTTP1,
     ) -> None:
         """Load the files. Raises `ConfigError` if they are unreadable or inconsistent.
 
         `node` is the node id that the certificate must name, if any. `listens` is False for a
-        client. `asks_for` is the ALPN protocol of outgoing connections.
+        client. `alpn` is the ALPN protocol of outgoing connections.
         """
         self._files = files
         self._node = node
         self._listens = listens
-        self._asks_for = asks_for
+        self._alpn = alpn
         self._clock = clock
-        self._looked_at = clock()
+        self._checked_at = clock()
         self._seen = self._stamps()
         self._shrunk: object = None
         """The file stamps at which the revocation list was first seen to have shrunk."""
         self._server, self._client, self.valid_until, self.trust = self._load()
-        self._complained = ""
+        self._last_warning = ""
         self._warned_at = -math.inf
         self.revocation_error = ""
         """Why the revocation list could not be read completely; otherwise empty."""
@@ -91,9 +91,9 @@ class Certificates:
         This is rate-limited, so it is cheap to call often.
         """
         now = self._clock()
-        if now < self._looked_at + LOOK_SECONDS:
+        if now < self._checked_at + RELOAD_SECONDS:
             return
-        self._looked_at = now
+        self._checked_at = now
         self._read_changed()
         self._warn()
 
@@ -124,15 +124,15 @@ class Certificates:
             self._server, self._client, self.valid_until, self.trust = self._load()
         except ConfigError as error:  # a rotation may be half done; the next check sees the rest
             self._read_revoked()
-            if str(error) not in (self._complained, self.revocation_error):
-                self._complained = str(error)
+            if str(error) not in (self._last_warning, self.revocation_error):
+                self._last_warning = str(error)
                 logger.warning("the changed certificate files are invalid, so the old ones stay in use: %s", error)
             return
         dropped = before - self.trust.revoked
         if dropped and stamps != self._shrunk:  # the list may be half written
             self._shrunk, self.trust = stamps, TrustStore(self.trust.authorities, self.trust.revoked | before)
             return
-        self._seen, self._complained, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
+        self._seen, self._last_warning, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
         logger.info("new certificates are in use: %s", self._files.certificate)
         if dropped:
             logger.warning("%s: no longer revoked: %s", self._files.revoked, " ".join(sorted(dropped)))
@@ -149,9 +149,9 @@ class Certificates:
             more, problem = error.salvaged if isinstance(error, RevocationListError) else (), str(error)
         if not self.trust.revoked.issuperset(more):
             self.trust = TrustStore(self.trust.authorities, self.trust.revoked.union(more))
-        is_due = self._looked_at >= self._revocation_error_at + _REVOCATION_ERROR_SECONDS
+        is_due = self._checked_at >= self._revocation_error_at + _REVOCATION_ERROR_SECONDS
         if problem and (is_due or problem != self.revocation_error):
-            self._revocation_error_at = self._looked_at
+            self._revocation_error_at = self._checked_at
             logger.error("cannot read the whole revocation list, so a revoked certificate may be accepted: %s", problem)
         self.revocation_error = problem
 
@@ -161,7 +161,7 @@ class Certificates:
 
     def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext, datetime, TrustStore]:
         client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None
-        client.set_alpn_protocols([self._asks_for])
+        client.set_alpn_protocols([self._alpn])
         if self._listens:
             server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             server.verify_mode = ssl.CERT_OPTIONAL
@@ -178,7 +178,7 @@ class Certificates:
                 with normalized_file(files.certificate, "certificate") as own, normalized_file(files.key, "key") as key:
                     context.load_cert_chain(own, key, password=_no_password)
             except (OSError, ssl.SSLError) as error:
-                raise _misfit(files, error) from None
+                raise _invalid_files(files, error) from None
             try:
                 context.load_verify_locations(cadata=read_normalized(files.authority, "certificate").decode())
             except (OSError, ssl.SSLError) as error:
@@ -228,7 +228,7 @@ def _check_writers(path: str) -> None:
             raise ConfigError("certificates", path, f"a file that only the node's user can write; {reason}: chmod go-w")
 
 
-def _misfit(files: CertificateFiles, error: Exception) -> ConfigError:
+def _invalid_files(files: CertificateFiles, error: Exception) -> ConfigError:
     """An error that names the faulty file, which OpenSSL does not."""
     try:
         key = read_keys(files.key)[0]

@@ -41,7 +41,7 @@ CONNECT_SECONDS_MAX: Final = 3.0
 
 _handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakeQueue]] = WeakKeyDictionary()
 """One queue per loop. Otherwise many clients in one process would block it for seconds."""
-_look_ups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
+_lookups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
 """Name lookups in flight."""
 _THEIRS: Final = {
     9: "peer certificate is not yet valid: compare the clocks of both machines",
@@ -140,7 +140,7 @@ async def _connected_to(
         raise
 
 
-async def why_distrusted(address: str, certificates: Certificates | None) -> str:
+async def diagnose_certificates(address: str, certificates: Certificates | None) -> str:
     """Probe `address` for a certificate problem, and describe it; empty if there is none.
 
     This is for clients whose own errors do not reveal the cause.
@@ -159,12 +159,12 @@ async def _connected(address: str, on_shared_name: Callable[[], None] | None = N
     """Try the addresses of a name one after another, each with a short timeout."""
     loop = asyncio.get_running_loop()
     failure = "the host name has no address"
-    places = await _places(address)
-    if on_shared_name is not None and _are_several_machines(places):
+    endpoints = await _endpoints(address)
+    if on_shared_name is not None and _are_several_machines(endpoints):
         on_shared_name()
-    random.shuffle(places)  # so that one dead address is not always tried first
-    seconds = ADDRESS_SECONDS_MAX if len(places) > 1 else CONNECT_SECONDS_MAX
-    for name, number in places:
+    random.shuffle(endpoints)  # so that one dead address is not always tried first
+    seconds = ADDRESS_SECONDS_MAX if len(endpoints) > 1 else CONNECT_SECONDS_MAX
+    for name, number in endpoints:
         try:
             async with asyncio.timeout(seconds):
                 transport, _ = await loop.create_connection(asyncio.Protocol, name, number)
@@ -179,35 +179,35 @@ async def _connected(address: str, on_shared_name: Callable[[], None] | None = N
 
 async def resolve(address: str) -> list[str]:
     """The numeric `host:port` addresses of `address`, sorted. Raises `ConnectFailed`."""
-    return _numeric(await _places(address))
+    return _numeric(await _endpoints(address))
 
 
 async def machines_of(address: str) -> list[str]:
     """The numeric addresses of a name that stands for several machines; otherwise `address`."""
     with suppress(ConnectFailed, TimeoutError):  # the attempt to connect reports it
         async with asyncio.timeout(_PROBE_SECONDS_MAX):
-            if _are_several_machines(places := await _places(address)):
-                return _numeric(places)
+            if _are_several_machines(endpoints := await _endpoints(address)):
+                return _numeric(endpoints)
     return [address]
 
 
-def _are_several_machines(places: Sequence[tuple[str, int]]) -> bool:
+def _are_several_machines(endpoints: Sequence[tuple[str, int]]) -> bool:
     """One machine may have both an IPv4 and an IPv6 address."""
-    return len(places) > len({":" in host for host, _ in places})
+    return len(endpoints) > len({":" in host for host, _ in endpoints})
 
 
-def _numeric(places: Sequence[tuple[str, int]]) -> list[str]:
-    return sorted(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in places)
+def _numeric(endpoints: Sequence[tuple[str, int]]) -> list[str]:
+    return sorted(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in endpoints)
 
 
-async def _places(address: str) -> list[tuple[str, int]]:
+async def _endpoints(address: str) -> list[tuple[str, int]]:
     host, _, port = address.rpartition(":")
     try:
         found = await _look_up(asyncio.get_running_loop(), host.strip("[]"), int(port))
     except (OSError, UnicodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else None
         raise ConnectFailed(f"{address}: {reason or error}") from None
-    return [*dict.fromkeys((str(place[0]), int(place[1])) for _, _, _, _, place in found)]
+    return [*dict.fromkeys((str(endpoint[0]), int(endpoint[1])) for _, _, _, _, endpoint in found)]
 
 
 async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> list[Any]:
@@ -219,16 +219,16 @@ async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> lis
     is_uvloop = type(loop).__module__ == "uvloop"  # libuv runs only two lookups at a time
     if not is_uvloop and getattr(loop.getaddrinfo, "__func__", None) is not asyncio.BaseEventLoop.getaddrinfo:
         return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # a custom resolver
-    ask = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+    lookup = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
     with suppress(socket.gaierror):
-        return ask(flags=socket.AI_NUMERICHOST)  # this never waits
+        return lookup(flags=socket.AI_NUMERICHOST)  # this never waits
     key = (loop, host, port)
-    if key not in _look_ups:
+    if key not in _lookups:
         thread = ThreadPoolExecutor(1, "replog-look-up")
-        _look_ups[key] = loop.run_in_executor(thread, ask)
-        _look_ups[key].add_done_callback(lambda _: _look_ups.pop(key).exception())  # all callers may have left
+        _lookups[key] = loop.run_in_executor(thread, lookup)
+        _lookups[key].add_done_callback(lambda _: _lookups.pop(key).exception())  # all callers may have left
         thread.shutdown(wait=False)
-    found = _look_ups[key]
+    found = _lookups[key]
     await asyncio.wait([found])  # a caller that gives up does not cancel it
     return found.result()
 

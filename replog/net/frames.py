@@ -38,9 +38,9 @@ INVALID_ARGUMENT: Final = 3
 RESOURCE_EXHAUSTED: Final = 8
 """The close status for an exhausted quota."""
 _TEXT_BYTES_MAX: Final = 1_000
-_PAYLOADS_AT_ONCE_MAX: Final = 1_024
+_PAYLOADS_PER_ITERATION_MAX: Final = 1_024
 """Further payloads are deferred to the next loop iteration, with reading paused."""
-_CONTROLS_AT_ONCE_MAX: Final = 1_000
+_CONTROLS_PER_READ_MAX: Final = 1_000
 """More pings and pongs in one read are a flood, unless they piled up under backpressure."""
 _PONG_SECONDS: Final = 0.1
 """While a large frame is arriving, an unsolicited pong is sent at this interval."""
@@ -106,14 +106,14 @@ class FramedConnection(asyncio.Protocol):
         self._is_paused = False
         self._is_resume_scheduled = False
         """Complete frames in `_partial` are deferred to the next iteration."""
-        self._is_heard = True
+        self._has_received = True
         """Data has arrived since the last keepalive check."""
         self._is_owed = False
         """Data was written since the last ping, so the other end must show activity."""
         self._silent_checks = 0
         self._is_pinged = False
         """The current read contains a ping."""
-        self._shown_at = 0.0
+        self._pong_sent_at = 0.0
         self._progress = SendProgress()
         self._paused_at = 0.0
         self._piled_up_max = 0
@@ -149,8 +149,8 @@ class FramedConnection(asyncio.Protocol):
             return
         loop = asyncio.get_running_loop()
         if status:
-            told = text.encode(errors="replace")[:_TEXT_BYTES_MAX]
-            transport.write(_GOODBYE.pack(CONTROL_MIN, status, len(told)) + told)
+            reason = text.encode(errors="replace")[:_TEXT_BYTES_MAX]
+            transport.write(_GOODBYE.pack(CONTROL_MIN, status, len(reason)) + reason)
             self._transport = None
             close_gracefully(transport, _CLOSE_SECONDS_MAX, self._slot)
             loop.call_soon(self.connection_lost, None)
@@ -223,7 +223,7 @@ class FramedConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._error is not None:
             return
-        self._is_heard = True
+        self._has_received = True
         came: bytes | memoryview = data
         if self._partial:
             self._partial += data
@@ -289,8 +289,8 @@ class FramedConnection(asyncio.Protocol):
     def _send_keepalive(self) -> None:
         """Send a pong unasked: on a slow link, the sender's ping is stuck behind a large frame."""
         now = asyncio.get_running_loop().time()
-        if now >= self._shown_at + _PONG_SECONDS and self._transport is not None and not self.is_blocked:
-            self._shown_at = now
+        if now >= self._pong_sent_at + _PONG_SECONDS and self._transport is not None and not self.is_blocked:
+            self._pong_sent_at = now
             self._transport.write(_PONG)
 
     def _split(self, data: bytes, payloads: list[bytes]) -> int:
@@ -306,8 +306,8 @@ class FramedConnection(asyncio.Protocol):
             begin = at + _LENGTH_BYTES
             if length >= CONTROL_MIN:
                 controls += 1
-                if controls > _CONTROLS_AT_ONCE_MAX + self._piled_up_max:
-                    raise MalformedMessage(f"more than {_CONTROLS_AT_ONCE_MAX} pings in one read")
+                if controls > _CONTROLS_PER_READ_MAX + self._piled_up_max:
+                    raise MalformedMessage(f"more than {_CONTROLS_PER_READ_MAX} pings in one read")
                 at = self._control(length, data, begin)
                 if at < 0:
                     at = begin - _LENGTH_BYTES
@@ -320,11 +320,11 @@ class FramedConnection(asyncio.Protocol):
                 break
             at = begin + length
             payloads.append(data[begin:at])
-            if len(payloads) >= _PAYLOADS_AT_ONCE_MAX:
+            if len(payloads) >= _PAYLOADS_PER_ITERATION_MAX:
                 self._resume_later()
                 break
-        if controls > _CONTROLS_AT_ONCE_MAX:
-            self._piled_up_max -= controls - _CONTROLS_AT_ONCE_MAX
+        if controls > _CONTROLS_PER_READ_MAX:
+            self._piled_up_max -= controls - _CONTROLS_PER_READ_MAX
         if self._is_pinged and self._transport is not None and not self.is_blocked:
             self._transport.write(_PONG)  # one pong answers all pings
         return at
@@ -366,7 +366,7 @@ class FramedConnection(asyncio.Protocol):
             return
         has_advanced, waiting = self._progress.check(transport), transport.get_write_buffer_size()
         is_owed = self._is_owed or self._is_waiting()
-        if self._is_heard or has_advanced or (self._is_paused and not waiting):
+        if self._has_received or has_advanced or (self._is_paused and not waiting):
             self._silent_checks = 0
             if not is_owed and not waiting:
                 return  # idle; the next write restarts the timer
@@ -381,5 +381,5 @@ class FramedConnection(asyncio.Protocol):
         if is_owed and not self.is_blocked:
             transport.write(_PING)
             self._is_owed = False
-        self._is_heard = False
+        self._has_received = False
         self._schedule_check()

@@ -40,7 +40,7 @@ GREETING_SECONDS_MAX: Final = 5.0
 _TLS_HANDSHAKE: Final = 0x16
 _BACKLOG: Final = 1024
 """The kernel's accept queue."""
-_ACCEPTED_AT_ONCE: Final = 16
+_ACCEPTS_PER_ITERATION: Final = 16
 """Connections accepted per loop iteration, so that a reconnect storm does not block the loop."""
 _PORT_TRIES: Final = 16
 
@@ -106,10 +106,10 @@ class Listener:
         """The same port for each name."""
         for name in names:
             server = await asyncio.get_running_loop().create_server(
-                lambda: _Greeter(self),
+                lambda: _ProtocolDetector(self),
                 name,
                 port,
-                backlog=_ACCEPTED_AT_ONCE,
+                backlog=_ACCEPTS_PER_ITERATION,
                 reuse_address=platform.REUSE_ADDRESS,
                 start_serving=False,
             )
@@ -197,7 +197,7 @@ class Listener:
         elif agreed == HTTP1:
             switch_protocol(transport, Http1(self._handle, self._upgrades, slot))
         else:
-            switch_protocol(transport, _Greeter(self, slot))
+            switch_protocol(transport, _ProtocolDetector(self, slot))
 
     def _not_secured(self, slot: ConnectionSlot, error: Exception) -> None:
         logger.debug("%s: TLS handshake failed: %s", slot.peer, error)
@@ -207,7 +207,7 @@ class Listener:
             slot.count_timeout()
 
 
-class _Greeter(asyncio.Protocol):
+class _ProtocolDetector(asyncio.Protocol):
     """Holds a connection until its first bytes reveal the protocol."""
 
     def __init__(self, listener: Listener, slot: ConnectionSlot | None = None) -> None:
@@ -225,7 +225,7 @@ class _Greeter(asyncio.Protocol):
             if self._listener.is_stopping:
                 self._transport.abort()  # accepted just before the stop
                 return
-            peer = _shown(transport.get_extra_info("peername"))
+            peer = _format_address(transport.get_extra_info("peername"))
             self._slot = self._listener.slots.take(self._transport, peer, self._listener.caller)
             if self._slot is None:
                 self._transport.abort()
@@ -265,7 +265,7 @@ def _reason(error: OSError) -> str:
     return error.strerror or str(error)
 
 
-def _shown(peername: Any) -> str:
+def _format_address(peername: Any) -> str:
     if isinstance(peername, tuple) and len(peername) >= 2:
         host, port = peername[:2]
         return f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}"

@@ -253,7 +253,7 @@ class BackgroundBudget:
 
     def __init__(self) -> None:
         self._queue: deque[asyncio.Future[None]] = deque()
-        self._turn_ends = self._pause_ends = 0.0
+        self._slice_ends = self._pause_ends = 0.0
 
     async def wait(self) -> None:
         """Return when the task may run; immediately if there is time and no queue."""
@@ -268,9 +268,9 @@ class BackgroundBudget:
 
     def _is_time(self, now: float) -> bool:
         if now >= self._pause_ends:
-            self._turn_ends = now + _BACKGROUND_RUN_SECONDS
-            self._pause_ends = self._turn_ends + _BACKGROUND_PAUSE_SECONDS
-        return now < self._turn_ends
+            self._slice_ends = now + _BACKGROUND_RUN_SECONDS
+            self._pause_ends = self._slice_ends + _BACKGROUND_PAUSE_SECONDS
+        return now < self._slice_ends
 
     def _resume(self) -> None:
         loop = asyncio.get_running_loop()

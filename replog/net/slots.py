@@ -85,14 +85,14 @@ class ConnectionSlot:
                 of_client = min(of_client, ANONYMOUS_BYTES_MAX)
             # Clients that exhaust the quota must not block replication.
             reserve = of_connection if self.carries_raft else 0
-            for whose, used, allowed in (
+            for scope, used, allowed in (
                 ("one connection", self.unfinished_bytes, of_connection),
                 ("one client", quota.by_client.get(self._client, 0), of_client + reserve),
                 ("all clients", quota.used, quota.limit + reserve),
             ):
                 if used + size > allowed:
                     self.count_busy()
-                    raise Busy(f"{quota.what} of {whose}", used + size, allowed)
+                    raise Busy(f"{quota.what} of {scope}", used + size, allowed)
         self.unfinished_bytes += size
         quota.add(self._client, size)
 

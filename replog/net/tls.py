@@ -136,14 +136,14 @@ class TlsProtocol(asyncio.Protocol):
         """The handshake is done."""
         self._is_waiting = False
         """A handshake step is queued."""
-        self._is_greeted = not server_side
+        self._has_started = not server_side
         self._is_reading_later = False
         self._is_kept_open = False
         """The other end has half-closed, and the protocol above wants to keep writing."""
         self._has_ended = False
         """The other end closed its side."""
         self._has_sent_close_notify = False
-        self._is_deaf = False
+        self._discards_input = False
         """Either side has closed, or the connection is broken. Further input is discarded."""
         self._error: Exception | None = None
         self._deadline: asyncio.TimerHandle | None = None
@@ -171,9 +171,9 @@ class TlsProtocol(asyncio.Protocol):
                 if data:
                     self.above.data_received(data)  # type: ignore[union-attr]  # it has had records
                     return
-                self._has_ended = self._is_deaf = True
+                self._has_ended = self._discards_input = True
             self._is_between_records = False
-            self._hand_on(b"")
+            self._deliver(b"")
         elif self._is_open:
             self._decrypt()
         else:
@@ -187,7 +187,7 @@ class TlsProtocol(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._below = None
-        self._stop_the_clock()
+        self._pause_timeout()
         if self.above is not None:
             self.above.connection_lost(self._error or error)
         else:
@@ -206,7 +206,7 @@ class TlsProtocol(asyncio.Protocol):
     def _step_later(self) -> None:
         if not self._is_waiting:
             self._is_waiting = True
-            self._stop_the_clock()
+            self._pause_timeout()
             self._handshakes.add(self._step)
             if self._below is not None:
                 self._below.pause_reading()  # buffer nothing while queued
@@ -215,19 +215,19 @@ class TlsProtocol(asyncio.Protocol):
         self._is_waiting = False
         if self._below is None or self._below.is_closing():
             return
-        if not self._is_greeted and peer_has_closed(self._below):
+        if not self._has_started and peer_has_closed(self._below):
             self._below.abort()  # serving clients that gave up would make the others time out too
             return
-        self._is_greeted = True
+        self._has_started = True
         self._below.resume_reading()
         try:
             self.tls.do_handshake()
         except ssl.SSLWantReadError:
             self._flush()
             if not self._seconds_left:
-                self._too_late()
+                self._on_timeout()
                 return
-            self._deadline = asyncio.get_running_loop().call_later(self._seconds_left, self._too_late)
+            self._deadline = asyncio.get_running_loop().call_later(self._seconds_left, self._on_timeout)
             return
         except OSError as error:  # includes SSLError and CertificateError
             self._flush()  # the alert, which tells the other end why
@@ -246,12 +246,12 @@ class TlsProtocol(asyncio.Protocol):
         if failed is not None:
             failed(error)
 
-    def _too_late(self) -> None:
+    def _on_timeout(self) -> None:
         self._fail(TimeoutError(f"TLS handshake timed out after {HANDSHAKE_SECONDS_MAX:g} s"))
         if self._below is not None:
             self._below.abort()
 
-    def _stop_the_clock(self) -> None:
+    def _pause_timeout(self) -> None:
         if self._deadline is not None:
             left = self._deadline.when() - asyncio.get_running_loop().time()
             self._seconds_left = max(0.0, min(left, self._seconds_left - _STEP_SECONDS_MIN))
@@ -278,7 +278,7 @@ class TlsProtocol(asyncio.Protocol):
     def send_close_notify(self) -> None:
         if self._below is None or self._below.is_closing() or not self._is_open or self._has_sent_close_notify:
             return
-        self._has_sent_close_notify = self._is_deaf = True
+        self._has_sent_close_notify = self._discards_input = True
         with contextlib.suppress(ssl.SSLError, OSError):  # do not wait for the other end's close_notify
             self.tls.unwrap()
         self._flush()
@@ -306,7 +306,7 @@ class TlsProtocol(asyncio.Protocol):
     def _decrypt(self) -> bool:
         """Deliver complete records to the protocol above. Returns whether more may be buffered."""
         self._is_between_records = False
-        if self.above is None or self.is_paused or self._is_deaf:
+        if self.above is None or self.is_paused or self._discards_input:
             return False
         pieces, size, is_more = [], 0, False
         try:
@@ -320,13 +320,13 @@ class TlsProtocol(asyncio.Protocol):
                     self._decrypt_later()
                     break
             else:
-                self._has_ended = self._is_deaf = True
+                self._has_ended = self._discards_input = True
         except ssl.SSLError as error:
             self._not_read(error)
-        self._hand_on(b"".join(pieces))
-        return is_more and not self._is_deaf
+        self._deliver(b"".join(pieces))
+        return is_more and not self._discards_input
 
-    def _hand_on(self, data: bytes) -> None:
+    def _deliver(self, data: bytes) -> None:
         """Deliver `data`, followed by any EOF or error."""
         above = self.above
         assert above is not None
@@ -344,7 +344,7 @@ class TlsProtocol(asyncio.Protocol):
         """Classify a failed read: an incomplete record, EOF or an error."""
         if isinstance(error, ssl.SSLWantReadError):
             return
-        self._is_deaf = True
+        self._discards_input = True
         if isinstance(error, (ssl.SSLZeroReturnError, ssl.SSLEOFError)):
             self._has_ended = True
         else:
@@ -356,6 +356,6 @@ class TlsProtocol(asyncio.Protocol):
 
     def _break(self, error: Exception) -> None:
         """Abort after a TLS error, such as a corrupt record or an alert."""
-        self._error, self._is_deaf, self._is_between_records = error, True, False
+        self._error, self._discards_input, self._is_between_records = error, True, False
         if self._below is not None:
             self._below.abort()  # the protocol above is notified in the next iteration

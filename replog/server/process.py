@@ -104,7 +104,7 @@ def make_node(configuration: Configuration) -> Node:
     """The node that a configuration describes. Raises `ConfigError`."""
     machine = configured_machine(_fitted(configuration.process, configuration.node))
     polling = BusyPoller(configuration.process.poll_us / 1e6)
-    etcd = partial(EtcdApi, options=configuration.etcd, on_lone_read=polling.on_call)
+    etcd = partial(EtcdApi, options=configuration.etcd, on_single_read=polling.on_call)
     services = etcd if isinstance(machine, KeyValueStore) else None
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)  # memory, descriptors and CPU, under their standard names

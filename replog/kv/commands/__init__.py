@@ -48,7 +48,7 @@ from replog.kv.commands.requests import (
     ANSWER_BYTES_MAX,
     HISTORY_BYTES_MAX,
     KEY_BYTES_MAX,
-    KEYS_LOOKED_AT_MAX,
+    KEYS_SCANNED_MAX,
     OPERATIONS_MAX,
     PAGE_BYTES_MAX,
     PAGE_ITEMS_MAX,
@@ -76,10 +76,10 @@ from replog.kv.commands.requests import (
     Revoke,
     Transaction,
     check_key,
-    draw_lease,
     end_of,
     is_too_deep,
     is_within,
+    new_lease_id,
     only_reads,
 )
 from replog.kv.commands.results import (
@@ -95,11 +95,15 @@ from replog.kv.commands.results import (
     Written,
 )
 
+draw_lease = new_lease_id
+KEYS_LOOKED_AT_MAX = KEYS_SCANNED_MAX
+
 __all__ = [
     "ANSWER_BYTES_MAX",
     "GET",
     "HISTORY_BYTES_MAX",
     "KEYS_LOOKED_AT_MAX",
+    "KEYS_SCANNED_MAX",
     "KEY_BYTES_MAX",
     "LONG_PUT",
     "OPERATIONS_MAX",
@@ -158,6 +162,7 @@ __all__ = [
     "for_admins",
     "is_too_deep",
     "is_within",
+    "new_lease_id",
     "only_reads",
     "value_at",
 ]

@@ -140,16 +140,16 @@ def _foreign(found: str) -> InvalidCommand:
     return InvalidCommand(f"{found}; the nodes do not appear to run the key-value store")
 
 
-def _encoded(asked: Command | Range | Changes) -> bytes:
+def _encoded(request: Command | Range | Changes) -> bytes:
     try:
-        return _OTHER + _encoder.encode(asked)
+        return _OTHER + _encoder.encode(request)
     except OverflowError:
-        raise InvalidCommand(f"{_too_large(asked)}: a number has more than 64 bits") from None
+        raise InvalidCommand(f"{_too_large(request)}: a number has more than 64 bits") from None
 
 
-def _too_large(asked: msgspec.Struct) -> str:
+def _too_large(request: msgspec.Struct) -> str:
     """The path of the integer that overflows, such as `Transaction.compare[0].expected`."""
-    parts: list[tuple[str, Any]] = [(type(asked).__name__, asked)]
+    parts: list[tuple[str, Any]] = [(type(request).__name__, request)]
     for where, part in parts:
         if isinstance(part, msgspec.Struct):
             parts += [(f"{where}.{name}", getattr(part, name)) for name in part.__struct_fields__]
@@ -157,7 +157,7 @@ def _too_large(asked: msgspec.Struct) -> str:
             parts += [(f"{where}[{position}]", each) for position, each in enumerate(part)]
         elif isinstance(part, int) and not -(2**63) <= part < 2**64:
             return where
-    return type(asked).__name__
+    return type(request).__name__
 
 
 def _decoded(decoder: msgspec.msgpack.Decoder[_T], data: bytes) -> _T:

@@ -14,7 +14,7 @@ from replog.kv.commands.auth import AuthCommand
 KEY_BYTES_MAX: Final = 2**16 - 1
 OPERATIONS_MAX: Final = 5_000
 """Per transaction, counting all comparisons and branches. The etcd API may allow fewer."""
-KEYS_LOOKED_AT_MAX: Final = 100_000
+KEYS_SCANNED_MAX: Final = 100_000
 """Total over the ranges of a transaction. A single range may cover more."""
 PAGE_ITEMS_MAX: Final = 10_000
 PAGE_BYTES_MAX: Final = 1024 * 1024
@@ -241,7 +241,7 @@ def is_within(key: bytes, begin: bytes, end: bytes) -> bool:
     return key >= begin and (end == TO_THE_END or key < end)
 
 
-def draw_lease() -> int:
+def new_lease_id() -> int:
     """Generate a random lease ID."""
     return secrets.randbelow(2**63 - 1) + 1
 

@@ -27,8 +27,8 @@ DELETED: Final = b""
 """In place of a value. No row is empty."""
 _INCOMPLETE: Final = b"!"
 """This row exists only while a commit is being written."""
-_ROWS_AT_ONCE: Final = 1024
-_BYTES_AT_ONCE: Final = MIB
+_BATCH_ROWS: Final = 1024
+_BATCH_BYTES: Final = MIB
 """RocksDB holds the GIL during a write, so a commit is written in parts of about 2 ms."""
 _PAUSE_SECONDS: Final = 100e-6
 """The sleep between two parts, without which this thread would retake the GIL."""
@@ -235,12 +235,12 @@ class RocksDatabase:
         self._db.put(_INCOMPLETE, b"1", options)
         while True:
             batch, size_bytes = self._rocksdb.WriteBatch(raw_mode=True), 0
-            for key, value in islice(rows, _ROWS_AT_ONCE):
+            for key, value in islice(rows, _BATCH_ROWS):
                 if value:
                     batch.put(key, value)
                 else:
                     batch.delete(key)
-                if (size_bytes := size_bytes + len(key) + len(value)) > _BYTES_AT_ONCE:
+                if (size_bytes := size_bytes + len(key) + len(value)) > _BATCH_BYTES:
                     break
             if not size_bytes:
                 break

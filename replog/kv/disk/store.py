@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replog.config import check_whole
-from replog.errors import DiskFull, SnapshotDamaged
+from replog.errors import DiskFull, SnapshotCorrupt
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.disk import versions as engine
 from replog.kv.disk.database import RocksDatabase, load_rocksdb
@@ -69,7 +69,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
             self._install(saved.head if saved is not None else KeyValueStore()._head(0), versions, DiskTransactions)
         except BaseException as error:
             versions.release()
-            if isinstance(error, SnapshotDamaged):
+            if isinstance(error, SnapshotCorrupt):
                 raise versions.database.corrupt(str(error)) from None
             raise
         self._disk = versions

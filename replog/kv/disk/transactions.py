@@ -14,7 +14,7 @@ from replog.kv.steps import finished
 from replog.kv.transactions import OperationPlan, Transactions, has_single_mark, is_large
 from replog.kv.versions.scans import scan
 
-_LEASED_AT_ONCE: Final = 8
+_LEASED_INLINE_MAX: Final = 8
 """If leases that end together have more keys in total, those are deleted in steps, on a branch."""
 
 
@@ -42,7 +42,7 @@ class DiskTransactions(Transactions):
         if [*removed.items()] == [*self._removed.items()]:
             return
         self._unmerged, self._removed = None, {}
-        if sum([len(lease.keys) for lease in found]) <= _LEASED_AT_ONCE:
+        if sum([len(lease.keys) for lease in found]) <= _LEASED_INLINE_MAX:
             return
         branch = versions.Branch(self._versions)
         for lease in found:

@@ -45,7 +45,7 @@ _STEP_SECONDS: Final = 0.002
 """A step ends earlier if its reads wait for the disk."""
 BUFFER_BYTES: Final = 24 * MIB
 """The size of the write buffers at which a checkpoint is due."""
-_FROZEN_AT_ONCE: Final = 256
+_FROZEN_BLOCK_ITEMS: Final = 256
 """As in `replog.kv.versions.versions`, so that both engines write the same snapshot blocks."""
 _GARBAGE_BYTES_MIN: Final = 4 * MIB
 """The files are rewritten once this much was freed, and half as much as remains."""
@@ -256,7 +256,7 @@ class DiskVersions(KeySpace):
         first = POSITION.pack(max(0, revision), min(skipped, _NUMBER_MAX))
         return [self._tables.written(*row) for row in self._tables.history.scan(first, TO_THE_END, limit)]
 
-    def news(self, revision: int, limit: int) -> Iterator[tuple[list[Version], None]]:
+    def events_from(self, revision: int, limit: int) -> Iterator[tuple[list[Version], None]]:
         for size in (limit // self.read_cost or 1, limit):
             found = self.since(revision, size + 1)
             if len(found) > size:
@@ -457,7 +457,7 @@ class _Frozen:
     def blocks(self) -> Iterator[tuple[list[Version], None]]:
         history, values = (table.frozen(self._view, buffered) for table, buffered in self._buffered)
         count = 0
-        for rows in history.rows(_START, TO_THE_END, _FROZEN_AT_ONCE):
+        for rows in history.rows(_START, TO_THE_END, _FROZEN_BLOCK_ITEMS):
             block: list[Version] = []
             size_bytes = 0
             for position, row in rows:

@@ -1,6 +1,6 @@
 """etcd's v3 API, served next to replog's own services by a node that runs the key-value store.
 
-Each method is defined once (`Method`) and served both as gRPC and as JSON (`replog.kv.etcd.pages`),
+Each method is defined once (`Rpc`) and served both as gRPC and as JSON (`replog.kv.etcd.pages`),
 on the same address.
 """
 
@@ -13,11 +13,12 @@ from functools import partial
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
 
+from replog.deprecated import attributes
 from replog.kv.commands import Alarm, for_admins
 from replog.kv.etcd import probes
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
 from replog.kv.etcd.batcher import RequestBatcher
-from replog.kv.etcd.methods import Method, service_files
+from replog.kv.etcd.methods import Rpc, service_files
 from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, store_metrics
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
@@ -38,13 +39,14 @@ from replog.security.audit import AuditLog
 from replog.security.identity import Role
 
 
+@attributes.of_etcd_api
 class EtcdApi(Backend):
     """etcd's v3 API for a node with a `KeyValueStore`. Pass it to `Node` as `services`."""
 
     def __init__(
-        self, node: Node, options: EtcdOptions | None = None, *, on_lone_read: Callable[[], None] = lambda: None
+        self, node: Node, options: EtcdOptions | None = None, *, on_single_read: Callable[[], None] = lambda: None
     ) -> None:
-        """`on_lone_read` is called when an unbatched read has started. It must not raise."""
+        """`on_single_read` is called when an unbatched read has started. It must not raise."""
         super().__init__(node, options if options is not None else EtcdOptions())
         self._is_raising_alarm = False
         methods = self._methods = methods_of(self)
@@ -59,7 +61,7 @@ class EtcdApi(Backend):
             else:
                 self.streaming[path] = partial(self._converse, method)
         by_path = {method.path: method for method in methods}
-        self._batcher = batcher = RequestBatcher(self, by_path["KV/Put"], by_path["KV/Range"], on_lone_read)
+        self._batcher = batcher = RequestBatcher(self, by_path["KV/Put"], by_path["KV/Range"], on_single_read)
         self.unary |= {"/etcdserverpb.KV/Put": batcher.put, "/etcdserverpb.KV/Range": batcher.range}
         self._pages = JsonPages(self, methods)
         self.needs.update(self._pages.needs)
@@ -108,7 +110,9 @@ class EtcdApi(Backend):
     @property
     def refused_for_room(self) -> int:
         """The number of requests rejected because a memory quota was exhausted."""
-        return self.answers.requests_refused + sum(room.refused for room in (self.hub.room, *self.rooms.values()))
+        return self.answers.requests_refused + sum(
+            quota.refused for quota in (self.hub.quota, *self.call_quotas.values())
+        )
 
     async def _poll(self) -> None:
         """Poll for what raises no event: a restored snapshot, timeouts and an exceeded quota."""
@@ -116,7 +120,7 @@ class EtcdApi(Backend):
             self.hub.poll()
             self._clock.poll(has_leader=self.has_leader)
             self._batcher.poll()
-            if not self.has_room(0):
+            if not self.fits_quota(0):
                 self._raise_alarm()
             await asyncio.sleep(POLL_SECONDS)
 
@@ -124,69 +128,67 @@ class EtcdApi(Backend):
         """Raise NOSPACE because writes through other nodes have exceeded this node's quota."""
         if (self.member_number, pb.NOSPACE) not in self.store.alarms and not self._is_raising_alarm:
             self._is_raising_alarm = True
-            self.later(self._ask_for_alarm())
+            self.later(self._propose_alarm())
 
-    async def _ask_for_alarm(self) -> None:
+    async def _propose_alarm(self) -> None:
         try:
-            await self.ask(Alarm(self.member_number, pb.NOSPACE, True))
+            await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
         finally:
             self._is_raising_alarm = False
 
 
-def methods_of(api: Backend) -> list[Method]:
+def methods_of(api: Backend) -> list[Rpc]:
     """Every method, with its gRPC and JSON paths and the least role that may call it."""
     keys, watches, leases, members = KeyService(api), WatchService(api), LeaseService(api), MemberService(api)
     node, locks, elections, auth = MaintenanceService(api), LockService(api), ElectionService(api), AuthService(api)
     reader, writer, admin = Role.READER, Role.WRITER, Role.ADMIN
     return [
-        Method("KV/Range", "kv/range", pb.RangeRequest, reader, keys.range),
-        Method("KV/Put", "kv/put", pb.PutRequest, writer, keys.put),
-        Method("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, writer, keys.delete),
-        Method("KV/Txn", "kv/txn", pb.TxnRequest, reader, keys.transaction, role_for=role_for_transaction),
-        Method("KV/Compact", "kv/compaction", pb.CompactionRequest, admin, keys.compact),
-        Method("Watch/Watch", "watch", pb.WatchRequest, reader, converse=watches.watch),
-        Method("Lease/LeaseGrant", "lease/grant", pb.LeaseGrantRequest, writer, leases.grant),
-        Method("Lease/LeaseRevoke", "lease/revoke", pb.LeaseRevokeRequest, writer, leases.revoke),
-        Method("Lease/LeaseKeepAlive", "lease/keepalive", pb.LeaseKeepAliveRequest, writer, converse=leases.keep_alive),
-        Method("Lease/LeaseTimeToLive", "lease/timetolive", pb.LeaseTimeToLiveRequest, reader, leases.time_to_live),
-        Method("Lease/LeaseLeases", "lease/leases", pb.LeaseLeasesRequest, reader, leases.leases),
-        Method("Cluster/MemberList", "cluster/member/list", pb.MemberListRequest, reader, members.list),
-        Method("Cluster/MemberAdd", "cluster/member/add", pb.MemberAddRequest, admin, members.add),
-        Method("Cluster/MemberRemove", "cluster/member/remove", pb.MemberRemoveRequest, admin, members.remove),
-        Method("Cluster/MemberUpdate", "cluster/member/update", pb.MemberUpdateRequest, admin, members.update),
-        Method("Cluster/MemberPromote", "cluster/member/promote", pb.MemberPromoteRequest, admin, members.promote),
-        Method("Maintenance/Alarm", "maintenance/alarm", pb.AlarmRequest, reader, node.alarm, role_for=role_for_alarm),
-        Method("Maintenance/Status", "maintenance/status", pb.StatusRequest, reader, node.status),
-        Method("Maintenance/Defragment", "maintenance/defragment", pb.DefragmentRequest, admin, node.defragment),
-        Method("Maintenance/Hash", "maintenance/hash", pb.HashRequest, reader, node.hash),
-        Method("Maintenance/HashKV", "maintenance/hashkv", pb.HashKVRequest, reader, node.hash_keys),
-        Method(
-            "Maintenance/MoveLeader", "maintenance/transfer-leadership", pb.MoveLeaderRequest, admin, node.move_leader
-        ),
-        Method("Maintenance/Downgrade", "maintenance/downgrade", pb.DowngradeRequest, admin, node.downgrade),
-        Method("Maintenance/Snapshot", "maintenance/snapshot", pb.SnapshotRequest, admin, converse=node.snapshot),
-        Method("Lock/Lock", "lock/lock", pb.LockRequest, writer, locks.lock, waits=True),
-        Method("Lock/Unlock", "lock/unlock", pb.UnlockRequest, writer, locks.unlock),
-        Method("Election/Campaign", "election/campaign", pb.CampaignRequest, writer, elections.campaign, waits=True),
-        Method("Election/Proclaim", "election/proclaim", pb.ProclaimRequest, writer, elections.proclaim),
-        Method("Election/Leader", "election/leader", pb.LeaderRequest, reader, elections.leader),
-        Method("Election/Observe", "election/observe", pb.LeaderRequest, reader, converse=elections.observe),
-        Method("Election/Resign", "election/resign", pb.ResignRequest, writer, elections.resign),
-        Method("Auth/AuthEnable", "auth/enable", pb.AuthEnableRequest, admin, auth.change),
-        Method("Auth/AuthDisable", "auth/disable", pb.AuthDisableRequest, admin, auth.change),
-        Method("Auth/UserAdd", "auth/user/add", pb.AuthUserAddRequest, admin, auth.change),
-        Method("Auth/UserDelete", "auth/user/delete", pb.AuthUserDeleteRequest, admin, auth.change),
-        Method("Auth/UserChangePassword", "auth/user/changepw", pb.AuthUserChangePasswordRequest, admin, auth.change),
-        Method("Auth/UserGrantRole", "auth/user/grant", pb.AuthUserGrantRoleRequest, admin, auth.change),
-        Method("Auth/UserRevokeRole", "auth/user/revoke", pb.AuthUserRevokeRoleRequest, admin, auth.change),
-        Method("Auth/RoleAdd", "auth/role/add", pb.AuthRoleAddRequest, admin, auth.change),
-        Method("Auth/RoleDelete", "auth/role/delete", pb.AuthRoleDeleteRequest, admin, auth.change),
-        Method("Auth/RoleGrantPermission", "auth/role/grant", pb.AuthRoleGrantPermissionRequest, admin, auth.change),
-        Method("Auth/RoleRevokePermission", "auth/role/revoke", pb.AuthRoleRevokePermissionRequest, admin, auth.change),
-        Method("Auth/Authenticate", "auth/authenticate", pb.AuthenticateRequest, reader, auth.authenticate),
-        Method("Auth/AuthStatus", "auth/status", pb.AuthStatusRequest, reader, auth.status),
-        Method("Auth/UserGet", "auth/user/get", pb.AuthUserGetRequest, reader, auth.user),
-        Method("Auth/UserList", "auth/user/list", pb.AuthUserListRequest, reader, auth.users),
-        Method("Auth/RoleGet", "auth/role/get", pb.AuthRoleGetRequest, reader, auth.role),
-        Method("Auth/RoleList", "auth/role/list", pb.AuthRoleListRequest, reader, auth.roles),
+        Rpc("KV/Range", "kv/range", pb.RangeRequest, reader, keys.range),
+        Rpc("KV/Put", "kv/put", pb.PutRequest, writer, keys.put),
+        Rpc("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, writer, keys.delete),
+        Rpc("KV/Txn", "kv/txn", pb.TxnRequest, reader, keys.transaction, role_for=role_for_transaction),
+        Rpc("KV/Compact", "kv/compaction", pb.CompactionRequest, admin, keys.compact),
+        Rpc("Watch/Watch", "watch", pb.WatchRequest, reader, converse=watches.watch),
+        Rpc("Lease/LeaseGrant", "lease/grant", pb.LeaseGrantRequest, writer, leases.grant),
+        Rpc("Lease/LeaseRevoke", "lease/revoke", pb.LeaseRevokeRequest, writer, leases.revoke),
+        Rpc("Lease/LeaseKeepAlive", "lease/keepalive", pb.LeaseKeepAliveRequest, writer, converse=leases.keep_alive),
+        Rpc("Lease/LeaseTimeToLive", "lease/timetolive", pb.LeaseTimeToLiveRequest, reader, leases.time_to_live),
+        Rpc("Lease/LeaseLeases", "lease/leases", pb.LeaseLeasesRequest, reader, leases.leases),
+        Rpc("Cluster/MemberList", "cluster/member/list", pb.MemberListRequest, reader, members.list),
+        Rpc("Cluster/MemberAdd", "cluster/member/add", pb.MemberAddRequest, admin, members.add),
+        Rpc("Cluster/MemberRemove", "cluster/member/remove", pb.MemberRemoveRequest, admin, members.remove),
+        Rpc("Cluster/MemberUpdate", "cluster/member/update", pb.MemberUpdateRequest, admin, members.update),
+        Rpc("Cluster/MemberPromote", "cluster/member/promote", pb.MemberPromoteRequest, admin, members.promote),
+        Rpc("Maintenance/Alarm", "maintenance/alarm", pb.AlarmRequest, reader, node.alarm, role_for=role_for_alarm),
+        Rpc("Maintenance/Status", "maintenance/status", pb.StatusRequest, reader, node.status),
+        Rpc("Maintenance/Defragment", "maintenance/defragment", pb.DefragmentRequest, admin, node.defragment),
+        Rpc("Maintenance/Hash", "maintenance/hash", pb.HashRequest, reader, node.hash),
+        Rpc("Maintenance/HashKV", "maintenance/hashkv", pb.HashKVRequest, reader, node.hash_keys),
+        Rpc("Maintenance/MoveLeader", "maintenance/transfer-leadership", pb.MoveLeaderRequest, admin, node.move_leader),
+        Rpc("Maintenance/Downgrade", "maintenance/downgrade", pb.DowngradeRequest, admin, node.downgrade),
+        Rpc("Maintenance/Snapshot", "maintenance/snapshot", pb.SnapshotRequest, admin, converse=node.snapshot),
+        Rpc("Lock/Lock", "lock/lock", pb.LockRequest, writer, locks.lock, waits=True),
+        Rpc("Lock/Unlock", "lock/unlock", pb.UnlockRequest, writer, locks.unlock),
+        Rpc("Election/Campaign", "election/campaign", pb.CampaignRequest, writer, elections.campaign, waits=True),
+        Rpc("Election/Proclaim", "election/proclaim", pb.ProclaimRequest, writer, elections.proclaim),
+        Rpc("Election/Leader", "election/leader", pb.LeaderRequest, reader, elections.leader),
+        Rpc("Election/Observe", "election/observe", pb.LeaderRequest, reader, converse=elections.observe),
+        Rpc("Election/Resign", "election/resign", pb.ResignRequest, writer, elections.resign),
+        Rpc("Auth/AuthEnable", "auth/enable", pb.AuthEnableRequest, admin, auth.change),
+        Rpc("Auth/AuthDisable", "auth/disable", pb.AuthDisableRequest, admin, auth.change),
+        Rpc("Auth/UserAdd", "auth/user/add", pb.AuthUserAddRequest, admin, auth.change),
+        Rpc("Auth/UserDelete", "auth/user/delete", pb.AuthUserDeleteRequest, admin, auth.change),
+        Rpc("Auth/UserChangePassword", "auth/user/changepw", pb.AuthUserChangePasswordRequest, admin, auth.change),
+        Rpc("Auth/UserGrantRole", "auth/user/grant", pb.AuthUserGrantRoleRequest, admin, auth.change),
+        Rpc("Auth/UserRevokeRole", "auth/user/revoke", pb.AuthUserRevokeRoleRequest, admin, auth.change),
+        Rpc("Auth/RoleAdd", "auth/role/add", pb.AuthRoleAddRequest, admin, auth.change),
+        Rpc("Auth/RoleDelete", "auth/role/delete", pb.AuthRoleDeleteRequest, admin, auth.change),
+        Rpc("Auth/RoleGrantPermission", "auth/role/grant", pb.AuthRoleGrantPermissionRequest, admin, auth.change),
+        Rpc("Auth/RoleRevokePermission", "auth/role/revoke", pb.AuthRoleRevokePermissionRequest, admin, auth.change),
+        Rpc("Auth/Authenticate", "auth/authenticate", pb.AuthenticateRequest, reader, auth.authenticate),
+        Rpc("Auth/AuthStatus", "auth/status", pb.AuthStatusRequest, reader, auth.status),
+        Rpc("Auth/UserGet", "auth/user/get", pb.AuthUserGetRequest, reader, auth.user),
+        Rpc("Auth/UserList", "auth/user/list", pb.AuthUserListRequest, reader, auth.users),
+        Rpc("Auth/RoleGet", "auth/role/get", pb.AuthRoleGetRequest, reader, auth.role),
+        Rpc("Auth/RoleList", "auth/role/list", pb.AuthRoleListRequest, reader, auth.roles),
     ]

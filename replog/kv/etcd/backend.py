@@ -19,7 +19,7 @@ from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
 from replog.kv.etcd.guard import Guard
-from replog.kv.etcd.methods import Call, Encoded, Method
+from replog.kv.etcd.methods import CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
@@ -50,7 +50,7 @@ _JOINED_BYTES_MAX: Final = 256 * 1024
 POLL_SECONDS: Final = 0.25
 _KNOWN_SECONDS_MAX: Final = 1.0
 """How long a follower waits to apply a write that the leader has acknowledged."""
-_LEAVING_PARTS: Final = 8
+_QUOTA_SLACK_PART: Final = 8
 """The quota may be exceeded by this fraction (1/n) while compacted versions are being freed."""
 _FREED_PER_STEP: Final = 2048
 """One step of `free_compacted` frees as much as a batch of this many writes."""
@@ -117,11 +117,11 @@ class Backend:
         self._streams: dict[asyncio.Task[None], str] = {}
         """The open streams, each with the path of its method."""
         self._is_closing = False
-        self.rooms = {
+        self.call_quotas = {
             waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
         }
-        """Quotas by `Method.waits`, so that waiting lock calls cannot starve the unlock call."""
+        """Quotas by `Rpc.waits`, so that waiting lock calls cannot starve the unlock call."""
         self._message_bytes_max = self.options.message_bytes_max
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
@@ -143,10 +143,10 @@ class Backend:
         """The size that counts against the quota: everything that clients can make it store."""
         return self.store.versions.size_bytes + self.store.leases.size_bytes
 
-    def has_room(self, size_bytes: int) -> bool:
+    def fits_quota(self, size_bytes: int) -> bool:
         """Whether `size_bytes` more fit the quota, with slack while compacted data is freed."""
         quota, wanted = self.options.quota_bytes, self.size_bytes + size_bytes
-        return wanted <= quota or (self.store.versions.hurry() and wanted <= quota + quota // _LEAVING_PARTS)
+        return wanted <= quota or (self.store.versions.hurry() and wanted <= quota + quota // _QUOTA_SLACK_PART)
 
     @property
     def alarms(self) -> list[tuple[int, int]]:
@@ -182,8 +182,8 @@ class Backend:
         self.check_not_corrupt()
         if any(kind == pb.NOSPACE for _, kind in self.store.alarms):
             raise Refused(*errors.NO_SPACE)
-        if not self.has_room(len(command) + copied_bytes):
-            await self.ask(Alarm(self.member_number, pb.NOSPACE, True))
+        if not self.fits_quota(len(command) + copied_bytes):
+            await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
             raise Refused(*errors.NO_SPACE)
         return await self.propose(command)
 
@@ -210,10 +210,10 @@ class Backend:
             spans.active.applied(perf_counter() - began, self.group.apply_seconds())
         return result
 
-    async def ask(self, command: Command, *, needs_room: bool = False) -> StoreAnswer:
+    async def execute(self, command: Command, *, adds_data: bool = False) -> StoreAnswer:
         """Propose a command and wait until this node has applied it."""
         payload = encode_command(command)
-        if needs_room:
+        if adds_data:
             answer = decode_answer(await self.write(payload, copied_bytes_max(self.store.versions, command)))
         else:
             if not isinstance(command, Alarm | AuthCommand):
@@ -243,7 +243,7 @@ class Backend:
         await self.query_time.wait()
         await self.gate.enter()
 
-    async def assemble(self, call: Call, steps: Generator[Message, None, None]) -> Encoded:
+    async def assemble(self, call: CallContext, steps: Generator[Message, None, None]) -> Encoded:
         """Encode what `steps` yields as one response. Raises `Busy` if it exceeds the quota."""
         parts: list[bytes] = []
         held_bytes = 0
@@ -274,7 +274,7 @@ class Backend:
 
     # -- gRPC -------------------------------------------------------------------------------------
 
-    def answer(self, method: Method, call: UnaryCall, data: bytes) -> None:
+    def answer(self, method: Rpc, call: UnaryCall, data: bytes) -> None:
         if len(data) > self._message_bytes_max:
             self._reject(method, call, *errors.TOO_LARGE)
             return
@@ -285,22 +285,22 @@ class Backend:
                 method, call, streams.INTERNAL, f"{len(data)} bytes do not parse as {method.request.DESCRIPTOR.name}"
             )
             return
-        about = Call(call.stream.head.fields, call.stream.caller, call.stream.peer)
-        room, client, size_bytes = self.rooms[method.waits], about.client, len(data)
+        about = CallContext(call.stream.head.fields, call.stream.caller, call.stream.peer)
+        quota, client, size_bytes = self.call_quotas[method.waits], about.client, len(data)
         try:
-            room.take(client, size_bytes)
+            quota.take(client, size_bytes)
         except Busy:
             self._reject(method, call, *errors.TOO_MANY_REQUESTS)
             return
         task = self.spawn(self._work(method, call, request, about))
-        task.add_done_callback(lambda _: room.give_back(client, size_bytes))
+        task.add_done_callback(lambda _: quota.give_back(client, size_bytes))
         call.on_cancelled = task.cancel
 
-    def _reject(self, method: Method, call: UnaryCall, status: int, text: str) -> None:
+    def _reject(self, method: Rpc, call: UnaryCall, status: int, text: str) -> None:
         call.fail(status, text)
         self.calls[method.path].record(None, 1, status_name(status))
 
-    async def _work(self, method: Method, call: UnaryCall, request: Message, about: Call) -> None:
+    async def _work(self, method: Rpc, call: UnaryCall, request: Message, about: CallContext) -> None:
         try:
             response = await self.run(method, request, about, seconds_of(call.stream.timeout))
         except Refused as refused:
@@ -313,7 +313,7 @@ class Backend:
                 call.reply_in_parts(parts)
 
     async def run(
-        self, method: Method, request: Message, call: Call, seconds: float | None = None
+        self, method: Rpc, request: Message, call: CallContext, seconds: float | None = None
     ) -> Message | Encoded:
         """Serve a unary request, and record it in metrics and traces. Raises only `Refused`."""
         began, code, tracer, span = perf_counter(), "", spans.active, None
@@ -336,14 +336,16 @@ class Backend:
             if tracer is not None and span is not None:
                 tracer.end(span, code)
 
-    async def _audited(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message | Encoded:
+    async def _audited(
+        self, method: Rpc, request: Message, call: CallContext, seconds: float | None
+    ) -> Message | Encoded:
         if method.role_for is not None:
             method = self._authorized(method, method.role_for(request), call)
         try:
             response = await self._run(method, request, call, seconds)
         except Refused as refused:
             self._audit_call(method, call, refused.text)
-            self.tell_refused(method.path, call, refused)
+            self.audit_refusal(method.path, call, refused)
             if method.package != "etcdserverpb":
                 raise errors.without_status(refused) from None
             raise
@@ -353,7 +355,7 @@ class Backend:
         self._audit_call(method, call, "done")
         return response
 
-    def _authorized(self, method: Method, role: Role, call: Call) -> Method:
+    def _authorized(self, method: Rpc, role: Role, call: CallContext) -> Rpc:
         """`method` with the role that this request needs. The listener checked the least one."""
         identity = call.caller.identity
         if identity is not None and identity.role is not None and (reason := missing_role(identity.role, role)):
@@ -361,17 +363,17 @@ class Backend:
             raise Refused(streams.PERMISSION_DENIED, reason)
         return replace(method, role=role)
 
-    def _audit_call(self, method: Method, call: Call, result: str) -> None:
+    def _audit_call(self, method: Rpc, call: CallContext, result: str) -> None:
         """Record admin calls in the audit log."""
         if method.role is Role.ADMIN:
             self._audit.called(call.address, call.caller, method.path, result)
 
-    def tell_refused(self, path: str, call: Call, refused: Refused) -> None:
+    def audit_refusal(self, path: str, call: CallContext, refused: Refused) -> None:
         """Record authentication and permission failures in the audit log."""
         if (refused.status, refused.text) in errors.NOT_ALLOWED:
             self._audit.refused(call.address, call.caller, path, refused.text)
 
-    async def _run(self, method: Method, request: Message, call: Call, seconds: float | None) -> Message | Encoded:
+    async def _run(self, method: Rpc, request: Message, call: CallContext, seconds: float | None) -> Message | Encoded:
         assert method.answer is not None
         if call.needs_leader and not self.has_leader:
             raise Refused(*errors.NO_LEADER)
@@ -399,10 +401,10 @@ class Backend:
             return Refused(streams.INTERNAL, f"etcdserver: {type(error).__name__}: {error}")
         return found
 
-    async def _converse(self, method: Method, stream: Stream) -> None:
-        await self.converse(method, stream, Call(stream.fields, stream.caller, stream.peer))
+    async def _converse(self, method: Rpc, stream: Stream) -> None:
+        await self.converse(method, stream, CallContext(stream.fields, stream.caller, stream.peer))
 
-    async def converse(self, method: Method, stream: Stream, call: Call) -> None:
+    async def converse(self, method: Rpc, stream: Stream, call: CallContext) -> None:
         """Serve a streaming method until it ends. Raises `Refused`."""
         code = ""
         try:
@@ -413,7 +415,7 @@ class Backend:
         finally:
             self.calls[method.path].record(None, 1, code)
 
-    async def _run_stream(self, method: Method, stream: Stream, call: Call) -> None:
+    async def _run_stream(self, method: Rpc, stream: Stream, call: CallContext) -> None:
         assert method.converse is not None
         self._audit_call(method, call, "begun")
         if call.needs_leader and not self.has_leader:
@@ -432,7 +434,7 @@ class Backend:
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
             if isinstance(refused := work.exception(), Refused):
-                self.tell_refused(method.path, call, refused)
+                self.audit_refusal(method.path, call, refused)
             work.result()
         except ReplogError as error:
             raise self.refused(error) from None
@@ -442,7 +444,7 @@ class Backend:
             with suppress(asyncio.CancelledError, ReplogError, Refused, streams.StreamBroken):
                 await work  # retrieve an exception that it may have raised concurrently
 
-    async def _behind_gate(self, converse: StreamHandler, stream: Stream, call: Call) -> None:
+    async def _behind_gate(self, converse: StreamHandler, stream: Stream, call: CallContext) -> None:
         try:
             async with self.gate.guard():
                 await self.gate.enter()

@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import NEEDS_LEADER, Method
+from replog.kv.etcd.methods import NEEDS_LEADER, Rpc
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
 from replog.net.grpc import UnaryCall
 from replog.net.grpc.status import status_name
@@ -46,7 +46,7 @@ those get their quorum round, while the second half is read.
 
 
 class RequestBatcher:
-    def __init__(self, api: Backend, put: Method, read: Method, on_lone_read: Callable[[], None]) -> None:
+    def __init__(self, api: Backend, put: Rpc, read: Rpc, on_single_read: Callable[[], None]) -> None:
         """`put` and `read` are the general methods, for requests that are not plain."""
         self._api = api
         self._waiting_bytes_max = bytes_for("etcd plain calls", api.node.config.caller_bytes_max)
@@ -54,7 +54,7 @@ class RequestBatcher:
         self._plain_bytes_max = min(api.options.request_bytes_max, PUT_BYTES_MAX)
         self._put_method = put
         self._range_method = read
-        self._on_lone_read = on_lone_read
+        self._on_single_read = on_single_read
         self._put_counts = api.calls[put.path]
         self._range_counts = api.calls[read.path]
         self._putting: list[UnaryCall] = []
@@ -67,7 +67,7 @@ class RequestBatcher:
         self._stepping = asyncio.Lock()
         """Held by the batch that is being answered in steps from disk."""
         self._waiting_bytes = 0
-        self._under_way: dict[_Batch, float] = {}
+        self._in_flight: dict[_CallBatch, float] = {}
         """The batches in flight and their deadlines, in deadline order."""
         self._last_count = 0
         """The size of the last batch; 0 if that was a single call started in this iteration."""
@@ -75,16 +75,16 @@ class RequestBatcher:
     def poll(self) -> None:
         """Time out overdue batches. Call periodically."""
         now = self._loop.time()
-        for batch in [batch for batch, until in self._under_way.items() if until <= now]:
+        for batch in [batch for batch, until in self._in_flight.items() if until <= now]:
             batch.set_exception(TimeoutError())
 
-    def _is_alone(self) -> bool:
+    def _is_unbatched(self) -> bool:
         """Whether no other call is likely to arrive in this loop iteration."""
-        return self._last_count == 1 and not self._under_way
+        return self._last_count == 1 and not self._in_flight
 
-    def _begin(self, batch: _Batch) -> None:
+    def _begin(self, batch: _CallBatch) -> None:
         self._last_count = len(batch.calls)
-        self._under_way[batch] = self._loop.time() + self._api.request_seconds_max
+        self._in_flight[batch] = self._loop.time() + self._api.request_seconds_max
 
     def _wait_if_answered(self) -> None:
         """Resume batching if the call completed synchronously (a single node, or a lease read).
@@ -92,11 +92,11 @@ class RequestBatcher:
         Otherwise the remaining calls of this iteration would be served one by one, each with its
         own sync.
         """
-        if self._is_alone():
+        if self._is_unbatched():
             self._last_count = 0
-            self._loop.call_soon(self._was_alone)
+            self._loop.call_soon(self._resume_unbatched)
 
-    def _was_alone(self) -> None:
+    def _resume_unbatched(self) -> None:
         self._last_count = self._last_count or 1
 
     def put(self, call: UnaryCall, data: bytes) -> None:
@@ -109,12 +109,12 @@ class RequestBatcher:
         self._putting.append(call)
         self._requests.append(data)
         if len(self._putting) == 1:
-            if self._is_alone():
+            if self._is_unbatched():
                 self._send_puts()
             else:
                 self._loop.call_soon(self._send_puts)
 
-    def _is_traced(self, tracer: spans.Tracing, method: Method, call: UnaryCall, data: bytes) -> bool:
+    def _is_traced(self, tracer: spans.Tracing, method: Rpc, call: UnaryCall, data: bytes) -> bool:
         """Pass a sampled call to the general path, which has spans. Returns whether it did."""
         if is_sampled := tracer.samples(call.head.fields.get(spans.TRACEPARENT, "")):
             self._api.answer(replace(method, is_sampled=True), call, data)
@@ -125,9 +125,9 @@ class RequestBatcher:
         store = self._api.store
         return not store.auth.is_on and not store.alarms
 
-    def _has_room(self, size_bytes: int) -> bool:
+    def _fits_quota(self, size_bytes: int) -> bool:
         waiting_bytes = self._waiting_bytes + size_bytes
-        return waiting_bytes <= self._waiting_bytes_max and self._api.has_room(waiting_bytes)
+        return waiting_bytes <= self._waiting_bytes_max and self._api.fits_quota(waiting_bytes)
 
     def _send_puts(self) -> None:
         """Propose the pending puts. On the leader this needs no task."""
@@ -135,7 +135,7 @@ class RequestBatcher:
         api, commands = self._api, commands_of(requests)
         size_bytes = sum(map(len, commands))
         is_early = not api.guard.knows_rights and any(api.guard.is_early_for(call.stream.caller) for call in calls)
-        if is_early or not self._is_open() or not self._has_room(size_bytes):
+        if is_early or not self._is_open() or not self._fits_quota(size_bytes):
             commands = [b""] * len(calls)
         if not all(commands):
             for call, request, command in zip(calls, requests, commands, strict=True):
@@ -186,7 +186,7 @@ class RequestBatcher:
                 batch.counts.errors[status_name(refused.status)] += 1
         batch.counts.record(batch.began, len(calls))
 
-    def fail(self, batch: _Batch, error: BaseException) -> None:
+    def fail(self, batch: _CallBatch, error: BaseException) -> None:
         """Fail all calls of `batch` with `error`."""
         assert isinstance(error, Exception)
         refused = self._api.refused(error)
@@ -208,9 +208,9 @@ class RequestBatcher:
         self._reading.append(call)
         self._keys.append(key)
         if len(self._reading) == 1:
-            if self._is_alone():
+            if self._is_unbatched():
                 self._send_reads()
-                self._on_lone_read()
+                self._on_single_read()
             else:
                 self._loop.call_soon(self._send_reads)
 
@@ -226,7 +226,7 @@ class RequestBatcher:
             self._begin(batch)
             applied_index = api.group.read_for(batch, by_lease=api.options.lease_reads)
             if applied_index is not None:  # encode the responses while the quorum round trip is in flight
-                batch.answers, batch.answers_index = self._answers_to(batch.asked), applied_index
+                batch.answers, batch.answers_index = self._answers_to(batch.payloads), applied_index
         self._wait_if_answered()
 
     async def _read_later(self, batch: _Reads) -> None:
@@ -241,7 +241,7 @@ class RequestBatcher:
 
     def answer_reads(self, batch: _Reads) -> None:
         """Respond. The caller has passed the read barrier and the gate."""
-        self.reply(batch, self._answers_to(batch.asked))
+        self.reply(batch, self._answers_to(batch.payloads))
 
     def reply(self, batch: _Reads, answers: dict[bytes, bytes]) -> None:
         """Send `answers`, and answer the rest of `batch` later."""
@@ -257,7 +257,7 @@ class RequestBatcher:
                     self._api.spawn(self._read_later(batch))
                     return
                 try:
-                    if batch.reply(self._answers_to(batch.asked, is_step=True)):
+                    if batch.reply(self._answers_to(batch.payloads, is_step=True)):
                         return
                 except Exception as error:  # noqa: BLE001 - as above
                     self.fail(batch, error)
@@ -290,7 +290,7 @@ class RequestBatcher:
         return answers
 
 
-class _Batch(Struct, eq=False):
+class _CallBatch(Struct, eq=False):
     """A batch of calls, completed through the interface of a future.
 
     Completion runs inside the owner's iteration, so it must not raise: that would fail the node.
@@ -301,7 +301,7 @@ class _Batch(Struct, eq=False):
     began: float
     """A `perf_counter` time."""
     calls: Sequence[UnaryCall]
-    asked: Sequence[bytes]
+    payloads: Sequence[bytes]
     """The command of each call, or the key that it reads."""
     size_bytes: int = 0
     is_done: bool = False
@@ -323,14 +323,14 @@ class _Batch(Struct, eq=False):
 
     def _end(self, tell: Callable[[Any], None], what: Any) -> None:
         self.is_done = True
-        del self.batcher._under_way[self]
+        del self.batcher._in_flight[self]
         try:
             tell(what)
         except Exception:
             logger.exception("internal error: %d calls may get no response", len(self.calls))
 
 
-class _Puts(_Batch):
+class _Puts(_CallBatch):
     def succeed(self, result: Sequence[Result]) -> None:
         self.batcher._waiting_bytes -= self.size_bytes
         self.batcher._answer_puts(self, result)
@@ -338,15 +338,15 @@ class _Puts(_Batch):
     def fail(self, error: BaseException) -> None:
         batcher, api = self.batcher, self.batcher._api
         if isinstance(error, (NotLeader, Busy)):  # nothing was appended
-            api.spawn(batcher._write(self, api.node.propose_many(self.asked)))
+            api.spawn(batcher._write(self, api.node.propose_many(self.payloads)))
         elif isinstance(error, Interrupted):
-            api.spawn(batcher._write(self, api.group.propose_again(self.asked, error, self)))
+            api.spawn(batcher._write(self, api.group.propose_again(self.payloads, error, self)))
         else:
             batcher._waiting_bytes -= self.size_bytes
             batcher.fail(self, error)
 
 
-class _Reads(_Batch):
+class _Reads(_CallBatch):
     answers: dict[bytes, bytes] | None = None
     """Responses precomputed from the state at `answers_index`."""
     answers_index: Index = 0
@@ -361,9 +361,9 @@ class _Reads(_Batch):
         """Reply up to the first call without an answer. Returns False if any remain in `calls`."""
         for position, call in enumerate(self.calls):
             try:
-                answer = answers[self.asked[position]]
+                answer = answers[self.payloads[position]]
             except KeyError:
-                self.calls, self.asked = self.calls[position:], self.asked[position:]
+                self.calls, self.payloads = self.calls[position:], self.payloads[position:]
                 self.counts.record(self.began, position)
                 return False
             call.reply(answer)

@@ -59,7 +59,7 @@ _REFUSALS: Final = {
     "AnswerTooLarge": (streams.RESOURCE_EXHAUSTED, "etcdserver: the answer is too large; read it by ranges"),
     "TooManyKeys": (
         streams.RESOURCE_EXHAUSTED,
-        "etcdserver: the ranges of the txn request have too many keys; make several of it",
+        "etcdserver: the ranges of the txn request have too many keys; split it",
     ),
     "TooManyOperations": (_INVALID, "etcdserver: too many operations in txn request"),
 }

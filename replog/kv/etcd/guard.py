@@ -15,7 +15,7 @@ from typing import Final
 from replog.kv.auth import ROOT
 from replog.kv.commands import TO_THE_END, Delete, Operation, Put, Range, Transaction
 from replog.kv.etcd import errors
-from replog.kv.etcd.methods import Call
+from replog.kv.etcd.methods import CallContext
 from replog.kv.leases import StoredLease
 from replog.kv.store import KeyValueStore
 from replog.net.streams import Refused
@@ -65,12 +65,12 @@ class Guard:
         auth = self._store.auth
         if not auth.is_on:
             return ""
-        asked = user, writes, auth.revision
-        if asked not in self._has_all:
+        key = user, writes, auth.revision
+        if key not in self._has_all:
             if len(self._has_all) >= _CHECKED_MAX:
                 self._has_all.clear()
-            self._has_all[asked] = all(auth.allows(user, b"\0", TO_THE_END, writes=each) for each in (False, writes))
-        if self._has_all[asked]:
+            self._has_all[key] = all(auth.allows(user, b"\0", TO_THE_END, writes=each) for each in (False, writes))
+        if self._has_all[key]:
             return ""
         right = "read and write" if writes else "read"
         return f"etcd's auth is enabled, and the user {user} may not {right} all keys: use etcd's API"
@@ -84,7 +84,7 @@ class Guard:
     def _signature(self, content: str) -> str:
         return hmac.new(self._store.auth.secret, content.encode(), hashlib.sha256).hexdigest()
 
-    def user_of(self, call: Call) -> str:
+    def user_of(self, call: CallContext) -> str:
         """The authenticated user. Raises `Refused` if there is none or the token is invalid."""
         token = call.token
         if not token:
@@ -102,19 +102,19 @@ class Guard:
 
     # -- checks: each raises `Refused` ------------------------------------------------------------
 
-    def check_admin(self, call: Call) -> None:
+    def check_admin(self, call: CallContext) -> None:
         """The caller has the role root."""
         auth = self._store.auth
         if auth.is_on and not auth.is_root(self.user_of(call)):
             raise Refused(*errors.PERMISSION_DENIED)
 
-    def check_self(self, call: Call, name: str) -> None:
+    def check_self(self, call: CallContext, name: str) -> None:
         """The caller is `name`, or has the role root."""
         auth = self._store.auth
         if auth.is_on and self.user_of(call) != name:
             self.check_admin(call)
 
-    def check_role(self, call: Call, role: str) -> None:
+    def check_role(self, call: CallContext, role: str) -> None:
         """The caller has the role `role`, or the role root."""
         auth = self._store.auth
         if auth.is_on:
@@ -122,30 +122,30 @@ class Guard:
             if user is None or not {role, ROOT} & {*user.roles}:
                 raise Refused(*errors.PERMISSION_DENIED)
 
-    def check(self, call: Call, operation: Operation) -> None:
+    def check(self, call: CallContext, operation: Operation) -> None:
         """The caller may do this, whichever branches are taken."""
         if self._store.auth.is_on:
             self._check(self.user_of(call), operation)
 
-    def check_range(self, call: Call, key: bytes, end: bytes) -> None:
+    def check_range(self, call: CallContext, key: bytes, end: bytes) -> None:
         """The caller may read a range."""
         if self._store.auth.is_on:
             self._need(self.user_of(call), key, end, writes=False)
 
-    def check_lease(self, call: Call, lease: int) -> None:
+    def check_lease(self, call: CallContext, lease: int) -> None:
         """The caller may write all keys attached to the lease."""
         found = self._store.leases.by_id.get(lease)
         if self._store.auth.is_on and found is not None and found.keys:
             self._check_lease(self.user_of(call), lease)
 
-    def check_keys(self, call: Call, keys: Iterable[bytes]) -> None:
+    def check_keys(self, call: CallContext, keys: Iterable[bytes]) -> None:
         """The caller may read each of these keys."""
         if self._store.auth.is_on:
             user = self.user_of(call)
             for key in keys:
                 self._need(user, key, b"", writes=False)
 
-    def check_token(self, call: Call) -> None:
+    def check_token(self, call: CallContext) -> None:
         """For calls that anyone may make: a token, if present, must still be valid."""
         if self._store.auth.is_on and call.token:
             self.user_of(call)

@@ -26,7 +26,7 @@ TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class CallContext:
     """The context of a call: its metadata and its caller."""
 
     metadata: Mapping[str, str] = field(default_factory=dict)
@@ -61,13 +61,13 @@ class Encoded:
     parts: Sequence[bytes]
 
 
-Unary = Callable[[Any, Call], Awaitable[Message | Encoded]]
+Unary = Callable[[Any, CallContext], Awaitable[Message | Encoded]]
 """A unary handler. It may raise any error that `replog.kv.etcd.errors` translates."""
-Converse = Callable[[Stream, Call], Coroutine[Any, Any, None]]
+Converse = Callable[[Stream, CallContext], Coroutine[Any, Any, None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Method:
+class Rpc:
     path: str
     """The gRPC path without the package, such as `KV/Range`."""
     page: str
@@ -107,7 +107,7 @@ def parse(kind: type[_M], data: bytes | None) -> _M:
         raise Refused(INVALID_ARGUMENT, "the request does not parse") from None
 
 
-def service_files(methods: Sequence[Method]) -> list[FileDescriptorProto]:
+def service_files(methods: Sequence[Rpc]) -> list[FileDescriptorProto]:
     """The file of the messages, and then one file per package of services, for reflection.
 
     `api.proto` has only the messages, in a package of its own. The services are derived from the

@@ -9,7 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import TAKE_MANY, Method
+from replog.kv.etcd.methods import TAKE_MANY, Rpc
 from replog.node.services.request_metrics import OperationCounts
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -67,7 +67,7 @@ def etcd_metrics(api: Backend) -> Iterator[Metric]:
     yield endpoints.collector.persist_durations("etcd_disk_wal_fsync_duration_seconds")
 
 
-def grpc_metrics(api: Backend, methods: Sequence[Method]) -> Iterator[Metric]:
+def grpc_metrics(api: Backend, methods: Sequence[Rpc]) -> Iterator[Metric]:
     """The request metrics in the form of Go's gRPC middleware."""
     names = ["grpc_type", "grpc_service", "grpc_method"]
     started = CounterMetricFamily("grpc_server_started", "Completed calls and open streams", labels=names)

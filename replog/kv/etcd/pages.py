@@ -21,7 +21,7 @@ from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
 from replog.kv.etcd import errors, json_codec
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import TAKE_MANY, Call, Encoded, Method
+from replog.kv.etcd.methods import TAKE_MANY, CallContext, Encoded, Rpc
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
 from replog.net.http1 import Request, Response
@@ -66,7 +66,7 @@ _RESPONSES: Final[dict[str, type[Message]]] = {
 
 
 class JsonPages:
-    def __init__(self, api: Backend, methods: list[Method]) -> None:
+    def __init__(self, api: Backend, methods: list[Rpc]) -> None:
         self._api = api
         self._methods = {method.page: method for method in methods}
         pages = {**{page: page for page in self._methods}, **_ALIASES}
@@ -92,10 +92,10 @@ class JsonPages:
             return replace(_json(405, content), headers=(("allow", "POST"),))
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
-        call = Call(request.headers, request.caller, request.peer)
-        room, size_bytes = self._api.rooms[method.waits], len(request.body)
+        call = CallContext(request.headers, request.caller, request.peer)
+        quota, size_bytes = self._api.call_quotas[method.waits], len(request.body)
         try:
-            room.take(call.client, size_bytes)
+            quota.take(call.client, size_bytes)
         except Busy:
             return _failure(Refused(*errors.TOO_MANY_REQUESTS))
         try:
@@ -105,13 +105,13 @@ class JsonPages:
         except json_codec.UNREADABLE as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
         finally:
-            room.give_back(call.client, size_bytes)
+            quota.give_back(call.client, size_bytes)
         if method.converse is not None:
             stream = _WholeRequests(request, messages)
             return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
-        room.take(call.client, size_bytes)  # cannot fail: it was released in this same step
+        quota.take(call.client, size_bytes)  # cannot fail: it was released in this same step
         task = asyncio.get_running_loop().create_task(self._api.run(method, messages[0], call))
-        task.add_done_callback(lambda _: room.give_back(call.client, size_bytes))
+        task.add_done_callback(lambda _: quota.give_back(call.client, size_bytes))
         if method.waits and not await _is_done_soon(task):
             return Response(200, b"", _JSON, parts=self._when_ready(task))
         try:
@@ -120,7 +120,7 @@ class JsonPages:
             return _failure(refused)
         return await self._response(response, call)
 
-    async def _response(self, response: Message | Encoded, call: Call) -> Response:
+    async def _response(self, response: Message | Encoded, call: CallContext) -> Response:
         """Send a small response as one body, and stream a large one."""
         parts, begun, size_bytes = json_codec.encode(response), [], 0
         for part in parts:
@@ -139,7 +139,7 @@ class JsonPages:
             return _failure(self._api.refused(busy))
         return Response(200, b"", _JSON, parts=self._counted(chain(begun, parts), call, size_bytes))
 
-    async def _counted(self, parts: Iterator[bytes], call: Call, size_bytes: int) -> AsyncGenerator[bytes, None]:
+    async def _counted(self, parts: Iterator[bytes], call: CallContext, size_bytes: int) -> AsyncGenerator[bytes, None]:
         """Charge the response to the quota for as long as the client takes to read it."""
         self._api.answers.add(call.client, size_bytes)
         try:
@@ -179,7 +179,7 @@ class JsonPages:
         finally:
             task.cancel()  # the caller is gone
 
-    async def _lines(self, method: Method, stream: _WholeRequests, call: Call) -> AsyncGenerator[bytes, None]:
+    async def _lines(self, method: Rpc, stream: _WholeRequests, call: CallContext) -> AsyncGenerator[bytes, None]:
         """Run a streaming method and yield its responses as JSON lines."""
         task = asyncio.get_running_loop().create_task(self._api.converse(method, stream, call))
         task.add_done_callback(lambda _: stream.end())

@@ -27,7 +27,7 @@ from operator import attrgetter
 from struct import Struct
 from typing import BinaryIO, Final
 
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.kv.commands import InvalidCommand, Item, decode_command, decode_query
 from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.version import Version, mark_of
@@ -125,18 +125,18 @@ def _put(versions: KeySpace, replaced: Version | None, item: Item) -> None:
 def read_snapshot(source: BinaryIO) -> tuple[Index, MemoryVersions]:
     """The index of the last command and the keys, from the body after its magic.
 
-    Raises `SnapshotDamaged`.
+    Raises `SnapshotCorrupt`.
     """
     zero, applied_index, count = _SNAPSHOT_HEAD.unpack(_read(source, _SNAPSHOT_HEAD.size))
     if zero:
-        raise SnapshotDamaged(f"key-value snapshot of format 1 has {zero} in its reserved field")
+        raise SnapshotCorrupt(f"key-value snapshot of format 1 has {zero} in its reserved field")
     items = [_read_item(source, applied_index) for _ in range(count)]
     if source.read(1):
-        raise SnapshotDamaged(f"key-value snapshot of format 1 has trailing bytes after its {count} items")
+        raise SnapshotCorrupt(f"key-value snapshot of format 1 has trailing bytes after its {count} items")
     versions = MemoryVersions()
     versions.restore(_by_revision(items), applied_index, applied_index, 0)
     if len(versions) != count:
-        raise SnapshotDamaged(f"key-value snapshot of format 1 has {count} items, but {len(versions)} distinct keys")
+        raise SnapshotCorrupt(f"key-value snapshot of format 1 has {count} items, but {len(versions)} distinct keys")
     versions.sum = sum(map(mark_of, versions.log))
     return applied_index, versions
 
@@ -144,7 +144,7 @@ def read_snapshot(source: BinaryIO) -> tuple[Index, MemoryVersions]:
 def _read_item(source: BinaryIO, applied_index: Index) -> Item:
     key_bytes, value_bytes, revision = _ITEM_HEAD.unpack(_read(source, _ITEM_HEAD.size))
     if not 1 <= key_bytes <= _KEY_BYTES_MAX or not 1 <= revision <= applied_index:
-        raise SnapshotDamaged(
+        raise SnapshotCorrupt(
             f"key-value snapshot of format 1 at index {applied_index} has a key of {key_bytes} bytes "
             f"at revision {revision}"
         )
@@ -161,7 +161,7 @@ def _by_revision(items: list[Item]) -> Iterator[Item]:
 def _read(source: BinaryIO, size: int) -> bytes:
     data = source.read(size)
     if len(data) != size:
-        raise SnapshotDamaged("key-value snapshot of format 1 is truncated")
+        raise SnapshotCorrupt("key-value snapshot of format 1 is truncated")
     return data
 
 

@@ -36,7 +36,7 @@ from replog.kv.mirror.targets import CopyTarget
 _POLL_SECONDS: Final = 0.2
 FOLLOWING: Final = "following, at revision"
 
-Say = Callable[[str, int, int], None]
+PhaseProgress = Callable[[str, int, int], None]
 """A progress callback: the phase, the amount done and the total."""
 
 
@@ -58,12 +58,12 @@ class Copied:
 
 
 class Copying:
-    def __init__(self, source: EtcdClient, target: EtcdClient, into: CopyTarget, say: Say) -> None:
+    def __init__(self, source: EtcdClient, target: EtcdClient, into: CopyTarget, report: PhaseProgress) -> None:
         """`into` writes to `target`."""
         self._source = source
         self._target = target
         self._into = into
-        self._say = say
+        self._report = report
         self._leases: dict[int, int] = {}
         """The TTLs of the leases that the target has, by ID."""
 
@@ -79,15 +79,15 @@ class Copying:
                 if enough is not None:
                     revision = await self._follow(revision, enough)
             except HistoryLost as error:
-                self._say(f"{error}: rereading all keys", 0, 0)
+                self._report(f"{error}: rereading all keys", 0, 0)
                 continue
             leases = await read_leases(self._source)
             if self._into.can_finish(leases):
                 break
-            self._say("a lease was granted again with a different TTL: rereading all keys", 0, 0)
+            self._report("a lease was granted again with a different TTL: rereading all keys", 0, 0)
         at_target = await newest_revision(self._target)
         await self._into.finish(leases)
-        self._say("copied: clients may use the target now; comparing both sides", 0, 0)
+        self._report("copied: clients may use the target now; comparing both sides", 0, 0)
         if reading.revision != revision:
             try:
                 reading = await read_all(self._source, revision=revision)
@@ -99,10 +99,10 @@ class Copying:
         return await self._compare(reading, at_target, len(leases))
 
     async def _fill(self) -> Reading:
-        reading = await read_all(self._source, lambda done, total: self._say("read", done, total))
+        reading = await read_all(self._source, lambda done, total: self._report("read", done, total))
         self._leases = await read_leases(self._source)
         self._leases |= await self._missing(reading.items)
-        await self._into.fill(reading, self._leases, lambda done, total: self._say("written", done, total))
+        await self._into.fill(reading, self._leases, lambda done, total: self._report("written", done, total))
         return reading
 
     async def _missing(self, items: list[Item]) -> dict[int, int]:
@@ -126,7 +126,7 @@ class Copying:
                     await self._into.follow(items, missing)
                     self._leases |= missing
                     seen = items[-1].revision
-                    self._say(FOLLOWING, seen, seen)
+                    self._report(FOLLOWING, seen, seen)
 
         work = asyncio.create_task(write())
         waiting = asyncio.create_task(enough.wait())
@@ -146,7 +146,9 @@ class Copying:
             await asyncio.wait([work, waiting])
 
     async def _compare(self, reading: Reading, at_target: int, leases: int) -> Copied:
-        found = await read_all(self._target, lambda done, total: self._say("compared", done, total), revision=at_target)
+        found = await read_all(
+            self._target, lambda done, total: self._report("compared", done, total), revision=at_target
+        )
         exact = self._into.keeps_revisions
         expected, digest = (digest_of(items, with_revisions=exact) for items in (reading.items, found.items))
         if expected != digest:

@@ -75,9 +75,7 @@ class EtcdClient:
         return response.FromString(await self.attempt(send))
 
     async def send_all(self, method: str, requests: Sequence[Message]) -> None:
-        """Like `call`, for many requests on one stream. Waits for the responses and ignores
-        them.
-        """
+        """Like `call`, for many requests on one stream. Awaits and discards the responses."""
         data = [request.SerializeToString() for request in requests]
 
         async def send(channel: Any) -> None:

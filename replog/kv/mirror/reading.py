@@ -22,10 +22,10 @@ _PAGE_BYTES: Final = 4 * 1024 * 1024
 _PAGE_ITEMS_MIN: Final = 16
 _PAGE_ITEMS_MAX: Final = 10_000
 _READINGS_MAX: Final = 5
-_CALLS_AT_ONCE: Final = 64
+_CONCURRENT_CALLS: Final = 64
 _COMPACTED: Final = "required revision has been compacted"
 
-Tell = Callable[[int, int], None]
+Progress = Callable[[int, int], None]
 """A progress callback: the amount done and the total."""
 
 
@@ -43,11 +43,11 @@ class Reading:
 
 
 def no_progress(_done: int, _total: int) -> None:
-    """The default `Tell`."""
+    """The default `Progress`."""
 
 
 async def read_all(
-    client: EtcdClient, tell: Tell = no_progress, *, revision: int = 0, keys_only: bool = False
+    client: EtcdClient, report: Progress = no_progress, *, revision: int = 0, keys_only: bool = False
 ) -> Reading:
     """Read all keys at `revision`, or at the current one if it is 0.
 
@@ -55,14 +55,14 @@ async def read_all(
     """
     for _ in range(_READINGS_MAX if not revision else 1):
         try:
-            return await _read(client, tell, revision, keys_only)
+            return await _read(client, report, revision, keys_only)
         except EtcdRefused as error:
             if _COMPACTED not in error.text:
                 raise
     raise HistoryLost(f"{client.where} has compacted its history faster than it can be read")
 
 
-async def _read(client: EtcdClient, tell: Tell, revision: int, keys_only: bool) -> Reading:
+async def _read(client: EtcdClient, report: Progress, revision: int, keys_only: bool) -> Reading:
     items: list[Item] = []
     limit, begin = _PAGE_ITEMS_MIN, EVERYTHING
     while True:
@@ -70,7 +70,7 @@ async def _read(client: EtcdClient, tell: Tell, revision: int, keys_only: bool) 
         page = await client.call("KV/Range", request, pb.RangeResponse)
         revision = revision or page.header.revision
         items += map(item_of, page.kvs)
-        tell(len(items), len(items) - len(page.kvs) + page.count)
+        report(len(items), len(items) - len(page.kvs) + page.count)
         if not page.more or not page.kvs:
             return Reading(page.header.cluster_id, revision, items)
         begin = page.kvs[-1].key + b"\0"
@@ -86,10 +86,10 @@ async def read_leases(client: EtcdClient, wanted: Iterable[int] | None = None) -
     if wanted is None:
         answer = await client.call("Lease/LeaseLeases", pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse)
         wanted = [each.ID for each in answer.leases]
-    at_once = asyncio.Semaphore(_CALLS_AT_ONCE)
+    permits = asyncio.Semaphore(_CONCURRENT_CALLS)
 
     async def seconds_of(lease: int) -> tuple[int, int]:
-        async with at_once:
+        async with permits:
             request = pb.LeaseTimeToLiveRequest(ID=lease)
             answer = await client.call("Lease/LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
             return lease, answer.grantedTTL if answer.TTL >= 0 else 0

@@ -20,13 +20,13 @@ from replog.system import platform
 
 @asynccontextmanager
 async def verified_channel(
-    address: str, message_bytes_max: int, certificates: Certificates, tell: Callable[[str], None]
+    address: str, message_bytes_max: int, certificates: Certificates, report: Callable[[str], None]
 ) -> AsyncIterator[Any]:
-    """Like `open_channel`. `certificates` must negotiate HTTP/2; `tell` gets connect errors."""
+    """Like `open_channel`. `certificates` must negotiate HTTP/2; `report` gets connect errors."""
     platform.require_posix("`replog etcd` with revoked certificates")
     with TemporaryDirectory() as directory:
         path, loop = f"{directory}/s", asyncio.get_running_loop()
-        with closing(await loop.create_unix_server(lambda: _FromGrpc(address, certificates, tell), path)):
+        with closing(await loop.create_unix_server(lambda: _FromGrpc(address, certificates, report), path)):
             options = [("grpc.default_authority", address)]
             async with open_channel(f"unix:{path}", message_bytes_max, options) as channel:
                 yield channel
@@ -35,10 +35,10 @@ async def verified_channel(
 class _FromGrpc(asyncio.Protocol):
     """Buffers gRPC's data until the node is verified. gRPC disconnects if that takes too long."""
 
-    def __init__(self, address: str, certificates: Certificates, tell: Callable[[str], None]) -> None:
+    def __init__(self, address: str, certificates: Certificates, report: Callable[[str], None]) -> None:
         self._address = address
         self._certificates = certificates
-        self._tell = tell
+        self._report = report
         self._kept = b""
 
     def connection_made(self, transport: Any) -> None:
@@ -54,7 +54,7 @@ class _FromGrpc(asyncio.Protocol):
         try:
             far = await connect(self._address, self._certificates)
         except ConnectFailed as error:
-            self._tell(str(error))
+            self._report(str(error))
             near.abort()
             return
         far.set_protocol(_PassingOn(near))

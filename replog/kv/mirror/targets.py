@@ -15,7 +15,7 @@ from replog.kv.client import KeyValueClient
 from replog.kv.commands import TTL_SECONDS_MAX, Adopt, Item
 from replog.kv.errors import NotACopy
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
-from replog.kv.mirror.reading import Reading, Tell, no_progress, read_all, read_leases
+from replog.kv.mirror.reading import Progress, Reading, no_progress, read_all, read_leases
 from replog.rpc.etcd import api_pb2 as pb
 
 _STEP_BYTES: Final = 512 * 1024
@@ -31,13 +31,11 @@ _by_revision = attrgetter("revision")
 
 
 class CopyTarget(Protocol):
-    """The destination of a copy. Invariant: what is written is what the source had at a
-    revision.
-    """
+    """The destination of a copy. Invariant: it gets what the source had at some revision."""
 
     keeps_revisions: bool
 
-    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> None:
+    async def fill(self, reading: Reading, leases: Mapping[int, int], report: Progress) -> None:
         """Make the keys equal to `reading`."""
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
@@ -64,7 +62,7 @@ class Adopting:
         self._client = client
         self._source = self._revision = 0
 
-    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> None:
+    async def fill(self, reading: Reading, leases: Mapping[int, int], report: Progress) -> None:
         known = await read_all(self._client, keys_only=True)
         self._source, self._revision = reading.cluster_number or 1, known.revision
         there = {item.key: item.revision for item in known.items}
@@ -85,7 +83,7 @@ class Adopting:
             await self._adopt(step, step[-1].revision, missing)
             missing = []
             done += len(step)
-            tell(done, len(new))
+            report(done, len(new))
         await self._adopt([], reading.revision, missing)
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
@@ -102,7 +100,7 @@ class Adopting:
 
     async def _adopt(self, items: list[Item], revision: int, leases: list[tuple[int, int]], **flags: bool) -> None:
         try:
-            await self._store.ask(Adopt(self._source, revision, items, leases, **flags))
+            await self._store.execute(Adopt(self._source, revision, items, leases, **flags))
         except ProposalTooLarge as error:
             raise NotACopy(f"revision {revision} is too large for one command: {error}. {_ADVICE}") from None
         except CommandFailed as error:
@@ -131,7 +129,7 @@ class Putting:
         """The shortest TTL so far."""
         self._has_shorter = asyncio.Event()
 
-    async def fill(self, reading: Reading, leases: Mapping[int, int], tell: Tell) -> None:
+    async def fill(self, reading: Reading, leases: Mapping[int, int], report: Progress) -> None:
         there = {item.key: item for item in (await read_all(self._client)).items}
         if there and not self._replaces:
             raise NotACopy(
@@ -151,7 +149,7 @@ class Putting:
             if found is None or (found.value, found.lease) != (item.value, item.lease):
                 new.append(item)
         new.sort(key=lambda item: item.created if item.lease else item.revision)
-        await self._write([Item(key, 0, b"", 0, 0) for key in there] + new, tell)
+        await self._write([Item(key, 0, b"", 0, 0) for key in there] + new, report)
 
     async def follow(self, items: Sequence[Item], leases: Mapping[int, int]) -> None:
         await self._grant(leases)
@@ -187,7 +185,7 @@ class Putting:
                 " limit there (etcd's --max-request-bytes), or delete the key"
             ) from None
 
-    async def _write(self, items: Sequence[Item], tell: Tell, *, follows: bool = False) -> None:
+    async def _write(self, items: Sequence[Item], report: Progress, *, follows: bool = False) -> None:
         """Write `items` in transactions."""
         done = 0
         for step in _transactions(items, follows=follows):
@@ -200,7 +198,7 @@ class Putting:
                 await self._grant(self._leases)  # a lease expired before it was renewed
                 await self._send(request, step)
             done += len(step)
-            tell(done, len(items))
+            report(done, len(items))
 
     async def _grant(self, leases: Mapping[int, int]) -> None:
         for lease, seconds in leases.items():

@@ -23,9 +23,7 @@ class UserCopy:
     """Whether the source has auth enabled. The copy does not enable it at the target."""
     other_users: list[str]
     other_roles: list[str]
-    """Users and roles that only the target has. They are kept, since they may be needed to log
-    in.
-    """
+    """Users and roles that only the target has. They are kept, since a login may need them."""
 
 
 async def copy_users(source: EtcdClient, target: EtcdClient) -> UserCopy:

@@ -107,9 +107,9 @@ class KeySpace(ABC):
         """The oldest revision that can be read."""
         self.kept = 0
         """The oldest revision that a watch can continue from. Invariant: at most `compacted`."""
-        self._leaving = 0
-        self._leaves_at: Time = 0
-        self._leaves_above = 0
+        self._next_kept = 0
+        self._advances_at: Time = 0
+        self._advances_above = 0
         """The next value of `kept`, and the time or size at which it takes effect."""
         self.sum = 0
         """The sum of the marks of all writes ever made."""
@@ -230,7 +230,7 @@ class KeySpace(ABC):
         """
 
     @abstractmethod
-    def news(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
+    def events_from(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
         """Yield about `limit` versions from `revision` on, in whole revisions.
 
         Each part but the last is paired with the pending removal that follows it. There is no part
@@ -283,7 +283,7 @@ class KeySpace(ABC):
     @property
     def is_removing_range(self) -> bool:
         """Whether a pending range removal has keys that are still attached to their leases."""
-        return any(isinstance(removal.whose, tuple) for removal in self.removals)
+        return any(isinstance(removal.scope, tuple) for removal in self.removals)
 
     def prepare_leased(self, keys: set[bytes]) -> Generator[None, None, Any]:
         """Do the slow part of `remove_leased` in steps that change nothing; return `prepared`."""
@@ -319,20 +319,20 @@ class KeySpace(ABC):
 
     def _shrink(self, dropped_bytes: int) -> None:
         self.size_bytes -= dropped_bytes
-        self._leaves_above = min(self._leaves_above, self.size_bytes + _KEPT_BYTES_MAX)
+        self._advances_above = min(self._advances_above, self.size_bytes + _KEPT_BYTES_MAX)
 
-    def forget(self, time: Time, *, at_once: bool) -> None:
-        """Advance `kept` past what was compacted one to two `KEPT_MS` ago, or all if `at_once`.
+    def forget(self, time: Time, *, immediately: bool) -> None:
+        """Advance `kept` past what was compacted one to two `KEPT_MS` ago, or all if `immediately`.
 
         Call this periodically while `kept` is below `compacted`.
         """
-        if self._leaving <= self.kept:
-            self._leaving, self._leaves_at = self.compacted, time + KEPT_MS
-            self._leaves_above = self.size_bytes + _KEPT_BYTES_MAX
-        if at_once or self.size_bytes > self._leaves_above:
+        if self._next_kept <= self.kept:
+            self._next_kept, self._advances_at = self.compacted, time + KEPT_MS
+            self._advances_above = self.size_bytes + _KEPT_BYTES_MAX
+        if immediately or self.size_bytes > self._advances_above:
             self.kept = self.compacted
-        elif time >= self._leaves_at:
-            self.kept = self._leaving
+        elif time >= self._advances_at:
+            self.kept = self._next_kept
 
     def hurry(self) -> bool:
         """End the grace period now, to free space. Returns whether versions are still being freed.
@@ -346,7 +346,7 @@ class KeySpace(ABC):
         """When an idle store next needs `forget` or `clean`; None if no work is pending."""
         if self.removals or self._cleaning is not None or self._cleaned < self._freeable():
             return time + 1
-        return max(time + 1, self._leaves_at) if self.kept < self.compacted else None
+        return max(time + 1, self._advances_at) if self.kept < self.compacted else None
 
     @abstractmethod
     def clean(self, writes: int) -> None:

@@ -56,8 +56,8 @@ class KeyOrder:
         return sum(self._sizes)
 
     def __contains__(self, key: bytes) -> bool:
-        place, spot = self._find(key)
-        return place < len(self.blocks) and self.blocks[place][spot] == key
+        index, offset = self._find(key)
+        return index < len(self.blocks) and self.blocks[index][offset] == key
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Add `keys`, ignoring those already present."""
@@ -71,19 +71,19 @@ class KeyOrder:
             self._replace(0, 0, [ordered[:1]])
         at = 0
         while at < len(ordered):
-            place, end = bisect_left(self._lasts, ordered[at]), len(ordered)
-            if place < len(self._lasts) - 1:
-                end = bisect_right(ordered, self._lasts[place], at)
-            place = min(place, len(self._lasts) - 1)  # keys beyond the end go into the last block
-            block = self.blocks[place]
+            index, end = bisect_left(self._lasts, ordered[at]), len(ordered)
+            if index < len(self._lasts) - 1:
+                end = bisect_right(ordered, self._lasts[index], at)
+            index = min(index, len(self._lasts) - 1)  # keys beyond the end go into the last block
+            block = self.blocks[index]
             if (end - at) * _MANY < len(block):
                 for key in ordered[at:end]:
-                    spot = bisect_left(block, key)
-                    if spot == len(block) or block[spot] != key:
-                        block.insert(spot, key)
+                    offset = bisect_left(block, key)
+                    if offset == len(block) or block[offset] != key:
+                        block.insert(offset, key)
             else:
                 block = list(dict.fromkeys(sorted(block + ordered[at:end])))
-            self._put(place, block)
+            self._put(index, block)
             at = end
 
     def add_in_steps(self, keys: list[bytes]) -> Iterator[None]:
@@ -120,18 +120,18 @@ class KeyOrder:
         """Remove `keys`, ignoring those not present."""
         ordered = sorted(keys)
         at = 0
-        while at < len(ordered) and (place := bisect_left(self._lasts, ordered[at])) < len(self._lasts):
-            end = bisect_right(ordered, self._lasts[place], at)
-            block = self.blocks[place]
+        while at < len(ordered) and (index := bisect_left(self._lasts, ordered[at])) < len(self._lasts):
+            end = bisect_right(ordered, self._lasts[index], at)
+            block = self.blocks[index]
             if (end - at) * _MANY < len(block):
                 for key in ordered[at:end]:
-                    spot = bisect_left(block, key)
-                    if spot < len(block) and block[spot] == key:
-                        del block[spot]
+                    offset = bisect_left(block, key)
+                    if offset < len(block) and block[offset] == key:
+                        del block[offset]
             else:
                 taken = set(ordered[at:end])
                 block = [key for key in block if key not in taken]
-            self._put(place, block)
+            self._put(index, block)
             at = end
 
     def take(self, key: bytes, end: bytes) -> KeyOrder:
@@ -194,11 +194,11 @@ class KeyOrder:
     def first(self, key: bytes, end: bytes, limit: int, *, reverse: bool = False) -> list[bytes]:
         """The first `limit` keys of a range in ascending order, or the last ones in descending."""
         (first, low), (last, high) = self._span(key, end)
-        places = range(first, min(last + 1, len(self.blocks)))
+        indexes = range(first, min(last + 1, len(self.blocks)))
         found: list[bytes] = []
-        for place in reversed(places) if reverse else places:
-            block, missing = self.blocks[place], limit - len(found)
-            start, stop = low if place == first else 0, high if place == last else len(block)
+        for index in reversed(indexes) if reverse else indexes:
+            block, missing = self.blocks[index], limit - len(found)
+            start, stop = low if index == first else 0, high if index == last else len(block)
             if reverse:
                 found += reversed(block[max(start, stop - missing) : stop])
             else:
@@ -230,17 +230,17 @@ class KeyOrder:
 
     def _find(self, key: bytes) -> tuple[int, int]:
         """The block index and offset of the first key at or after `key`."""
-        place = bisect_left(self._lasts, key)
-        return place, bisect_left(self.blocks[place], key) if place < len(self.blocks) else 0
+        index = bisect_left(self._lasts, key)
+        return index, bisect_left(self.blocks[index], key) if index < len(self.blocks) else 0
 
-    def _put(self, place: int, block: list[bytes]) -> None:
-        """Store `block` at index `place`, splitting or dropping it if necessary."""
+    def _put(self, index: int, block: list[bytes]) -> None:
+        """Store `block` at `index`, splitting or dropping it if necessary."""
         if 0 < len(block) < 2 * _BLOCK_KEYS:
-            if block is not self.blocks[place]:
-                self.blocks[place] = uncollected(block)
-            self._lasts[place], self._sizes[place] = block[-1], len(block)
+            if block is not self.blocks[index]:
+                self.blocks[index] = uncollected(block)
+            self._lasts[index], self._sizes[index] = block[-1], len(block)
         else:
-            self._replace(place, place + 1, _cut(block))
+            self._replace(index, index + 1, _cut(block))
 
     def _replace(self, first: int, end: int, blocks: list[list[bytes]]) -> None:
         blocks = [uncollected(block) for block in blocks if block]

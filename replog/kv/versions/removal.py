@@ -25,17 +25,17 @@ LARGE_MIN: Final = 8_192
 class Removal:
     """The pending deletion of all keys of a range or a lease by one command."""
 
-    __slots__ = ("ahead", "blocks_done", "end", "keys", "leftover", "place", "revision", "whose")
+    __slots__ = ("ahead", "blocks_done", "end", "keys", "leftover", "position", "revision", "scope")
 
-    def __init__(self, revision: int, whose: tuple[bytes, bytes] | int, keys: KeyOrder, place: int) -> None:
-        """`whose`: the range or the lease."""
+    def __init__(self, revision: int, scope: tuple[bytes, bytes] | int, keys: KeyOrder, position: int) -> None:
+        """`scope`: the range or the lease."""
         self.revision = revision
-        self.whose = whose
+        self.scope = scope
         self.keys = keys
         """The keys that were live."""
-        self.place = place
-        self.end = place + len(keys)
-        """The log positions of the next tombstone (`place`) and after the last one (`end`)."""
+        self.position = position
+        self.end = position + len(keys)
+        """The log positions of the next tombstone (`position`) and after the last one (`end`)."""
         self.blocks_done = 0
         """The number of blocks of `keys` that are done."""
         self.leftover: set[bytes] = set()
@@ -53,4 +53,4 @@ class Removal:
         # A put of the same revision came first: no transaction may put a key that it has deleted.
         if not version.version or version.revision > self.revision:
             return False
-        return is_within(version.key, *self.whose) if isinstance(self.whose, tuple) else version.lease == self.whose
+        return is_within(version.key, *self.scope) if isinstance(self.scope, tuple) else version.lease == self.scope

@@ -33,13 +33,13 @@ _STEP: Final = 2048
 """Versions visited or copied per step of freeing memory, about 100 us."""
 _FRESH_MAX: Final = 4096
 """The most new keys left unsorted. Sorting a million in one step would take 100 ms."""
-_RESTORED_AT_ONCE: Final = 512
+_RESTORE_BATCH: Final = 512
 """Few enough to stay in the CPU cache between the passes over them."""
 _TOMBSTONE_BYTES: Final = 128
-_KEY_PLACES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
+_KEY_SLICES: Final = [slice(PUT_HEAD_BYTES, PUT_HEAD_BYTES + size) for size in range(256)]
 _revision_of = attrgetter("revision")
 _key_of = attrgetter("key")
-_FROZEN_AT_ONCE: Final = 256
+_FROZEN_BLOCK_ITEMS: Final = 256
 """Small, because the snapshot thread holds the GIL while it processes a block."""
 _SUPERSEDED: Final = Version(b"", b"", 0, 0, 0, None)
 """A sentinel stored in `previous` to mark a version for removal."""
@@ -121,7 +121,7 @@ class Frozen:
         self._log = log
         self._marks = marks
         self._count = count
-        self._removed = [(each.place, each.revision, each.keys.blocks[each.blocks_done :]) for each in removals]
+        self._removed = [(each.position, each.revision, each.keys.blocks[each.blocks_done :]) for each in removals]
         """The pending removals: log position, revision and remaining keys."""
 
     def __len__(self) -> int:
@@ -133,17 +133,17 @@ class Frozen:
     def blocks(self) -> Iterator[tuple[list[Version], list[int]]]:
         """Some versions at a time, and their marks."""
         begin = 0
-        for place, revision, blocks in (*self._removed, (self._count, 0, ())):
-            for start in range(begin, place, _FROZEN_AT_ONCE):
-                end = min(start + _FROZEN_AT_ONCE, place)
+        for position, revision, blocks in (*self._removed, (self._count, 0, ())):
+            for start in range(begin, position, _FROZEN_BLOCK_ITEMS):
+                end = min(start + _FROZEN_BLOCK_ITEMS, position)
                 yield self._log[start:end], self._marks[start:end].tolist()
             for keys in blocks:
-                for start in range(0, len(keys), _FROZEN_AT_ONCE):
+                for start in range(0, len(keys), _FROZEN_BLOCK_ITEMS):
                     deletions = [
-                        Version(key, b"", revision, 0, 0, None) for key in keys[start : start + _FROZEN_AT_ONCE]
+                        Version(key, b"", revision, 0, 0, None) for key in keys[start : start + _FROZEN_BLOCK_ITEMS]
                     ]
                     yield deletions, marks_of(deletions)
-            begin = place + sum(map(len, blocks))
+            begin = position + sum(map(len, blocks))
 
 
 class MemoryVersions(KeySpace):
@@ -166,7 +166,7 @@ class MemoryVersions(KeySpace):
         """The live keys."""
         self._former = KeyOrder()
         """Keys with a tombstone in `newest`. A recreated key stays until that is compacted."""
-        self._looked_at = 0
+        self._scanned = 0
         """The length of the log's prefix in which no version supersedes another."""
         self._scrubbed = 0
         """The log position at which `scrub` continues."""
@@ -203,7 +203,7 @@ class MemoryVersions(KeySpace):
                 size = payload[1]
             except IndexError:
                 break
-            key = payload[_KEY_PLACES[size]]
+            key = payload[_KEY_SLICES[size]]
             if payload[0] != PUT or len(key) != size or size == 0:
                 break
             revision += 1
@@ -265,10 +265,10 @@ class MemoryVersions(KeySpace):
         self.removals[-1].leftover = keys
 
     def _remove_later(
-        self, revision: int, whose: tuple[bytes, bytes] | int, keys: KeyOrder, marks_sum: int | None
+        self, revision: int, scope: tuple[bytes, bytes] | int, keys: KeyOrder, marks_sum: int | None
     ) -> None:
         count, first, last = len(keys), keys.blocks[0][0], keys.blocks[-1][-1]
-        self.removals.append(Removal(revision, whose, keys, len(self.log)))
+        self.removals.append(Removal(revision, scope, keys, len(self.log)))
         stands_in = Version(first, b"", revision, 0, 0, None)
         for block in keys.blocks:  # by block: one list of a million would take milliseconds
             self.log += [stands_in] * len(block)
@@ -304,10 +304,10 @@ class MemoryVersions(KeySpace):
             deletions = [made.get(key) or ahead.pop(key) for key in keys]
         self._former.add(keys)
         removal.leftover.difference_update(keys)
-        start, end = removal.place, removal.place + len(keys)
+        start, end = removal.position, removal.position + len(keys)
         self.log[start:end] = deletions
         self._marks[start:end] = array("I", map(crc32, keys, repeat(revision & MARK_MASK)))
-        removal.place = end
+        removal.position = end
         removal.blocks_done += 1
         if removal.blocks_done == len(removal.keys.blocks):
             del self.removals[0]
@@ -399,12 +399,12 @@ class MemoryVersions(KeySpace):
         begin = bisect_left(self.log, revision, key=_revision_of) + skipped
         found = self.log[begin : begin + limit]
         for removal in self._removals_at(begin, begin + limit):
-            first, end = max(begin, removal.place), min(begin + limit, removal.end)
+            first, end = max(begin, removal.position), min(begin + limit, removal.end)
             keys = removal.keys.at(first - removal.begin, end - removal.begin)
             found[first - begin : end - begin] = [self.deletion(removal, key) for key in keys]
         return found
 
-    def news(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
+    def events_from(self, revision: int, limit: int) -> Iterator[tuple[list[Version], Removal | None]]:
         log = self.log
         begin = bisect_left(log, revision, key=_revision_of)
         end = begin + limit
@@ -426,7 +426,7 @@ class MemoryVersions(KeySpace):
 
     def _removals_at(self, begin: int, end: int) -> list[Removal]:
         """The removals with pending tombstones between these log positions."""
-        return [removal for removal in self.removals if begin < removal.end and removal.place < end]
+        return [removal for removal in self.removals if begin < removal.end and removal.position < end]
 
     def _ordered(self) -> KeyOrder:
         """Bring `_order` and `_former` up to date, and return the live keys."""
@@ -475,7 +475,7 @@ class MemoryVersions(KeySpace):
         log, upto = self.log, self._freeable()
         older = bisect_left(log, upto, key=_revision_of)
         has_garbage = False
-        for start, end in steps(self._looked_at, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
+        for start, end in steps(self._scanned, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):
             if self._ended:
                 self._ordered()  # it needs the tombstones that `supersede` drops from `newest`
             versions = log[start:end]
@@ -486,12 +486,12 @@ class MemoryVersions(KeySpace):
             yield
         if not has_garbage:  # only new keys were written, so a copy of the log would equal it
             self._shrink(0)
-            self._looked_at, self._cleaned, self._cleaning = older, upto, None
+            self._scanned, self._cleaned, self._cleaning = older, upto, None
             return
         kept, kept_marks, dropped_bytes = yield from copy_kept(log, self._marks, older, _STEP)
-        self._looked_at = older + len(kept) - len(log)
+        self._scanned = older + len(kept) - len(log)
         for removal in self.removals:  # all started during the copy, so their slots were copied
-            removal.place += len(kept) - len(log)
+            removal.position += len(kept) - len(log)
             removal.end += len(kept) - len(log)
         self.log, self._marks = kept, kept_marks
         self._shrink(dropped_bytes)
@@ -512,7 +512,7 @@ class MemoryVersions(KeySpace):
     def restore(self, items: Iterable[Item], compacted: int, kept: int | None, total: int) -> None:
         newest, log, marks = self.newest, self.log, self._marks
         rest, has_deletions = iter(items), False
-        while made := versions_of(islice(rest, _RESTORED_AT_ONCE)):
+        while made := versions_of(islice(rest, _RESTORE_BATCH)):
             known = len(newest)
             firsts = [*map(newest.setdefault, map(_key_of, made), made)]
             if len(newest) - known < len(made):

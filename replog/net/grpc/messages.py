@@ -16,7 +16,7 @@ PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = PREFIX.size
 UNPACKED_BYTES_MAX: Final = 4 * 1024 * 1024
 """Limit on a decompressed message. Inflating more would block the loop."""
-_KEEPING_BYTES: Final = 128
+_OVERHEAD_BYTES: Final = 128
 """The memory overhead of a message, even an empty one."""
 _QUICK_BYTES_MAX: Final = 16 * 1024
 
@@ -78,7 +78,7 @@ class Messages:
                 break
             at = begin + length
             self._whole.append((is_compressed, data[begin:at]))
-            self.whole_bytes += length + _KEEPING_BYTES
+            self.whole_bytes += length + _OVERHEAD_BYTES
         if at < size:
             self._buffer += memoryview(data)[at:]
         self._count()
@@ -86,9 +86,9 @@ class Messages:
     def take(self) -> bytes:
         """The next message, decompressed. Raises `Refused`."""
         is_compressed, message = self._whole.popleft()
-        self.whole_bytes -= len(message) + _KEEPING_BYTES
+        self.whole_bytes -= len(message) + _OVERHEAD_BYTES
         self._count()
-        return self._unpacked(message) if is_compressed else message
+        return self._decompressed(message) if is_compressed else message
 
     def clear(self) -> None:
         self._buffer = bytearray()
@@ -106,7 +106,7 @@ class Messages:
             raise Refused(streams.RESOURCE_EXHAUSTED, str(busy)) from None
         self._counted_bytes += change
 
-    def _unpacked(self, message: bytes) -> bytes:
+    def _decompressed(self, message: bytes) -> bytes:
         if self._encoding in ("", "identity"):
             raise Refused(streams.INTERNAL, "compressed message in a call without grpc-encoding")
         if self._encoding not in ("gzip", "deflate"):

@@ -128,7 +128,7 @@ class StreamingCall(Receiver):
 
     def data(self, data: bytes) -> None:
         if self._refused is not None or self._task is None:
-            return  # nobody reads it
+            return  # the handler reads no more
         try:
             self._messages.feed(data)
         except Refused as refused:

@@ -68,8 +68,8 @@ class SmallCall(SmallRequest):
         size, declared_size = end - begin, self.head.length
         if self.is_received or not PREFIX_BYTES <= size <= _SMALL_BYTES_MAX:
             return False
-        is_packed, length = _unpack_prefix(data, begin)
-        if is_packed or length != len(message) or (declared_size is not None and declared_size != size):
+        is_compressed, length = _unpack_prefix(data, begin)
+        if is_compressed or length != len(message) or (declared_size is not None and declared_size != size):
             return False
         self.is_received = True
         answer, refusal = self.method
@@ -82,7 +82,7 @@ class SmallCall(SmallRequest):
         try:
             answer(self, message)
         except Exception as error:  # noqa: BLE001 - it is logged
-            _fail_by_mistake(self, error)
+            _fail_internally(self, error)
         return True
 
     @property
@@ -114,7 +114,7 @@ def status_for(caller: Caller) -> int:
     return streams.UNAUTHENTICATED if caller.identity is None else streams.PERMISSION_DENIED
 
 
-def _fail_by_mistake(call: UnaryCall, error: Exception) -> None:
+def _fail_internally(call: UnaryCall, error: Exception) -> None:
     logger.error("internal error: %s", call.head.path[:100], exc_info=error)
     call.fail(streams.INTERNAL, "internal error; see the node's log")
 
@@ -205,7 +205,7 @@ class PartialCall(Receiver):
         try:
             self._answer(self, request)
         except Exception as error:  # noqa: BLE001 - it is logged
-            _fail_by_mistake(self, error)
+            _fail_internally(self, error)
 
     def late(self) -> None:
         self.fail(streams.DEADLINE_EXCEEDED, "request timeout: the request is incomplete")

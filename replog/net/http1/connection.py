@@ -40,7 +40,7 @@ _CLOSE_SECONDS_MAX: Final = 1.0
 _FED_BYTES_MAX: Final = 4 * 1024
 """Input is fed to `h11` in steps, since it would parse headers of any size in one go."""
 _TOO_LARGE: Final = f"request body too large: at most {BODY_BYTES_MAX} bytes"
-_MISTAKE: Final = "internal error: %s %s"
+_INTERNAL_ERROR: Final = "internal error: %s %s"
 _FAILED: Final = Response(500, b"internal error; see the node's log\n")
 
 
@@ -56,7 +56,7 @@ class Http1(asyncio.Protocol):
         """None before the connection is made and after it has ended."""
         self._received = bytearray()
         """Input that has not been fed to `h11`."""
-        self._is_in_line = False
+        self._is_queued = False
         """Queued for the decode budget."""
         self._head: h11.Request | None = None
         self._body = bytearray()
@@ -115,12 +115,12 @@ class Http1(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._is_blocked = True
-        self._read_or_not()
+        self._update_reading()
 
     def resume_writing(self) -> None:
         self._is_blocked = False
         wake(self._unblocked)
-        self._read_or_not()
+        self._update_reading()
         self._process_input()
 
     # -- a request --------------------------------------------------------------------------------
@@ -131,13 +131,13 @@ class Http1(asyncio.Protocol):
         A client that does not read its responses gets no further ones.
         """
         clock, decode_budget = asyncio.get_running_loop().time, self._slot.decode_budget
-        while self._transport is not None and self._answering is None and not (self._is_blocked or self._is_in_line):
+        while self._transport is not None and self._answering is None and not (self._is_blocked or self._is_queued):
             if self._is_idle and not self._has_ended:
                 return
             if not decode_budget.is_left:
-                self._is_in_line = True
-                self._read_or_not()
-                self._slot.enqueue(len(self._received) + len(self._connection.trailing_data[0]), self._take_turn)
+                self._is_queued = True
+                self._update_reading()
+                self._slot.enqueue(len(self._received) + len(self._connection.trailing_data[0]), self._resume)
                 return
             began = clock()
             try:
@@ -148,9 +148,9 @@ class Http1(asyncio.Protocol):
             finally:
                 decode_budget.spend(clock() - began)
 
-    def _take_turn(self) -> None:
-        self._is_in_line = False
-        self._read_or_not()
+    def _resume(self) -> None:
+        self._is_queued = False
+        self._update_reading()
         self._process_input()
 
     def _take_event(self) -> bool:
@@ -219,13 +219,13 @@ class Http1(asyncio.Protocol):
             return
         self._end_within(ANSWER_SECONDS_MAX)
         self._answering = asyncio.get_running_loop().create_task(self._make_answer(request))
-        self._read_or_not()
+        self._update_reading()
 
     def _upgrade(self, name: str, upgrade: Upgrade, request: Request) -> None:
         try:
             answer = upgrade(request)
         except Exception:
-            logger.exception(_MISTAKE, request.method, request.path[:100])
+            logger.exception(_INTERNAL_ERROR, request.method, request.path[:100])
             answer = _FAILED
         if isinstance(answer, asyncio.Protocol):
             self._switch(name, answer)
@@ -238,14 +238,14 @@ class Http1(asyncio.Protocol):
         try:
             response = await self._handle(request)
         except Exception:
-            logger.exception(_MISTAKE, request.method, request.path[:100])
+            logger.exception(_INTERNAL_ERROR, request.method, request.path[:100])
             response = _FAILED
         is_stream = response.parts is not None and request.method != "HEAD"
         if is_stream:
             await self._stream(response)
         self._answering = None
         if self._transport is not None:
-            self._read_or_not()
+            self._update_reading()
             if is_stream:
                 self._end_answer(b"")
             else:
@@ -280,7 +280,7 @@ class Http1(asyncio.Protocol):
         self._unblocked = None
         self._end_within(None)
 
-    def _read_or_not(self) -> None:
+    def _update_reading(self) -> None:
         """Pause reading while a request is queued or being handled, or its response is unread.
 
         Reading continues during a streamed response, which may last forever.
@@ -288,7 +288,7 @@ class Http1(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        if (self._answering is not None and not self._is_streaming) or self._is_blocked or self._is_in_line:
+        if (self._answering is not None and not self._is_streaming) or self._is_blocked or self._is_queued:
             transport.pause_reading()
         else:
             transport.resume_reading()
@@ -378,12 +378,12 @@ class Http1(asyncio.Protocol):
             if self._transport is not None and self._transport.get_write_buffer_size():
                 self._progress.check(self._transport)
             self._deadline_seconds = seconds
-            self._deadline = asyncio.get_running_loop().call_later(seconds, self._too_late)
+            self._deadline = asyncio.get_running_loop().call_later(seconds, self._on_timeout)
 
-    def _too_late(self) -> None:
+    def _on_timeout(self) -> None:
         if self._transport is None:
             return
-        if self._progress.check(self._transport) or self._is_in_line:  # the latter delay is ours
+        if self._progress.check(self._transport) or self._is_queued:  # the latter delay is ours
             self._end_within(self._deadline_seconds)
             return
         if self._is_blocked or not self._is_idle:  # an idle timeout is not a missed deadline

@@ -778,9 +778,9 @@ class Http2(asyncio.Protocol):
                 self.end(ErrorCode.NO_ERROR, "")
 
     def _goaway(self, code: ErrorCode, text: str) -> bytes:
-        told = text.encode("utf-8", "replace")[:200]
+        reason = text.encode("utf-8", "replace")[:200]
         last = self._last_accepted if self._is_draining else self._ids.last
-        return frame(wire.GOAWAY, 0, 0, wire.U32.pack(last) + wire.U32.pack(code) + told)
+        return frame(wire.GOAWAY, 0, 0, wire.U32.pack(last) + wire.U32.pack(code) + reason)
 
     def end(self, code: ErrorCode, text: str) -> None:
         """Close the connection after flushing. An error is reported in a GOAWAY first."""

@@ -32,8 +32,8 @@ HEADERS_BYTES_MAX: Final = 16 * 1024
 TABLE_BYTES_FIRST: Final = 4_096
 NO_TABLE: Final = b"\x20"
 """A dynamic table size update to 0 (RFC 7541, section 6.3)."""
-_BLOCK_BYTES_REMEMBERED_MAX: Final = 1_024
-_BLOCKS_REMEMBERED_MAX: Final = 4_096
+_CACHED_BLOCK_BYTES_MAX: Final = 1_024
+_CACHED_BLOCKS_MAX: Final = 4_096
 _NAME_LETTERS: Final = frozenset(
     set(map(chr, range(0x21, 0x7F))) - set(string.ascii_uppercase) - set(':"(),/;<=>?@[\\]{}')
 )
@@ -93,13 +93,13 @@ class HeaderReader:
 
     def known(self, block: bytes) -> tuple[RequestHead, str] | None:
         """Like `request`, but only from the cache. Returns None on a miss."""
-        head = _remembered.get((block, None if self._has_table else b""))
+        head = _cache.get((block, None if self._has_table else b""))
         if head is not None:
             return head, head.fields.get(_TIMEOUT, "")
         if self._has_table:
             return None
         front, timeout, rest = _cut_timeout(block)
-        head = _remembered.get((front, rest))
+        head = _cache.get((front, rest))
         return (head, timeout or head.fields.get(_TIMEOUT, "")) if head is not None else None
 
     def request(self, block: bytes) -> tuple[RequestHead, str]:
@@ -122,7 +122,7 @@ class HeaderReader:
             front, timeout, rest = block, "", b""
             pairs = self._decode(block)
         head = validate(pairs)
-        _remember((front, rest), head)
+        _add_to_cache((front, rest), head)
         return head, timeout or head.fields.get(_TIMEOUT, "")
 
     def _request_with_table(self, block: bytes) -> tuple[RequestHead, str]:
@@ -130,7 +130,7 @@ class HeaderReader:
         was_unused = not table.dynamic_entries and table.maxsize == TABLE_BYTES_FIRST
         head = validate(self._decode(block))
         if was_unused and not table.dynamic_entries and not _is_size_update(block):
-            _remember((block, None), head)  # any entry of a block that is short enough would have fitted
+            _add_to_cache((block, None), head)  # any entry of a block that is short enough would have fitted
         return head, head.fields.get(_TIMEOUT, "")
 
     def skip(self, block: bytes) -> None:
@@ -166,7 +166,7 @@ def _is_size_update(block: bytes) -> bool:
     return bool(block) and block[0] & 0xE0 == _TABLE_SIZE
 
 
-_remembered: dict[tuple[bytes, bytes | None], RequestHead] = {}
+_cache: dict[tuple[bytes, bytes | None], RequestHead] = {}
 """Decoded blocks of all connections.
 
 For those without a table, the key is the block in front of its timeout and behind it. For those
@@ -174,11 +174,11 @@ with one, it is the whole block and None.
 """
 
 
-def _remember(key: tuple[bytes, bytes | None], head: RequestHead) -> None:
-    if len(key[0]) + len(key[1] or b"") <= _BLOCK_BYTES_REMEMBERED_MAX:
-        if len(_remembered) >= _BLOCKS_REMEMBERED_MAX:
-            _remembered.clear()
-        _remembered[key] = head
+def _add_to_cache(key: tuple[bytes, bytes | None], head: RequestHead) -> None:
+    if len(key[0]) + len(key[1] or b"") <= _CACHED_BLOCK_BYTES_MAX:
+        if len(_cache) >= _CACHED_BLOCKS_MAX:
+            _cache.clear()
+        _cache[key] = head
 
 
 def validate(pairs: Iterable[tuple[str, str]]) -> RequestHead:

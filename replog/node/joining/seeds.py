@@ -54,7 +54,7 @@ class Seeds:
     @cached_property
     def _certificates(self) -> Certificates | None:
         files = self._config.certificate_files
-        return Certificates(files, listens=False, asks_for=HTTP2) if files is not None else None
+        return Certificates(files, listens=False, alpn=HTTP2) if files is not None else None
 
     async def call(self, address: str, method: str, own: Profile) -> tuple[Profile, str]:
         """Returns the profile of the node at `address`, and its refusal, if any.

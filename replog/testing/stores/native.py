@@ -64,7 +64,9 @@ class NativeStore:
             case "delete", (key,):
                 return await client.delete(self._key(key), timeout=timeout)
             case "txn", (conditions, then, otherwise):
-                answer = await client.ask(transaction_of(self._prefix, conditions, then, otherwise), timeout=timeout)
+                answer = await client.execute(
+                    transaction_of(self._prefix, conditions, then, otherwise), timeout=timeout
+                )
                 return [answer.revision, *self._result(answer.result)]
             case "range", (wanted, *how):
                 page = await client.range(
@@ -72,11 +74,11 @@ class NativeStore:
                 )
                 return [page.revision, self._result(page.result)]
             case "grant", (lease, ttl):
-                return (await client.ask(Grant(lease, ttl), timeout=timeout)).revision
+                return (await client.execute(Grant(lease, ttl), timeout=timeout)).revision
             case "renew", (lease,):
                 return int(await client.renew(lease, timeout=timeout))
             case "revoke", (lease,):
-                return (await client.ask(Revoke(lease), timeout=timeout)).revision
+                return (await client.execute(Revoke(lease), timeout=timeout)).revision
         raise ValueError(kind)
 
     def _key(self, key: str) -> bytes:
@@ -87,7 +89,7 @@ class NativeStore:
 
     async def compact(self, revision: int, seconds: float) -> None:
         try:
-            await self._client.ask(Compact(revision), timeout=seconds)
+            await self._client.execute(Compact(revision), timeout=seconds)
         except ReplogError as error:
             raise Unclear(str(error)) from error
 

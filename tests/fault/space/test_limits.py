@@ -91,7 +91,7 @@ class User:
     async def delete_most(self):
         """What remains is scattered, so that it leaves no page or file empty."""
         if self.store:
-            answer = await self.store.ask(Delete(b"k\x20", b"l"), timeout=60)
+            answer = await self.store.execute(Delete(b"k\x20", b"l"), timeout=60)
             await self.store.compact(answer.revision, timeout=60)
         else:
             await self.client.propose(b"-8", timeout=60)

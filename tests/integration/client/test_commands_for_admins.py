@@ -66,7 +66,7 @@ async def test_an_admin_leaves_a_line_with_the_result(tmp_path: Path, caplog: py
         KeyValueClient(ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("anna"))) as store,
     ):
         await store.put(b"k", b"v")
-        await store.ask(FOR_ADMINS[0])
+        await store.execute(FOR_ADMINS[0])
         with pytest.raises(CommandFailed, match="RevisionInFuture"):
             await store.compact(9)
 

@@ -91,7 +91,7 @@ def test_a_watch_that_is_up_to_date_loses_nothing_to_a_compaction() -> None:
             watching = asyncio.create_task(_deletions(client, len(keys)))
             await cluster.advance(5.0)
 
-            await client.ask(Delete(b"\0", TO_THE_END))
+            await client.execute(Delete(b"\0", TO_THE_END))
             await client.compact(await client.put(b"later", b""))
 
             assert await watching == keys
@@ -139,7 +139,7 @@ async def test_leases_are_refused_by_name_once_they_have_ended() -> None:
         assert await client.get(b"held") is None
         assert not await client.renew(lease)
         with pytest.raises(CommandFailed, match="LeaseUnknown"):
-            await client.ask(Put(b"held", b"", lease))
+            await client.execute(Put(b"held", b"", lease))
 
 
 async def test_a_lock_goes_from_an_etcd_client_to_a_native_one_and_its_token_grows() -> None:

@@ -71,7 +71,7 @@ async def test_a_large_deletion_reaches_a_waiting_watch_whole():
         first = asyncio.ensure_future(anext(events))
         await cluster.advance(0.5)
 
-        await client.ask(Delete(b"k/", end_of(b"k/")))
+        await client.execute(Delete(b"k/", end_of(b"k/")))
 
         async with asyncio.timeout(0.1):
             assert [(await first).key] + [(await anext(events)).key for _ in keys[1:]] == keys

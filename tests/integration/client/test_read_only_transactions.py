@@ -24,7 +24,7 @@ async def test_a_reader_may_run_a_transaction_unless_a_branch_writes(tmp_path):
         etcd_nodes(authority=authority) as (cluster, caller),
         ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("eve", Role.READER)) as client,
     ):
-        await caller(0).api.ask(Put(b"k", b"v"))
+        await caller(0).api.execute(Put(b"k", b"v"))
         store = KeyValueClient(client)
 
         answer = await store.transaction(HAS_VALUE, [Range(key=b"k"), Transaction([], [])])

@@ -11,7 +11,7 @@ import pytest
 
 from replog.kv.commands import Put, Transaction, encode_put
 from replog.kv.etcd.api import methods_of
-from replog.kv.etcd.methods import Call
+from replog.kv.etcd.methods import CallContext
 from replog.net.http1 import Request
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
@@ -92,7 +92,7 @@ async def responses(stream, events):
 @pytest.mark.parametrize("prev_kv", [False, True])
 async def test_catch_up_fits_a_default_client_and_keeps_revisions_whole(etcd, prev_kv):
     for _ in range(8):
-        await etcd.api.ask(Transaction([], [Put(key, bytes(300_000)) for key in (b"a", b"b")]))
+        await etcd.api.execute(Transaction([], [Put(key, bytes(300_000)) for key in (b"a", b"b")]))
     stream = etcd.watch()
     await stream.create(b"a", b"c", start_revision=2, prev_kv=prev_kv)
 
@@ -151,7 +151,9 @@ async def test_the_role_follows_what_the_request_does(etcd, caplog, path, fields
     (method,) = [each for each in methods_of(etcd.api) if each.path == path]
     for role in Role:
         caplog.clear()
-        work = etcd.api.run(method, method.request(**fields), Call({}, Caller(Identity("client", "ann", role, "01"))))
+        work = etcd.api.run(
+            method, method.request(**fields), CallContext({}, Caller(Identity("client", "ann", role, "01")))
+        )
         if role.allows(needed):
             await work
             assert (path in caplog.text) == (needed is Role.ADMIN)

@@ -129,7 +129,7 @@ async def test_who_tries_many_passwords_takes_two_threads(etcd: EtcdCaller, monk
             busy -= 1
 
     for command in (AddUser("root", bytes(48)), GrantRole("root", "root"), SetAuth(True, b"secret")):
-        await etcd.api.ask(command)
+        await etcd.api.execute(command)
     monkeypatch.setattr(auth, "_hashed", counted)
     guess = pb.AuthenticateRequest(name="root", password="?")
     guesses = [etcd.call("Auth/Authenticate", guess, pb.AuthenticateResponse) for _ in range(8)]
@@ -176,8 +176,8 @@ async def test_locks_that_wait_have_room_of_their_own_and_one_client_has_half(et
         return (await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"name"), pb.LockResponse)).key
 
     api, waits = etcd.api, asyncio.Event()
-    api.rooms = {each: RequestQuota("calls", 2, "requests", 1_000) for each in api.rooms}
-    api.hub.room.take("readers", PARTS["watched keys"])
+    api.call_quotas = {each: RequestQuota("calls", 2, "requests", 1_000) for each in api.call_quotas}
+    api.hub.quota.take("readers", PARTS["watched keys"])
     api.hub.joined, api.hub.left = waits.set, waits.clear
     held, second = await lock(), asyncio.ensure_future(lock())
     await asyncio.wait_for(waits.wait(), 10)
@@ -185,7 +185,7 @@ async def test_locks_that_wait_have_room_of_their_own_and_one_client_has_half(et
     with pytest.raises(Refusal, match="too many requests"):
         await lock()
     assert api.refused_for_room == 1
-    api.rooms[True].take("another client", 1)
+    api.call_quotas[True].take("another client", 1)
     await etcd.call("v3lockpb.Lock/Unlock", pb.UnlockRequest(key=held), pb.UnlockResponse)
     await etcd.delete(await second)
     await lock()

@@ -196,7 +196,7 @@ async def test_the_values_of_a_request_are_counted(etcd: EtcdCaller, count: int,
 
 
 async def test_calls_as_json_count_for_their_client_and_the_metric_has_refusals(etcd: EtcdCaller) -> None:
-    etcd.api.rooms[True].take("127.0.0.1", 2**27)
+    etcd.api.call_quotas[True].take("127.0.0.1", 2**27)
 
     assert (await page(etcd, "/v3/lock/lock", {"name": "aw"}))[0] == 429
     url = f"http://{etcd.api.node.config.bind_address}/metrics"

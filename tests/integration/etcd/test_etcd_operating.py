@@ -184,7 +184,7 @@ async def test_an_alarm_that_no_client_could_read_harms_nobody_and_can_be_ended(
     async with etcd_nodes(1) as (_, caller):
         etcd = caller(0)
         for member, kind in [(-1, pb.NOSPACE), (1, 99), (1, 2**40), (1, pb.CORRUPT)]:
-            await etcd.api.ask(Alarm(member, kind, is_on=True))
+            await etcd.api.execute(Alarm(member, kind, is_on=True))
         unknown: Any = 99
 
         with pytest.raises(Refusal, match="INVALID_ARGUMENT: alarm: found 99"):

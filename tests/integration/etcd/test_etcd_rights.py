@@ -52,7 +52,7 @@ async def turn_on(etcd: EtcdCaller) -> None:
         GrantRole("ann", "own"),
         SetAuth(True, b"secret"),
     ):
-        await etcd.api.ask(command)
+        await etcd.api.execute(command)
 
 
 def become(etcd: EtcdCaller, user: str) -> None:
@@ -98,7 +98,7 @@ async def test_locks_and_elections_need_the_rights_to_their_keys(etcd: EtcdCalle
 
 async def test_without_space_locks_and_elections_can_be_left_but_not_entered(etcd: EtcdCaller) -> None:
     await etcd.put(b"secret/1", b"", lease=await etcd.grant(60, 1))
-    await etcd.api.ask(Alarm(1, pb.NOSPACE, True))
+    await etcd.api.execute(Alarm(1, pb.NOSPACE, True))
 
     for path in QUEUES:
         assert "space exceeded" in await outcome(etcd, path)
@@ -107,7 +107,7 @@ async def test_without_space_locks_and_elections_can_be_left_but_not_entered(etc
 
 
 async def test_a_hashed_password_is_refused_as_a_new_one(etcd: EtcdCaller) -> None:
-    await etcd.api.ask(AddUser("ann", b""))
+    await etcd.api.execute(AddUser("ann", b""))
     request = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="YWJj")
 
     with pytest.raises(Refusal, match="a hashed password cannot be taken"):
@@ -116,11 +116,11 @@ async def test_a_hashed_password_is_refused_as_a_new_one(etcd: EtcdCaller) -> No
 
 async def test_a_login_fails_if_the_password_is_changed_meanwhile(etcd: EtcdCaller) -> None:
     await turn_on(etcd)
-    await etcd.api.ask(ChangePassword("ann", bytes(16) + b"old"))
+    await etcd.api.execute(ChangePassword("ann", bytes(16) + b"old"))
     loop = asyncio.get_running_loop()
 
     def overtaken(password: bytes, **_: object) -> bytes:
-        asyncio.run_coroutine_threadsafe(etcd.api.ask(ChangePassword("ann", b"new")), loop).result()
+        asyncio.run_coroutine_threadsafe(etcd.api.execute(ChangePassword("ann", b"new")), loop).result()
         return password
 
     request = pb.AuthenticateRequest(name="ann", password="old")
@@ -139,7 +139,7 @@ async def test_tokens_hold_when_auth_is_enabled_again(etcd: EtcdCaller) -> None:
 
 async def fill_lease(etcd: EtcdCaller, user: str) -> None:
     await etcd.grant(60, 1)
-    await etcd.api.ask(Transaction([], [Put(b"ann/%d" % number, b"", 1) for number in range(100)]))
+    await etcd.api.execute(Transaction([], [Put(b"ann/%d" % number, b"", 1) for number in range(100)]))
     await turn_on(etcd)
     become(etcd, user)
     await etcd.put(b"ann/key", b"", lease=1)
@@ -164,7 +164,7 @@ async def test_a_lease_is_checked_again_for_new_keys_and_new_rights(etcd: EtcdCa
         (RevokePermission("own", b"foreign", b""), "etcdserver: permission denied"),
         (Put(b"foreign", b""), "done"),
     ):
-        await etcd.api.ask(command)
+        await etcd.api.execute(command)
         assert [await outcome(etcd, "KV/Put", b"ann") for _ in range(2)] == [expected] * 2
 
 

@@ -26,8 +26,8 @@ def compactions_between_steps(api):
 
     async def overwrite_and_compact():
         if api.store.versions._pins:
-            await api.ask(Put(KEYS[-1], b"newer"))
-            compactions.append(await api.ask(Compact(api.store.revision)))
+            await api.execute(Put(KEYS[-1], b"newer"))
+            compactions.append(await api.execute(Compact(api.store.revision)))
             api.store.versions.hurry()
             for _ in range(10):
                 api.store.versions.clean(10_000)

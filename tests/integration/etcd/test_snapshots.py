@@ -132,7 +132,7 @@ async def test_a_copy_that_nobody_reads_makes_room_for_the_next_client(
 
     first, second = sorted([await read(reader) for reader in idle])
     assert not first
-    assert "this client has not read on, and another one waits" in second
+    assert "this download has stalled, and another client is waiting" in second
 
 
 @needs_etcd

@@ -50,6 +50,6 @@ async def test_a_program_that_will_not_end_is_killed_when_the_lock_is_lost(is_in
         if is_interrupted:
             process.send_signal(signal.SIGINT)
         (lease,) = api.store.leases.by_id
-        await api.ask(Revoke(lease))
+        await api.execute(Revoke(lease))
 
     assert process.returncode

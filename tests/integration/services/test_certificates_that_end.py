@@ -28,7 +28,7 @@ SECOND = 1 / 86_400
 
 @pytest.fixture
 def authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Authority:
-    monkeypatch.setattr(certificates, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(certificates, "RELOAD_SECONDS", 0.02)
     return Authority(tmp_path)
 
 

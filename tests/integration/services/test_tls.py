@@ -86,7 +86,7 @@ async def test_all_certificates_and_their_authority_are_replaced_under_load_and_
     In the end a node starts anew, and the others believe it.
     """
     caplog.set_level(logging.INFO, "replog.audit")
-    monkeypatch.setattr(certificates, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(certificates, "RELOAD_SECONDS", 0.02)
     authority = Authority(tmp_path)
     files, old = authority.client("anna"), Path(authority.path).read_text()
     async with nodes(3, authority=authority) as cluster:
@@ -121,7 +121,7 @@ async def test_an_operators_client_goes_on_with_its_new_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It may watch the cluster for years."""
-    monkeypatch.setattr(certificates, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(certificates, "RELOAD_SECONDS", 0.02)
     caplog.set_level(logging.INFO, "replog.audit")
     authority = Authority(tmp_path)
     files = authority.client("anna")

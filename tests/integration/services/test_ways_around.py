@@ -34,7 +34,7 @@ from tests.unit.net.served_site import serving
 
 @pytest.fixture
 def authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Authority:
-    monkeypatch.setattr(certificates, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(certificates, "RELOAD_SECONDS", 0.0)
     return Authority(tmp_path)
 
 

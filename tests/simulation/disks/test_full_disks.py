@@ -69,7 +69,7 @@ async def test_full_disks_refuse_writes_and_recover_also_after_a_restart(count, 
         assert await store.get_value(b"k000") == VALUE
         assert any("nearly full" in node.status().disk_low for node in cluster.nodes.values())
         if remedy == "delete":
-            await store.ask(Delete(b"k%03d" % (written // 2), b"l"))
+            await store.execute(Delete(b"k%03d" % (written // 2), b"l"))
             await store.compact(await store.delete(b"k001"))
         else:
             for disk in cluster.disks.values():

@@ -180,7 +180,7 @@ async def a_comparison_of_values(on):
 
 
 async def a_deletion_that_returns_values(on):
-    answer = await on.store.ask(Delete(**ALL, previous=True))
+    answer = await on.store.execute(Delete(**ALL, previous=True))
     assert [item.value for item in answer.result.previous] == [NEW] * len(KEYS)
 
 
@@ -196,7 +196,7 @@ async def an_etcd_watch_of_the_past(on):
 
 async def an_etcd_watch_of_previous_values(on):
     call = await etcd_watch(on)
-    await on.store.ask(Delete(**ALL))
+    await on.store.execute(Delete(**ALL))
     assert await previous_values(call) == [NEW] * len(KEYS)
 
 
@@ -257,7 +257,7 @@ async def test_the_loop_runs_while_leases_end(keys_per_lease, is_revoked):
 @virtual
 async def test_the_loop_runs_while_deleted_keys_are_freed(is_physical):
     async with served() as on:
-        await on.store.ask(Delete(**ALL))
+        await on.store.execute(Delete(**ALL))
         compact = pb.CompactionRequest(revision=await on.store.put(b"a", b""), physical=is_physical)
         async with slow_disk(on.node):
             await on.etcd.call("/etcdserverpb.KV/Compact", compact.SerializeToString(), 30.0)

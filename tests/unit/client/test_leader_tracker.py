@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.client.leader_tracker import PASSED_OVER_SECONDS, LeaderTracker
+from replog.client.leader_tracker import SKIP_SECONDS, LeaderTracker
 
 
 class Clock:
@@ -69,7 +69,7 @@ def test_a_hint_to_where_nothing_answers_is_followed_again_after_a_while() -> No
     assert tracker.current == "a:1"
     assert not tracker.hinted("x", "x:9", by="a:1")
     assert tracker.current == "b:1"
-    clock.seconds += PASSED_OVER_SECONDS
+    clock.seconds += SKIP_SECONDS
     assert tracker.hinted("x", "x:9", by="b:1")
 
 
@@ -83,7 +83,7 @@ def test_a_node_that_hints_at_itself_is_left() -> None:
 def test_an_old_failure_does_not_turn_it_away_from_a_new_address() -> None:
     tracker, _ = tracker_of("a:1", "b:1")
     tracker.hinted("node-b", "b:1", by="a:1")
-    tracker.turn_from("a:1")
+    tracker.move_on_from("a:1")
 
     assert tracker.current == "b:1"
 
@@ -99,20 +99,20 @@ def test_one_address_alone_is_kept() -> None:
 def test_addresses_that_failed_are_passed_over_while_others_are_left() -> None:
     tracker, clock = tracker_of("a:1", "b:1", "c:1")
     tracker.failed("b:1")
-    tracker.turn_from("a:1")
+    tracker.move_on_from("a:1")
     assert tracker.current == "c:1"
-    tracker.turn_from("c:1")
+    tracker.move_on_from("c:1")
     assert tracker.current == "a:1"
 
-    clock.seconds += PASSED_OVER_SECONDS
-    tracker.turn_from("a:1")
+    clock.seconds += SKIP_SECONDS
+    tracker.move_on_from("a:1")
     assert tracker.current == "b:1"
 
 
 def test_members_it_was_told_of_are_tried_when_all_else_fails() -> None:
     tracker, _ = tracker_of("a:1", "b:1")
     tracker.learned(["", "c:1"])
-    tracker.turn_from("a:1")
+    tracker.move_on_from("a:1")
     assert tracker.current == "b:1"
     tracker.failed("b:1")
     tracker.failed("a:1")
@@ -138,7 +138,7 @@ def test_every_configured_address_is_tried_again_whatever_happened(
             case "failed":
                 tracker.failed(tracker.current)
             case "turn":
-                tracker.turn_from(tracker.current)
+                tracker.move_on_from(tracker.current)
             case "none":
                 tracker.hinted(None, None, by=tracker.current)
             case "met":

@@ -53,7 +53,7 @@ N = 160
 SCALED_DOWN = (
     (scans, "_STEP", 16),
     (scans, "_HOPS_PER_KEY", 2),
-    (past, "_AT_ONCE", 16),
+    (past, "_STEP_ITEMS", 16),
     (versions, "_STEP", 16),
     (keyspace, "_COUNTED_MAX", 4),
     (order, "_BLOCK_KEYS", 16),

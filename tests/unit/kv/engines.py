@@ -40,10 +40,10 @@ def tiny_disk_steps():
     """A few keys then fill spans and buffers, and make a command run on a branch."""
     tiny = (
         (counts, "_SPAN_KEYS", 2),
-        (database, "_ROWS_AT_ONCE", 50),
+        (database, "_BATCH_ROWS", 50),
         (table, "_MERGED_MAX", 4),
         (table, "_UNSORTED_MAX", 3),
-        (transactions, "_LEASED_AT_ONCE", 2),
+        (transactions, "_LEASED_INLINE_MAX", 2),
         (versions, "STEP", 2),
         (versions, "_STEP_SECONDS", -1),
         (versions, "BUFFER_BYTES", 20_000),

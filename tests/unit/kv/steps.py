@@ -21,9 +21,9 @@ def tiny_steps() -> Iterator[None]:
         (order, "_BLOCK_KEYS", 1),
         (versions, "_STEP", 2),
         (keyspace, "KEPT_MS", 0),
-        (past, "_AT_ONCE", 2),
+        (past, "_STEP_ITEMS", 2),
         (scans, "_STEP", 2),
-        (watch, "_AT_ONCE", 3),
+        (watch, "_STEP_ITEMS", 3),
     )
     with ExitStack() as patches:
         for module, name, value in tiny:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.kv.commands import Delete, Grant, Put, encode_command, encode_put
 from replog.kv.store import KeyValueStore
 from tests import ROOT
@@ -65,7 +65,7 @@ def test_a_value_that_changed_in_memory_is_found_by_the_next_snapshot_which_is_g
     flip_bit(store.versions.newest[b"b"].put, -1)
     assert store.state_digest() == good.state_digest(), "nothing has looked at it yet"
 
-    with pytest.raises(SnapshotDamaged, match=r"the item of key b'b' at revision 3 has changed in memory"):
+    with pytest.raises(SnapshotCorrupt, match=r"the item of key b'b' at revision 3 has changed in memory"):
         snapshot_body(store)
     assert store.state_digest() != good.state_digest()
 

@@ -69,7 +69,7 @@ class FakeApi:
     def answer(self, _method: Any, call: Any, _request: bytes) -> None:
         call.reply(b"the usual way")
 
-    def has_room(self, size_bytes: int) -> bool:
+    def fits_quota(self, size_bytes: int) -> bool:
         return size_bytes < 1_000_000
 
     def has_newest_state(self) -> bool:
@@ -100,10 +100,10 @@ class FakeCall:
         self.ends.append(text)
 
 
-def make(on_lone_read: Callable[[], None] = lambda: None) -> tuple[FakeApi, RequestBatcher]:
+def make(on_single_read: Callable[[], None] = lambda: None) -> tuple[FakeApi, RequestBatcher]:
     api: Any = FakeApi()
     method: Any = SimpleNamespace(path="/etcdserverpb.KV/Put")
-    return api, RequestBatcher(api, method, method, on_lone_read)
+    return api, RequestBatcher(api, method, method, on_single_read)
 
 
 def revision(number: int) -> bytes:

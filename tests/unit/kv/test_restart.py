@@ -21,7 +21,7 @@ def small_steps(monkeypatch):
         (order, "_SAMPLED_EVERY", 4),
         (order, "_BLOCK_KEYS", 8),
         (versions, "_FRESH_MAX", 16),
-        (versions, "_RESTORED_AT_ONCE", 7),
+        (versions, "_RESTORE_BATCH", 7),
     ):
         monkeypatch.setattr(module, name, value)
 

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from cluster.bench.counter import CommandCounter
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.kv import commands
 from replog.kv.commands import (
     PAGE_BYTES_MAX,
@@ -440,11 +440,11 @@ def test_a_snapshot_that_is_cut_anywhere_is_refused_and_the_old_state_stays() ->
     body = snapshot_body(store)
 
     for cut in range(len(body)):
-        with pytest.raises(SnapshotDamaged):
+        with pytest.raises(SnapshotCorrupt):
             store.restore(io.BytesIO(body[:cut]))
-    with pytest.raises(SnapshotDamaged, match="has trailing data"):
+    with pytest.raises(SnapshotCorrupt, match="has trailing data"):
         store.restore(io.BytesIO(body + b"x"))
-    with pytest.raises(SnapshotDamaged, match="begins with"):
+    with pytest.raises(SnapshotCorrupt, match="begins with"):
         store.restore(io.BytesIO(b"XKV2" + body[4:]))
 
     assert found(store) == [Item(b"key", 2, b"a value of some bytes", created=2)]
@@ -461,5 +461,5 @@ def test_the_counter_counts_whatever_comes_and_restores() -> None:
     restored.restore(io.BytesIO(sink.getvalue()))
 
     assert restored.query(b"") == (3).to_bytes(8, "little")
-    with pytest.raises(SnapshotDamaged):
+    with pytest.raises(SnapshotCorrupt):
         restored.restore(io.BytesIO(b"short"))

@@ -197,7 +197,7 @@ def test_a_watch_sees_every_version_once_and_in_order(
                 case "pass":
                     await asyncio.sleep(0)
         hub = reader.queue.hub
-        while reader.step() or hub.delivered < store.revision or not hub.has_handed_on(reader.queue):
+        while reader.step() or hub.delivered < store.revision or not hub.has_delivered(reader.queue):
             await asyncio.sleep(0)
         for each, (begin, seen) in expected.items():
             assert seen == [

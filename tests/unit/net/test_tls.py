@@ -19,7 +19,7 @@ import pytest
 
 from replog.net import scheduling, tls
 from replog.net.certificates import Certificates
-from replog.net.dial import why_distrusted
+from replog.net.dial import diagnose_certificates
 from tests.certificates import EXPIRED, Authority
 from tests.unit.net.served_site import serving
 from tests.unit.net.wire import MIB
@@ -145,7 +145,7 @@ async def test_who_is_not_believed_is_told_whose_certificate_is_wrong_and_what_t
         (None, anna, "server uses plain text"),
     ):
         async with serving(Certificates(server) if server is not None else None) as site:
-            assert answer in await why_distrusted(site.address, Certificates(client))
+            assert answer in await diagnose_certificates(site.address, Certificates(client))
 
 
 def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replaced(

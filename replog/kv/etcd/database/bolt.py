@@ -50,7 +50,7 @@ _DEPTH_MAX: Final = 64
 _IS_BUCKET: Final = 1
 
 
-class _Page:
+class _PageBuilder:
     """A page that is being filled."""
 
     __slots__ = ("children", "keys", "size_bytes", "values")
@@ -90,14 +90,14 @@ class BoltWriter:
 
     def _write_tree(self, items: Iterable[tuple[bytes, bytes]], kind: int) -> int:
         """Write a tree and return its root page. `kind` is `_IS_BUCKET`, or 0 for values."""
-        leaf = _Page()
-        branches: list[_Page] = []
+        leaf = _PageBuilder()
+        branches: list[_PageBuilder] = []
         """From the leaves up."""
         for key, value in items:
             item_bytes = LEAF_ELEMENT.size + len(key) + len(value)
             if leaf.keys and leaf.size_bytes + item_bytes > PAGE_BYTES:
                 self._add_child(branches, 0, leaf.keys[0], self._write_leaf(leaf, kind))
-                leaf = _Page()
+                leaf = _PageBuilder()
             leaf.keys.append(key)
             leaf.values.append(value)
             leaf.size_bytes += item_bytes
@@ -110,16 +110,16 @@ class BoltWriter:
             level += 1
         return page
 
-    def _add_child(self, branches: list[_Page], level: int, key: bytes, page: int) -> None:
+    def _add_child(self, branches: list[_PageBuilder], level: int, key: bytes, page: int) -> None:
         if level == len(branches):
-            branches.append(_Page())
+            branches.append(_PageBuilder())
         branch = branches[level]
         item_bytes = BRANCH_ELEMENT.size + len(key)
         if len(branch.keys) > _BRANCH_CHILDREN_MIN and branch.size_bytes + item_bytes > PAGE_BYTES:
             # The last child goes to the next page, so that this one never has a single child.
             last_key, last_child = branch.keys.pop(), branch.children.pop()
             self._add_child(branches, level + 1, branch.keys[0], self._write_branch(branch))
-            branch = branches[level] = _Page()
+            branch = branches[level] = _PageBuilder()
             branch.keys.append(last_key)
             branch.children.append(last_child)
             branch.size_bytes += BRANCH_ELEMENT.size + len(last_key)
@@ -127,22 +127,22 @@ class BoltWriter:
         branch.children.append(page)
         branch.size_bytes += item_bytes
 
-    def _write_leaf(self, leaf: _Page, kind: int) -> int:
-        place = LEAF_ELEMENT.size * len(leaf.keys)
+    def _write_leaf(self, leaf: _PageBuilder, kind: int) -> int:
+        offset = LEAF_ELEMENT.size * len(leaf.keys)
         elements: list[bytes] = []
         contents: list[bytes] = []
         for key, value in zip(leaf.keys, leaf.values, strict=True):
-            elements.append(LEAF_ELEMENT.pack(kind, place, len(key), len(value)))
+            elements.append(LEAF_ELEMENT.pack(kind, offset, len(key), len(value)))
             contents += (key, value)
-            place += len(key) + len(value) - LEAF_ELEMENT.size
+            offset += len(key) + len(value) - LEAF_ELEMENT.size
         return self._append(LEAF, len(elements), b"".join(elements + contents))
 
-    def _write_branch(self, branch: _Page) -> int:
-        place = BRANCH_ELEMENT.size * len(branch.keys)
+    def _write_branch(self, branch: _PageBuilder) -> int:
+        offset = BRANCH_ELEMENT.size * len(branch.keys)
         elements: list[bytes] = []
         for key, child in zip(branch.keys, branch.children, strict=True):
-            elements.append(BRANCH_ELEMENT.pack(place, len(key), child))
-            place += len(key) - BRANCH_ELEMENT.size
+            elements.append(BRANCH_ELEMENT.pack(offset, len(key), child))
+            offset += len(key) - BRANCH_ELEMENT.size
         return self._append(BRANCH, len(elements), b"".join(elements + branch.keys))
 
     def _append(self, kind: int, count: int, body: bytes) -> int:

@@ -36,7 +36,7 @@ _revision = Struct(">QcQ")
 
 
 def write_database(snapshot: StoreSnapshot, term: Term, file: IO[bytes]) -> None:
-    """Write the database to the empty `file`. Raises `SnapshotDamaged` for corrupt items."""
+    """Write the database to the empty `file`. Raises `SnapshotCorrupt` for corrupt items."""
     head = snapshot.head
     meta = {b"consistent_index": _number.pack(head.applied_index), b"term": _number.pack(term)}
     if head.compacted:
@@ -62,12 +62,12 @@ def write_database(snapshot: StoreSnapshot, term: Term, file: IO[bytes]) -> None
 
 
 def _versions(parts: Iterable[list[Version]]) -> Iterator[tuple[bytes, bytes]]:
-    revision = place = 0
+    revision = sub_revision = 0
     for versions in parts:
         for version in versions:
-            place = place + 1 if version.revision == revision else 0
+            sub_revision = sub_revision + 1 if version.revision == revision else 0
             revision = version.revision
-            key = _revision.pack(revision, b"_", place)
+            key = _revision.pack(revision, b"_", sub_revision)
             if version.version:
                 yield key, key_value(version).SerializeToString()
             else:

@@ -20,7 +20,7 @@ from replog.kv.commands.auth import AuthCommand, Permission
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.convert import permission
-from replog.kv.etcd.methods import Call
+from replog.kv.etcd.methods import CallContext
 from replog.net import streams
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
@@ -29,7 +29,7 @@ _SALT_BYTES: Final = 16
 _BCRYPT: Final = re.compile(rb"\$2[abxy]\$[0-9]{2}\$[./A-Za-z0-9]{53}")
 _BCRYPT_BYTES_MAX: Final = 72
 """bcrypt ignores the rest of a password."""
-_HASHES_AT_ONCE: Final = 2
+_CONCURRENT_HASHES: Final = 2
 """Concurrent login hashes. The other executor threads stay free for resolving peer addresses."""
 _PERMISSIONS: Final = {
     pb.Permission.READ: (True, False),
@@ -53,15 +53,15 @@ _COMMANDS: Final[dict[type[Message], Callable[[Any], AuthCommand]]] = {
 class AuthService(Service):
     def __init__(self, api: Backend) -> None:
         super().__init__(api)
-        self._hashing = asyncio.Semaphore(_HASHES_AT_ONCE)
+        self._hashing = asyncio.Semaphore(_CONCURRENT_HASHES)
 
-    async def change(self, request: Message, call: Call) -> pb.AuthResponse:
+    async def change(self, request: Message, call: CallContext) -> pb.AuthResponse:
         """Serve any method that changes users, roles or the auth setting."""
         self._api.guard.check_admin(call)
-        answer = await self._api.ask(await _command_of(request))
+        answer = await self._api.execute(await _command_of(request))
         return pb.AuthResponse(header=self._api.header(answer.revision))
 
-    async def authenticate(self, request: pb.AuthenticateRequest, _call: Call) -> pb.AuthenticateResponse:
+    async def authenticate(self, request: pb.AuthenticateRequest, _call: CallContext) -> pb.AuthenticateResponse:
         api = self._api
         await api.read()
         if not api.store.auth.is_on:
@@ -76,13 +76,13 @@ class AuthService(Service):
             raise Refused(*errors.AUTH_FAILED)
         return pb.AuthenticateResponse(header=api.header(), token=api.guard.token_for(request.name))
 
-    async def status(self, _request: pb.AuthStatusRequest, call: Call) -> pb.AuthStatusResponse:
+    async def status(self, _request: pb.AuthStatusRequest, call: CallContext) -> pb.AuthStatusResponse:
         await self._api.read()
         self._api.guard.check_admin(call)
         auth = self._api.store.auth
         return pb.AuthStatusResponse(header=self._api.header(), enabled=auth.is_on, authRevision=auth.revision)
 
-    async def user(self, request: pb.AuthUserGetRequest, call: Call) -> pb.AuthUserGetResponse:
+    async def user(self, request: pb.AuthUserGetRequest, call: CallContext) -> pb.AuthUserGetResponse:
         await self._api.read()
         self._api.guard.check_self(call, request.name)
         user = self._api.store.auth.users.get(request.name)
@@ -90,12 +90,12 @@ class AuthService(Service):
             raise Refused(streams.FAILED_PRECONDITION, "etcdserver: user name not found")
         return pb.AuthUserGetResponse(header=self._api.header(), roles=user.roles)
 
-    async def users(self, _request: pb.AuthUserListRequest, call: Call) -> pb.AuthUserListResponse:
+    async def users(self, _request: pb.AuthUserListRequest, call: CallContext) -> pb.AuthUserListResponse:
         await self._api.read()
         self._api.guard.check_admin(call)
         return pb.AuthUserListResponse(header=self._api.header(), users=sorted(self._api.store.auth.users))
 
-    async def role(self, request: pb.AuthRoleGetRequest, call: Call) -> pb.AuthRoleGetResponse:
+    async def role(self, request: pb.AuthRoleGetRequest, call: CallContext) -> pb.AuthRoleGetResponse:
         await self._api.read()
         self._api.guard.check_role(call, request.role)
         roles = self._api.store.auth.roles
@@ -106,7 +106,7 @@ class AuthService(Service):
             return pb.AuthRoleGetResponse(header=self._api.header(), perm=[everything])
         return pb.AuthRoleGetResponse(header=self._api.header(), perm=map(permission, roles[request.role]))
 
-    async def roles(self, _request: pb.AuthRoleListRequest, call: Call) -> pb.AuthRoleListResponse:
+    async def roles(self, _request: pb.AuthRoleListRequest, call: CallContext) -> pb.AuthRoleListResponse:
         await self._api.read()
         self._api.guard.check_admin(call)
         return pb.AuthRoleListResponse(header=self._api.header(), roles=sorted(self._api.store.auth.roles))
@@ -127,13 +127,13 @@ async def _command_of(request: Message) -> AuthCommand:
 
 
 def _permission_in(request: pb.AuthRoleGrantPermissionRequest) -> Permission:
-    asked = request.perm
-    if not request.HasField("perm") or asked.permType not in _PERMISSIONS:
+    given = request.perm
+    if not request.HasField("perm") or given.permType not in _PERMISSIONS:
         raise Refused(*errors.PERMISSION_MISSING)
-    if asked.range_end and asked.range_end != TO_THE_END and asked.range_end <= asked.key:
+    if given.range_end and given.range_end != TO_THE_END and given.range_end <= given.key:
         raise Refused(*errors.PERMISSION_WRONG)
-    reads, writes = _PERMISSIONS[asked.permType]
-    return Permission(asked.key, asked.range_end, reads, writes)
+    reads, writes = _PERMISSIONS[given.permType]
+    return Permission(given.key, given.range_end, reads, writes)
 
 
 async def _matches(password: str, known: bytes) -> bool:

@@ -25,14 +25,14 @@ from replog.kv.commands import (
     Range,
     Relation,
     Transaction,
-    draw_lease,
     end_of,
+    new_lease_id,
 )
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.convert import key_value
-from replog.kv.etcd.methods import Call, next_message, parse
-from replog.kv.lock import entering, place_of
+from replog.kv.etcd.methods import CallContext, next_message, parse
+from replog.kv.lock import enqueue_transaction, waiter_key
 from replog.kv.ranges import gathered
 from replog.kv.versions.version import Version
 from replog.kv.watch import WatchQueue
@@ -49,7 +49,7 @@ _LEAVE_SECONDS_MAX: Final = 1.0
 
 
 class LockService(Service):
-    async def lock(self, request: pb.LockRequest, call: Call) -> pb.LockResponse:
+    async def lock(self, request: pb.LockRequest, call: CallContext) -> pb.LockResponse:
         """Wait for the lock. A caller that cancels is removed from the queue."""
         api = self._api
         key, created, _ = await _enqueue(api, call, request.name, request.lease)
@@ -58,17 +58,17 @@ class LockService(Service):
             raise Refused(streams.UNKNOWN, "mutex: session is expired")
         return pb.LockResponse(header=api.header(), key=key)
 
-    async def unlock(self, request: pb.UnlockRequest, call: Call) -> pb.UnlockResponse:
+    async def unlock(self, request: pb.UnlockRequest, call: CallContext) -> pb.UnlockResponse:
         if not request.key:
             raise Refused(*errors.KEY_MISSING)
         delete = Delete(request.key)
         self._api.guard.check(call, delete)
-        answer = await self._api.ask(delete)
+        answer = await self._api.execute(delete)
         return pb.UnlockResponse(header=self._api.header(answer.revision))
 
 
 class ElectionService(Service):
-    async def campaign(self, request: pb.CampaignRequest, call: Call) -> pb.CampaignResponse:
+    async def campaign(self, request: pb.CampaignRequest, call: CallContext) -> pb.CampaignResponse:
         """Wait until the caller leads. A caller that cancels is removed from the queue."""
         api = self._api
         key, created, lease = await _enqueue(api, call, request.name, request.lease, request.value)
@@ -78,7 +78,7 @@ class ElectionService(Service):
         leader = pb.LeaderKey(name=request.name, key=key, rev=created, lease=lease)
         return pb.CampaignResponse(header=api.header(), leader=leader)
 
-    async def proclaim(self, request: pb.ProclaimRequest, call: Call) -> pb.ProclaimResponse:
+    async def proclaim(self, request: pb.ProclaimRequest, call: CallContext) -> pb.ProclaimResponse:
         """Without a lease in the request the key keeps its own, so that it still expires."""
         leader = _leader_in(request)
         lease = None if leader.rev and not leader.lease else leader.lease
@@ -88,18 +88,18 @@ class ElectionService(Service):
             raise Refused(*_NOT_LEADER)
         return pb.ProclaimResponse(header=self._api.header(answer.revision))
 
-    async def resign(self, request: pb.ResignRequest, call: Call) -> pb.ResignResponse:
+    async def resign(self, request: pb.ResignRequest, call: CallContext) -> pb.ResignResponse:
         leader = _leader_in(request)
         answer = await self._if_leader(call, leader, Delete(leader.key))
         return pb.ResignResponse(header=self._api.header(answer.revision))
 
-    async def _if_leader(self, call: Call, leader: pb.LeaderKey, write: Put | Delete) -> Answer:
+    async def _if_leader(self, call: CallContext, leader: pb.LeaderKey, write: Put | Delete) -> Answer:
         is_same = Compare(leader.key, Relation.EQUAL, Field.CREATED, leader.rev)
         transaction = Transaction([is_same], [write])
         self._api.guard.check(call, transaction)
-        return await self._api.ask(transaction, needs_room=isinstance(write, Put))
+        return await self._api.execute(transaction, adds_data=isinstance(write, Put))
 
-    async def leader(self, request: pb.LeaderRequest, call: Call) -> pb.LeaderResponse:
+    async def leader(self, request: pb.LeaderRequest, call: CallContext) -> pb.LeaderResponse:
         await self._api.read()
         _check_reader(self._api, call, request.name)
         header, found = self._api.header(), await _first_below(self._api, request.name)
@@ -107,7 +107,7 @@ class ElectionService(Service):
             raise Refused(*_NO_LEADER)
         return pb.LeaderResponse(header=header, kv=key_value(found))
 
-    async def observe(self, stream: Stream, call: Call) -> None:
+    async def observe(self, stream: Stream, call: CallContext) -> None:
         """Stream the leader and its proclaimed values until the client disconnects."""
         api = self._api
         name = parse(pb.LeaderRequest, await next_message(stream, api.options)).name
@@ -162,25 +162,25 @@ def _leader_in(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
 # -- The wait queue --------------------------------------------------------------------------------
 
 
-def _check_reader(api: Backend, call: Call, name: bytes) -> None:
+def _check_reader(api: Backend, call: CallContext, name: bytes) -> None:
     """Raise `Refused` unless the caller may read the keys below `name`."""
     prefix = name + b"/"
     api.guard.check_range(call, prefix, end_of(prefix))
 
 
 async def _enqueue(
-    api: Backend, call: Call, name: bytes, lease: int, value: bytes | None = None
+    api: Backend, call: CallContext, name: bytes, lease: int, value: bytes | None = None
 ) -> tuple[bytes, int, int]:
     """Enqueue a key under `name`; return it, its creation revision and lease. Raises `Refused`."""
     api.gate.admit()
-    has_lease, lease = bool(lease), lease or draw_lease()
-    key = place_of(name, lease)
-    transaction = entering(key, value or b"", lease)
+    has_lease, lease = bool(lease), lease or new_lease_id()
+    key = waiter_key(name, lease)
+    transaction = enqueue_transaction(key, value or b"", lease)
     _check_reader(api, call, name)
     api.guard.check(call, transaction)
     if not has_lease:
-        await api.ask(Grant(lease, TTL_SECONDS), needs_room=True)
-    answer = await api.ask(transaction, needs_room=True)
+        await api.execute(Grant(lease, TTL_SECONDS), adds_data=True)
+    answer = await api.execute(transaction, adds_data=True)
     decided = answer.result
     assert isinstance(decided, Decided)
     if decided.succeeded:
@@ -190,9 +190,9 @@ async def _enqueue(
     (item,) = found.items
     if value is not None and item.value != value:
         try:
-            await api.ask(Put(key, value, lease), needs_room=True)
+            await api.execute(Put(key, value, lease), adds_data=True)
         except CommandFailed:  # a candidate that is refused must not stay in the queue
-            await api.ask(Delete(key))
+            await api.execute(Delete(key))
             raise
     return key, item.created, lease
 
@@ -209,7 +209,7 @@ async def _until_first(api: Backend, name: bytes, key: bytes, created: int) -> N
                 await _until_gone(api, before)
                 await api.read()
     except BaseException as error:
-        leaving = api.later(api.ask(Delete(key)))
+        leaving = api.later(api.execute(Delete(key)))
         if isinstance(error, ReplogError):  # a late deletion could remove the key of the caller's retry
             await asyncio.wait([leaving], timeout=_LEAVE_SECONDS_MAX)
         raise

@@ -11,7 +11,7 @@ from replog.kv.commands import Compact, Decided, Deleted, Found, Put, Range, Tra
 from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import convert, errors
 from replog.kv.etcd.backend import Service
-from replog.kv.etcd.methods import Call, Encoded
+from replog.kv.etcd.methods import CallContext, Encoded
 from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
@@ -19,32 +19,32 @@ from replog.security.identity import Role
 
 
 class KeyService(Service):
-    async def range(self, request: pb.RangeRequest, call: Call) -> Encoded:
+    async def range(self, request: pb.RangeRequest, call: CallContext) -> Encoded:
         """Read a range at one revision, which is pinned against compaction meanwhile."""
         api, wanted = self._api, convert.range_of(request)
         await api.read(stale=request.serializable)
         api.guard.check(call, wanted)
         return await api.assemble(call, _range_response(api.header(), api.store.read(wanted)))
 
-    async def put(self, request: pb.PutRequest, call: Call) -> pb.PutResponse:
+    async def put(self, request: pb.PutRequest, call: CallContext) -> pb.PutResponse:
         api, put = self._api, convert.put_of(request)
         api.guard.check(call, put)
         if put.value is not None and put.lease == 0 and not put.previous:
             revision = commands.decode_revision(await api.write(commands.encode_put(put.key, put.value)))
             await api.until_known(revision)
             return pb.PutResponse(header=api.header(revision))
-        answer = await api.ask(put, needs_room=True)
+        answer = await api.execute(put, adds_data=True)
         assert isinstance(answer.result, Written)
         return convert.written(api.header(answer.revision), answer.result.previous)
 
-    async def delete(self, request: pb.DeleteRangeRequest, call: Call) -> Encoded:
+    async def delete(self, request: pb.DeleteRangeRequest, call: CallContext) -> Encoded:
         delete = convert.delete_of(request)
         self._api.guard.check(call, delete)
-        answer = await self._api.ask(delete)
+        answer = await self._api.execute(delete)
         assert isinstance(answer.result, Deleted)
         return await self._api.assemble(call, _delete_response(self._api.header(answer.revision), answer.result))
 
-    async def transaction(self, request: pb.TxnRequest, call: Call) -> pb.TxnResponse:
+    async def transaction(self, request: pb.TxnRequest, call: CallContext) -> pb.TxnResponse:
         api = self._api
         if request.ByteSize() > api.options.request_bytes_max:
             raise Refused(*errors.TOO_LARGE)
@@ -61,12 +61,12 @@ class KeyService(Service):
             api.guard.check(call, transaction)
             check_operation(transaction)
             await api.query_time.wait()
-            answer = await api.ask(transaction, needs_room=Put in kinds)
+            answer = await api.execute(transaction, adds_data=Put in kinds)
         assert isinstance(answer.result, Decided)
         await api.query_time.wait()
         return await api.query_time.finish(convert.decided(api.header(answer.revision), answer.result))
 
-    async def compact(self, request: pb.CompactionRequest, _call: Call) -> pb.CompactionResponse:
+    async def compact(self, request: pb.CompactionRequest, _call: CallContext) -> pb.CompactionResponse:
         api = self._api
         if request.revision < 0:
             raise Refused(*errors.COMPACTED)
@@ -75,7 +75,7 @@ class KeyService(Service):
             api.check_not_corrupt()
             if not api.store.versions.compacted:
                 return pb.CompactionResponse(header=api.header())
-        answer = await api.ask(Compact(request.revision))
+        answer = await api.execute(Compact(request.revision))
         if request.physical:
             await api.free_compacted()
         return pb.CompactionResponse(header=api.header(answer.revision))

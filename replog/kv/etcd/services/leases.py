@@ -7,10 +7,19 @@ from collections.abc import Generator
 from operator import attrgetter
 from typing import Final
 
-from replog.kv.commands import TTL_SECONDS_MAX, Grant, Leased, Renew, Revoke, decode_answer, draw_lease, encode_command
+from replog.kv.commands import (
+    TTL_SECONDS_MAX,
+    Grant,
+    Leased,
+    Renew,
+    Revoke,
+    decode_answer,
+    encode_command,
+    new_lease_id,
+)
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
-from replog.kv.etcd.methods import Call, Encoded, next_message, parse
+from replog.kv.etcd.methods import CallContext, Encoded, next_message, parse
 from replog.kv.leases import StoredLease
 from replog.kv.steps import draining, merge_sort
 from replog.net.streams import Refused, Stream
@@ -22,30 +31,30 @@ _RENEWALS_MAX: Final = 512
 
 
 class LeaseService(Service):
-    async def grant(self, request: pb.LeaseGrantRequest, call: Call) -> pb.LeaseGrantResponse:
+    async def grant(self, request: pb.LeaseGrantRequest, call: CallContext) -> pb.LeaseGrantResponse:
         self._api.guard.check_token(call)
         if request.TTL > TTL_SECONDS_MAX:
             raise Refused(*errors.TTL_TOO_LARGE)
-        lease, ttl = request.ID or draw_lease(), max(1, request.TTL)
-        answer = await self._api.ask(Grant(lease, ttl), needs_room=True)
+        lease, ttl = request.ID or new_lease_id(), max(1, request.TTL)
+        answer = await self._api.execute(Grant(lease, ttl), adds_data=True)
         return pb.LeaseGrantResponse(header=self._api.header(answer.revision), ID=lease, TTL=ttl)
 
-    async def revoke(self, request: pb.LeaseRevokeRequest, call: Call) -> pb.LeaseRevokeResponse:
+    async def revoke(self, request: pb.LeaseRevokeRequest, call: CallContext) -> pb.LeaseRevokeResponse:
         self._api.guard.check_lease(call, request.ID)
-        answer = await self._api.ask(Revoke(request.ID))
+        answer = await self._api.execute(Revoke(request.ID))
         return pb.LeaseRevokeResponse(header=self._api.header(answer.revision))
 
-    async def keep_alive(self, stream: Stream, _call: Call) -> None:
+    async def keep_alive(self, stream: Stream, _call: CallContext) -> None:
         """Renew leases. A lost lease is not an error; it is reported with a TTL of 0.
 
         Renewals that arrive during one commit are batched into the next.
         """
-        asked: asyncio.Queue[int | Exception | None] = asyncio.Queue(_RENEWALS_MAX)
-        reading = asyncio.get_running_loop().create_task(_read_renewals(self._api, stream, asked))
+        pending: asyncio.Queue[int | Exception | None] = asyncio.Queue(_RENEWALS_MAX)
+        reading = asyncio.get_running_loop().create_task(_read_renewals(self._api, stream, pending))
         try:
             while True:
-                batch = [await asked.get()]
-                batch += [asked.get_nowait() for _ in range(asked.qsize())]
+                batch = [await pending.get()]
+                batch += [pending.get_nowait() for _ in range(pending.qsize())]
                 if leases := [each for each in batch if isinstance(each, int)]:
                     await self._renew(stream, leases)
                 if isinstance(last := batch[-1], Exception):
@@ -71,7 +80,7 @@ class LeaseService(Service):
             await stream.write(response.SerializeToString())
 
     async def time_to_live(
-        self, request: pb.LeaseTimeToLiveRequest, call: Call
+        self, request: pb.LeaseTimeToLiveRequest, call: CallContext
     ) -> pb.LeaseTimeToLiveResponse | Encoded:
         api = self._api
         await api.read()
@@ -85,7 +94,7 @@ class LeaseService(Service):
         return await api.assemble(call, self._with_keys(response, [*lease.keys], call)) if request.keys else response
 
     def _with_keys(
-        self, response: pb.LeaseTimeToLiveResponse, keys: list[bytes], call: Call
+        self, response: pb.LeaseTimeToLiveResponse, keys: list[bytes], call: CallContext
     ) -> Generator[pb.LeaseTimeToLiveResponse, None, None]:
         # A large deletion may not have left the lease's set yet.
         removals = [(each.keys, {*each.ahead}) for each in self._api.store.versions.removals]
@@ -97,7 +106,7 @@ class LeaseService(Service):
             yield pb.LeaseTimeToLiveResponse(keys=some)
         self._api.guard.check_keys(call, ())  # a lease without keys needs a valid user too
 
-    async def leases(self, _request: pb.LeaseLeasesRequest, call: Call) -> Encoded:
+    async def leases(self, _request: pb.LeaseLeasesRequest, call: CallContext) -> Encoded:
         api = self._api
         await api.read()
         return await api.assemble(call, _listed(api.header(), [*api.store.leases.by_id.values()]))
@@ -109,12 +118,12 @@ def _listed(header: pb.ResponseHeader, leases: list[StoredLease]) -> Generator[p
         yield pb.LeaseLeasesResponse(leases=[pb.LeaseStatus(ID=lease.lease) for lease in some])
 
 
-async def _read_renewals(api: Backend, stream: Stream, asked: asyncio.Queue[int | Exception | None]) -> None:
-    """Queue each lease ID in `asked`, followed by None or the error that ended the stream."""
+async def _read_renewals(api: Backend, stream: Stream, pending: asyncio.Queue[int | Exception | None]) -> None:
+    """Queue each lease ID in `pending`, followed by None or the error that ended the stream."""
     try:
         while (data := await next_message(stream, api.options)) is not None:
-            await asked.put(parse(pb.LeaseKeepAliveRequest, data).ID)
+            await pending.put(parse(pb.LeaseKeepAliveRequest, data).ID)
     except Exception as error:  # noqa: BLE001 - raised after the earlier renewals are answered
-        await asked.put(error)
+        await pending.put(error)
     else:
-        await asked.put(None)
+        await pending.put(None)

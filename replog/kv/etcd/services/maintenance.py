@@ -16,12 +16,12 @@ from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service, number_of
 from replog.kv.etcd.database.buckets import write_database
-from replog.kv.etcd.methods import Call, next_message, parse
+from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
 from replog.kv.etcd.services.members import MemberService
 from replog.kv.snapshot import StoreSnapshot
 from replog.kv.store import KeyValueStore
-from replog.kv.versions.past import Cursor, all_at, written_to
+from replog.kv.versions.past import HistoryCursor, all_at, written_to
 from replog.kv.versions.scans import with_values
 from replog.kv.versions.version import Version, mark_of
 from replog.net import streams
@@ -45,7 +45,7 @@ class MaintenanceService(Service):
         self._copies: dict[asyncio.Timeout, float] = {}
         """The active downloads, each with the time since which it has waited for its client."""
 
-    async def status(self, _request: pb.StatusRequest, _call: Call) -> pb.StatusResponse:
+    async def status(self, _request: pb.StatusRequest, _call: CallContext) -> pb.StatusResponse:
         api, status = self._api, self._api.node.status()
         alarms = [f"memberID:{member} alarm:{pb.AlarmType.Name(kind)} " for member, kind in api.alarms]
         size_bytes, refusal = api.size_bytes, api.gate.refusal()
@@ -69,7 +69,7 @@ class MaintenanceService(Service):
             downgradeInfo=pb.DowngradeInfo(enabled=False),
         )
 
-    async def alarm(self, request: pb.AlarmRequest, call: Call) -> pb.AlarmResponse:
+    async def alarm(self, request: pb.AlarmRequest, call: CallContext) -> pb.AlarmResponse:
         api = self._api
         api.guard.check_token(call)
         if request.action not in pb.AlarmRequest.AlarmAction.values():
@@ -92,25 +92,27 @@ class MaintenanceService(Service):
             shown = wanted
         else:
             shown = wanted.intersection(api.alarms)
-        is_asked = request.action == pb.AlarmRequest.GET and request.alarm in (pb.NONE, pb.NOSPACE)
+        wants_space_alarms = request.action == pb.AlarmRequest.GET and request.alarm in (pb.NONE, pb.NOSPACE)
         status = api.node.status()
-        if is_asked and (status.disk_low or status.memory_low):  # not replicated: it ends as soon as there is space
+        if wants_space_alarms and (
+            status.disk_low or status.memory_low
+        ):  # not replicated: it ends as soon as there is space
             shown.add((api.member_number, pb.NOSPACE))
         if request.action != pb.AlarmRequest.GET:
             for member, kind in sorted(wanted):
-                await api.ask(Alarm(member, kind, request.action == pb.AlarmRequest.ACTIVATE))
+                await api.execute(Alarm(member, kind, request.action == pb.AlarmRequest.ACTIVATE))
         alarms = [
             pb.AlarmMember(memberID=member, alarm=kind)  # type: ignore[arg-type]  # a number is one
             for member, kind in sorted(shown)
         ]
         return pb.AlarmResponse(header=api.header(), alarms=alarms)
 
-    async def defragment(self, _request: pb.DefragmentRequest, call: Call) -> pb.DefragmentResponse:
+    async def defragment(self, _request: pb.DefragmentRequest, call: CallContext) -> pb.DefragmentResponse:
         self._api.guard.check_admin(call)
         await self._api.free_compacted()
         return pb.DefragmentResponse()
 
-    async def move_leader(self, request: pb.MoveLeaderRequest, call: Call) -> pb.MoveLeaderResponse:
+    async def move_leader(self, request: pb.MoveLeaderRequest, call: CallContext) -> pb.MoveLeaderResponse:
         api = self._api
         api.guard.check_admin(call)
         if not api.node.is_leader:
@@ -122,18 +124,18 @@ class MaintenanceService(Service):
         await api.node.transfer_leadership(target)
         return pb.MoveLeaderResponse()
 
-    async def downgrade(self, _request: pb.DowngradeRequest, _call: Call) -> pb.DowngradeResponse:
+    async def downgrade(self, _request: pb.DowngradeRequest, _call: CallContext) -> pb.DowngradeResponse:
         raise Refused(streams.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
 
     # -- hashes and snapshots ---------------------------------------------------------------------
 
-    async def hash(self, _request: pb.HashRequest, call: Call) -> pb.HashResponse:
+    async def hash(self, _request: pb.HashRequest, call: CallContext) -> pb.HashResponse:
         """The digest that replog's nodes compare among themselves."""
         await self._api.read(stale=True)
         self._api.guard.check_admin(call)
         return pb.HashResponse(header=self._api.header(), hash=crc32(self._api.store.state_digest()))
 
-    async def hash_keys(self, request: pb.HashKVRequest, call: Call) -> pb.HashKVResponse:
+    async def hash_keys(self, request: pb.HashKVRequest, call: CallContext) -> pb.HashKVResponse:
         """The same on all nodes that have compacted at the same revision."""
         api, store = self._api, self._api.store
         await api.read(stale=True)
@@ -148,11 +150,11 @@ class MaintenanceService(Service):
             header=api.header(), hash=found, compact_revision=compacted or -1, hash_revision=revision
         )
 
-    async def snapshot(self, stream: Stream, call: Call) -> None:
+    async def snapshot(self, stream: Stream, call: CallContext) -> None:
         """Stream an etcd database file, followed by its SHA-256."""
         self._api.guard.check_admin(call)
         parse(pb.SnapshotRequest, await next_message(stream, self._api.options))
-        self._make_room()
+        self._free_slot()
         try:
             async with asyncio.timeout(None) as deadline:
                 self._copies[deadline] = math.inf
@@ -162,12 +164,12 @@ class MaintenanceService(Service):
                 raise
             raise Refused(
                 streams.RESOURCE_EXHAUSTED,
-                "etcdserver: too many requests: this client has not read on, and another one waits",
+                "etcdserver: too many requests: this download has stalled, and another client is waiting",
             ) from None
         finally:
             self._copies.pop(deadline, None)
 
-    def _make_room(self) -> None:
+    def _free_slot(self) -> None:
         """Free a download slot by aborting a stalled download, or raise `Refused`."""
         if len(self._copies) < _COPIES_MAX:
             return
@@ -184,7 +186,7 @@ class MaintenanceService(Service):
         await api.read(stale=True)
         directory = _directory_of(api.node)
         if directory is not None:
-            _check_room(directory, api.store.versions.size_bytes, copies=len(self._copies))
+            _check_free_space(directory, api.store.versions.size_bytes, copies=len(self._copies))
         header = api.header()
         loop = asyncio.get_running_loop()
         making = loop.run_in_executor(None, _make_copy, api.store.snapshot(), api.node.term, directory)
@@ -220,7 +222,7 @@ def _written(store: KeyValueStore, compacted: int, revision: int) -> Generator[l
     The store may be written meanwhile, and compacted if `compacted` is pinned.
     """
     yield from with_values(store.versions, all_at(store.versions, compacted))
-    cursor = Cursor(compacted + 1)
+    cursor = HistoryCursor(compacted + 1)
     while cursor.revision <= revision:
         steps = written_to(store.versions, b"\0", TO_THE_END, cursor, revision, PAGE_BYTES_MAX)
         versions, cursor = yield from steps
@@ -236,7 +238,7 @@ def _directory_of(node: Node) -> str | None:
     return directory if Path(directory).is_dir() else None
 
 
-def _check_room(directory: str, store_bytes: int, *, copies: int) -> None:
+def _check_free_space(directory: str, store_bytes: int, *, copies: int) -> None:
     """Raise `Refused` if the copy could leave the log, on the same disk, without free space."""
     free_bytes, wanted_bytes = shutil.disk_usage(directory).free, (1 + 2 * copies) * store_bytes
     if free_bytes < wanted_bytes:

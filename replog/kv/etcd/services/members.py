@@ -12,7 +12,7 @@ from replog.client.admin import AdminClient
 from replog.errors import NotLeader, Unavailable
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Service, number_of
-from replog.kv.etcd.methods import Call
+from replog.kv.etcd.methods import CallContext
 from replog.net.streams import Refused
 from replog.node.services.admin import change_of
 from replog.node.services.membership_plans import MembershipPlan
@@ -50,14 +50,14 @@ class MemberService(Service):
                 return node
         raise Refused(*errors.MEMBER_UNKNOWN)
 
-    async def list(self, request: pb.MemberListRequest, _call: Call) -> pb.MemberListResponse:
+    async def list(self, request: pb.MemberListRequest, _call: CallContext) -> pb.MemberListResponse:
         """Operators need this without a quorum, so a node with a log answers from local state."""
         self._api.gate.admit()
         if request.linearizable or not self._api.node.status().last_index:
             await self._api.read(stale=not request.linearizable)
         return pb.MemberListResponse(header=self._api.header(0), members=self._members())
 
-    async def add(self, request: pb.MemberAddRequest, call: Call) -> pb.MemberAddResponse:
+    async def add(self, request: pb.MemberAddRequest, call: CallContext) -> pb.MemberAddResponse:
         """Add a member. The request has no name, so its node ID is derived from its address."""
         self._api.guard.check_admin(call)
         address = _address_of(request.peerURLs)
@@ -70,14 +70,14 @@ class MemberService(Service):
         (added,) = [member for member in members if member.name == node]
         return pb.MemberAddResponse(header=self._api.header(0), member=added, members=members)
 
-    async def remove(self, request: pb.MemberRemoveRequest, call: Call) -> pb.MemberRemoveResponse:
+    async def remove(self, request: pb.MemberRemoveRequest, call: CallContext) -> pb.MemberRemoveResponse:
         self._api.guard.check_admin(call)
         await self._change(MemberChange(kind=MemberChange.REMOVE, node=self.name_of(request.ID)))
         # This node may be the one removed, and never learn of it.
         members = [member for member in self._members() if member.ID != request.ID]
         return pb.MemberRemoveResponse(header=self._api.header(0), members=members)
 
-    async def update(self, request: pb.MemberUpdateRequest, call: Call) -> pb.MemberUpdateResponse:
+    async def update(self, request: pb.MemberUpdateRequest, call: CallContext) -> pb.MemberUpdateResponse:
         self._api.guard.check_admin(call)
         node, address = self.name_of(request.ID), _address_of(request.peerURLs)
         await self._check_unused(address, but_for=node)
@@ -88,7 +88,7 @@ class MemberService(Service):
                 member.peerURLs[:] = member.clientURLs[:] = [f"{self._scheme}://{address}"]
         return pb.MemberUpdateResponse(header=self._api.header(0), members=members)
 
-    async def promote(self, request: pb.MemberPromoteRequest, call: Call) -> pb.MemberPromoteResponse:
+    async def promote(self, request: pb.MemberPromoteRequest, call: CallContext) -> pb.MemberPromoteResponse:
         self._api.guard.check_admin(call)
         node = self.name_of(request.ID)
         if node in self._api.node.status().membership.voters:

@@ -30,9 +30,7 @@ _FRAGMENT: Final = pb.WatchResponse(fragment=True).SerializeToString()
 
 
 class WatchResponseBuilder:
-    """Builds one `WatchResponse` from parts. As a context manager, it drops unsent parts on
-    exit.
-    """
+    """Builds one `WatchResponse` from parts. Leaving its `with` block drops unsent parts."""
 
     def __init__(self, stream: Stream, answers: Quota, client: str) -> None:
         """`answers` is the quota for responses in flight, and `client` is the one charged."""

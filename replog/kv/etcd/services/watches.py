@@ -18,7 +18,7 @@ from replog.errors import Busy, Unavailable
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
-from replog.kv.etcd.methods import Call, next_message, parse
+from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.etcd.services.watch_responses import WatchResponseBuilder
 from replog.kv.versions.version import Version
@@ -29,7 +29,7 @@ from replog.rpc.etcd import api_pb2 as pb
 
 _CONTROL_RESPONSES_MAX: Final = 1_000
 """Unsent control responses at which reading requests pauses (backpressure)."""
-_AT_ONCE: Final = 500
+_STEP_ITEMS: Final = 500
 """More events than this are encoded in parts."""
 _PART_BYTES: Final = 128 * 1024
 _SMALL_BYTES: Final = 16 * 1024
@@ -65,7 +65,7 @@ class WatchService(Service):
             self._newest = revision, self._headers.answer(revision, self._api.node.term)
         return self._newest[1]
 
-    async def watch(self, stream: Stream, call: Call) -> None:
+    async def watch(self, stream: Stream, call: CallContext) -> None:
         """Serve a stream until the client disconnects. Watches outlive the client's half-close."""
         if self._api.guard.is_early_for(call.caller):  # a watch is authorized only once
             await self._api.read()
@@ -85,7 +85,7 @@ class _Watched:
 
     __slots__ = (
         "filters",
-        "has_news",
+        "has_events",
         "in_fragments",
         "name",
         "number",
@@ -105,7 +105,7 @@ class _Watched:
         self.with_previous = request.prev_kv
         self.in_fragments = request.fragment
         self.wants_progress = request.progress_notify
-        self.has_news = False
+        self.has_events = False
         """Whether it has had events since the last periodic progress notification."""
 
     def passes(self, version: Version) -> bool:
@@ -116,7 +116,7 @@ class _Watched:
 class _Watching:
     """One stream and its watches."""
 
-    def __init__(self, api: Backend, stream: Stream, call: Call, header: Callable[[int], bytes]) -> None:
+    def __init__(self, api: Backend, stream: Stream, call: CallContext, header: Callable[[int], bytes]) -> None:
         self._api = api
         self._header = header
         self._stream = stream
@@ -205,7 +205,7 @@ class _Watching:
         try:
             self._api.guard.check_range(self._call, key, end)
         except Refused as refused:
-            self._api.tell_refused("Watch/Watch", self._call, refused)
+            self._api.audit_refusal("Watch/Watch", self._call, refused)
             # The Go client matches this exact text to refresh its token.
             return f"rpc error: code = {_CODES[refused.status]} desc = {refused.text}"
         if end and end != TO_THE_END and key >= end:
@@ -236,7 +236,7 @@ class _Watching:
             if queue or queue.behind:
                 # Some clients resume after the header's revision, so it must not cover unsent
                 # events.
-                revision = queue.hub.delivered if queue.hub.has_handed_on(queue) else 0
+                revision = queue.hub.delivered if queue.hub.has_delivered(queue) else 0
                 for watch, versions in queue.take().items():
                     await self._send_events(watch, versions, revision or versions[-1].revision)
                 if queue.behind:
@@ -246,17 +246,17 @@ class _Watching:
             elif (self._progress_requests or self._is_time) and self._is_hub_behind():
                 queue.hub.poll()
                 await asyncio.sleep(0)
-            elif self._progress_requests and queue.hub.has_handed_on(queue):
+            elif self._progress_requests and queue.hub.has_delivered(queue):
                 await self._answer_progress_requests()
-            elif self._is_time and queue.hub.has_handed_on(queue):
+            elif self._is_time and queue.hub.has_delivered(queue):
                 self._is_time = False
                 await self._notify_idle_watches()
             else:
-                wake, queue.on_news = queue.on_news, self._take_events
+                wake, queue.on_events = queue.on_events, self._take_events
                 try:
                     await queue.wait()
                 finally:
-                    queue.on_news = wake
+                    queue.on_events = wake
 
     def _take_events(self) -> None:
         """Send small events inline while `write` is idle, or else wake it."""
@@ -284,7 +284,7 @@ class _Watching:
             if watched.in_fragments and len(versions) > 1:
                 return False
             if events:
-                watched.has_news = True
+                watched.has_events = True
                 messages.append(header + watched.name + events)
         return not messages or self._stream.write_if_free(messages)
 
@@ -295,7 +295,7 @@ class _Watching:
     async def _catch_up(self, watch: Watch) -> None:
         """Send some history to a watch that started in the past or fell behind."""
         watched = self._by_watch[watch]
-        with self._response as response, self._api.hub.room_for_history() as bytes_max:
+        with self._response as response, self._api.hub.history_budget() as bytes_max:
             while self._api.hub.has_history_of(watch):
                 steps = self._api.store._in_steps(self._queue.catch_up_in_steps(watch, bytes_max), watch.next)
                 try:
@@ -309,7 +309,7 @@ class _Watching:
                     continue
                 is_whole = not watch.skipped
                 is_cut = _GO_CLIENT not in self._call.metadata
-                await self._tell(watched, versions, watch.next - is_whole, is_cut_by_size=is_cut)
+                await self._send_batches(watched, versions, watch.next - is_whole, is_cut_by_size=is_cut)
                 if is_whole:
                     await response.send()
                     await asyncio.sleep(0)
@@ -328,10 +328,10 @@ class _Watching:
         watched = self._by_watch.get(watch)
         if watched is not None:  # it may be cancelled meanwhile
             with self._response as response:
-                await self._tell(watched, versions, revision)
+                await self._send_batches(watched, versions, revision)
                 await response.send()
 
-    async def _tell(
+    async def _send_batches(
         self, watched: _Watched, versions: list[Version], revision: int, *, is_cut_by_size: bool = True
     ) -> None:
         """Send all responses but the last, which the caller may extend within its revision."""
@@ -339,7 +339,7 @@ class _Watching:
             versions = [version for version in versions if watched.passes(version)]
         if not versions:
             return
-        watched.has_news = True
+        watched.has_events = True
         if self._reads_disk(watched):
             time = self._api.query_time
             await time.wait()
@@ -353,7 +353,7 @@ class _Watching:
     async def _add_events(self, watched: _Watched, versions: list[Version], revision: int) -> None:
         begins, with_previous = self._header(revision) + watched.name, watched.with_previous
         parts: Iterable[list[Version]] = (versions,)
-        if watched.in_fragments or with_previous or len(versions) > _AT_ONCE:
+        if watched.in_fragments or with_previous or len(versions) > _STEP_ITEMS:
             bytes_max = self._api.options.request_bytes_max if watched.in_fragments else _PART_BYTES
             parts = in_parts(versions, bytes_max, with_previous=with_previous)
         for position, part in enumerate(parts):
@@ -394,9 +394,9 @@ class _Watching:
     async def _notify_idle_watches(self) -> None:
         header = self._progress()  # taken once, up front: events may be queued while sending
         for watched in [*self._watched.values()]:
-            if watched.wants_progress and not watched.has_news and watched.start <= header.revision:
+            if watched.wants_progress and not watched.has_events and watched.start <= header.revision:
                 await self._send(pb.WatchResponse(header=header, watch_id=watched.number))
-            watched.has_news = False
+            watched.has_events = False
 
 
 def _batches(versions: list[Version], watched: _Watched, *, is_cut_by_size: bool) -> Iterator[list[Version]]:

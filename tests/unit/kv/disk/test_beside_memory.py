@@ -210,7 +210,7 @@ def test_both_engines_agree(seed, tmp_path):
     with (
         tiny_steps() if seed % 2 else patch.object(transactions, "LARGE_MIN", 6),
         tiny_disk_steps() if seed % 5 != 4 else nullcontext(),
-        patch.object(transactions, "KEYS_LOOKED_AT_MAX", 30),
+        patch.object(transactions, "KEYS_SCANNED_MAX", 30),
     ):
         compare(seed, tmp_path)
 

@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 from replog import LocalFailure, StateCorrupt
-from replog.errors import ConfigError, DiskFull, FormatUnknown, SnapshotDamaged, Unavailable
+from replog.errors import ConfigError, DiskFull, FormatUnknown, SnapshotCorrupt, Unavailable
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.commands import TO_THE_END, Compact, Delete, Put, Range, Transaction, encode_command, encode_put
 from replog.kv.disk.database import RocksDatabase
@@ -97,7 +97,7 @@ def test_an_unfinished_restore_leaves_the_old_state(tmp_path):
     checkpoint(store)
     write(other, encode_put(b"a", b""), encode_put(b"b", b""))
 
-    with pytest.raises(SnapshotDamaged):
+    with pytest.raises(SnapshotCorrupt):
         store.restore(io.BytesIO(body_of(other.snapshot())[:-1]))
     assert store.versions.live(b"old")
     store.restore(io.BytesIO(body_of(other.snapshot())))
@@ -207,7 +207,7 @@ async def test_no_watch_skips_an_event_that_could_not_be_read(tmp_path):
         await asyncio.sleep(0)
 
     assert not queue
-    assert not queue.hub.has_handed_on(queue)
+    assert not queue.hub.has_delivered(queue)
     store.close()
 
 

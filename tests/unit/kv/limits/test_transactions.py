@@ -101,7 +101,7 @@ def test_a_range_may_have_any_number_as_its_limit(limit: int) -> None:
 def test_deleted_keys_count_for_ranges_of_the_past_alike_on_all_nodes(
     compacted: int, revision: int, outcome: str
 ) -> None:
-    with tiny_steps(), patch.object(transactions, "KEYS_LOOKED_AT_MAX", 20):
+    with tiny_steps(), patch.object(transactions, "KEYS_SCANNED_MAX", 20):
         slow, quick, cleaned = KeyValueStore(), KeyValueStore(), KeyValueStore()
         for store in (slow, quick, cleaned):
             apply(store, *TEN, Delete(b"k", b"l"), Compact(compacted))
@@ -114,12 +114,12 @@ def test_deleted_keys_count_for_ranges_of_the_past_alike_on_all_nodes(
 
 
 def test_keys_that_a_transaction_makes_count_for_its_ranges() -> None:
-    with patch.object(transactions, "KEYS_LOOKED_AT_MAX", 20):
+    with patch.object(transactions, "KEYS_SCANNED_MAX", 20):
         assert apply(KeyValueStore(), together(*TEN, counting(0, 3))) == "TooManyKeys"
 
 
 def test_the_way_back_to_an_old_version_counts() -> None:
-    with patch.object(transactions, "KEYS_LOOKED_AT_MAX", 20):
+    with patch.object(transactions, "KEYS_SCANNED_MAX", 20):
         assert apply(KeyValueStore(), *[Put(b"k", b"")] * 10, counting(1, 3, b"")) == "TooManyKeys"
 
 
