@@ -147,3 +147,18 @@ async def test_renewals_of_a_stream_are_committed_together_and_answered_in_order
 
     assert [(each.ID, each.TTL) for each in answers] == [(lease, 60 * (lease == 7)) for lease in range(2000)]
     assert 1 < len(commits) < 20
+
+
+@pytest.mark.parametrize("host", ["[::1]", "store-3.store-peers.a-namespace-with-a-long-name.svc.cluster.local"])
+async def test_a_member_is_added_whose_address_is_no_valid_node_id(
+    etcd: EtcdCaller, host: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_address(*_: object, **__: object) -> list[object]:
+        return []
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", no_address)  # so that nothing is dialled
+
+    for url in (f"http://{host}:7001", f"http://{host}:7002"):
+        request = pb.MemberAddRequest(peerURLs=[url], isLearner=True)
+        added = await etcd.call("Cluster/MemberAdd", request, pb.MemberAddResponse)
+        assert added.member.peerURLs == [url]

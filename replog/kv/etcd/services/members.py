@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -62,7 +63,7 @@ class MemberService(Service):
         self._api.guard.check_admin(call)
         address = _address_of(request.peerURLs)
         await self._check_unused(address)
-        node = address.replace(":", "-").strip("[]")
+        node = _node_id_for(address)
         await self._change(
             MemberChange(kind=MemberChange.ADD_LEARNER, node=node, address=address, stays_learner=request.isLearner),
         )
@@ -143,3 +144,9 @@ def _address_of(urls: Sequence[str]) -> str:
         if parts.scheme in ("http", "https") and parts.hostname and parts.port:
             return parts.netloc
     raise Refused(*errors.BAD_URLS)
+
+
+def _node_id_for(address: str) -> NodeId:
+    """``host-port``, without IPv6 brackets. If that is too long, a hash replaces its end."""
+    name = re.sub(r"[:%]", "-", re.sub(r"[\[\]]", "", address))
+    return name if len(name) <= 64 else f"{name[:47]}-{number_of(address):016x}"
