@@ -44,11 +44,13 @@ from replog.kv.commands import (
     Decided,
     Delete,
     Done,
+    Field,
     Found,
     Grant,
     InvalidCommand,
     Keep,
     Leased,
+    Order,
     Put,
     Range,
     Renew,
@@ -517,19 +519,21 @@ class KeyValueStore(BuiltInStateMachine):
     def pages(self, wanted: Range, page_bytes_max: int) -> Iterator[Found]:
         """Yield a range of any size in pages, all at one revision. Raises like `find`.
 
-        The store may be written between pages, but not compacted. `read` tolerates both.
+        The store may be written between pages, but not compacted. `read` tolerates both. A range
+        that is not sorted by key cannot be resumed, so it is one page.
         """
         check_key(wanted.key)
         self.check_revision(wanted.revision)
-        page = find_range(self.versions, replace(wanted, bytes_max=page_bytes_max))
+        wanted = replace(wanted, bytes_max=page_bytes_max if wanted.field == Field.KEY else sys.maxsize)
+        page = find_range(self.versions, wanted)
         yield page
         revision, limit = wanted.revision or self.revision, wanted.limit
         while page.more and page.items and limit != len(page.items):
             limit -= len(page.items) if limit else 0
             self.check_revision(revision)
-            wanted = replace(
-                wanted, key=page.items[-1].key + b"\0", revision=revision, limit=limit, bytes_max=page_bytes_max
-            )
+            last = page.items[-1].key
+            key, end = (wanted.key, last) if wanted.order == Order.DESCENDING else (last + b"\0", wanted.end)
+            wanted = replace(wanted, key=key, end=end, revision=revision, limit=limit)
             page = find_range(self.versions, wanted)
             yield page
 

@@ -30,6 +30,7 @@ from replog.kv.commands import (
     Item,
     Keep,
     Operation,
+    Order,
     Put,
     Range,
     Relation,
@@ -100,6 +101,20 @@ def test_a_page_is_bounded_in_bytes_but_never_empty() -> None:
     assert len(found(store, bytes_max=1)) == 1
     put(store, b"large", b"v" * 2 * PAGE_BYTES_MAX)
     assert len(found(store)) == 5
+
+
+@pytest.mark.parametrize("field", [Field.KEY, Field.REVISION])
+@pytest.mark.parametrize("order", Order)
+@pytest.mark.parametrize("limit", [0, 3])
+def test_the_pages_of_a_range_add_up_to_it(field: Field, order: Order, limit: int) -> None:
+    store = KeyValueStore()
+    for key in (b"c", b"\0", b"d", b"a", b"b"):
+        put(store, key, b"v")
+
+    pages = store.pages(Range(key=b"\0", end=TO_THE_END, field=field, order=order, limit=limit), 70)
+
+    items = [item for page in itertools.islice(pages, 10) for item in page.items]
+    assert items == found(store, field=field, order=order, limit=limit)
 
 
 def test_a_malformed_command_raises_and_changes_nothing() -> None:
