@@ -40,6 +40,7 @@ from replog.kv.commands import (
     Revoke,
     Transaction,
 )
+from replog.types import CommandError
 from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 
 _R = TypeVar("_R", bound=Result)
@@ -88,11 +89,7 @@ class KeyValueClient:
         results = await self.client.propose_many(
             [commands.encode_put(key, value) for key, value in items], timeout=timeout
         )
-        revisions: list[int] = []
-        for result in results:
-            assert isinstance(result, bytes), "a well-formed put does not fail"
-            revisions.append(commands.decode_revision(result))
-        return revisions
+        return [commands.decode_revision(_succeeded(result)) for result in results]
 
     async def delete(self, key: bytes, *, timeout: float | None = None) -> int:
         """Delete `key` and return the revision of the deletion, or 0 if the key was absent."""
@@ -174,9 +171,7 @@ class KeyValueClient:
     async def _execute_as_admin(self, command: Compact | Keep, timeout: float | None) -> None:
         """Send `command` in its own batch, because a permission error fails the whole batch."""
         (result,) = await self.client.propose_many([commands.encode_checked(command)], timeout=timeout)
-        if not isinstance(result, bytes):
-            raise CommandFailed(result.kind, result.message)
-        commands.decode_answer(result)
+        commands.decode_answer(_succeeded(result))
 
     async def keep_history(
         self, *, revisions: int = 0, size_bytes: int = HISTORY_BYTES_MAX, timeout: float | None = None
@@ -298,3 +293,9 @@ def _check_lease(lease: object) -> None:
 def _result(answer: Answer, kind: type[_R]) -> _R:
     assert isinstance(answer.result, kind), "the store answers what it was asked"
     return answer.result
+
+
+def _succeeded(result: bytes | CommandError) -> bytes:
+    if not isinstance(result, bytes):
+        raise CommandFailed(result.kind, result.message)
+    return result

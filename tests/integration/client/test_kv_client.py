@@ -19,6 +19,7 @@ from replog.kv.store import KeyValueStore
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster, run
+from replog.types import CommandError
 from tests.integration.cluster_of_nodes import NodeCluster
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
 
@@ -259,3 +260,14 @@ async def test_a_watch_ends_when_its_client_is_closed() -> None:
 
         with pytest.raises(ClientClosed):
             await asyncio.wait_for(watching, 5)
+
+
+@virtual_time
+async def test_put_many_raises_what_the_store_refused() -> None:
+    class ReadOnly(KeyValueStore):
+        def apply_batch(self, first_index: int, term: int, time: int, payloads: Any) -> list[bytes | CommandError]:
+            return [CommandError("ReadOnly", "no writes")] * len(payloads)
+
+    async with VirtualCluster(ReadOnly) as cluster, KeyValueClient(cluster.client()) as client:
+        with pytest.raises(CommandFailed, match="no writes"):
+            await client.put_many([(b"k", b"v")])
