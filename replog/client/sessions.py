@@ -121,7 +121,7 @@ class NumberedBatch:
         if self._session is None:
             return False
         self._sessions.leave(self._session)
-        self._session = None
+        self._session, self._answered = None, 0
         return True
 
     def settle(self) -> None:
