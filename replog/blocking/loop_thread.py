@@ -211,8 +211,9 @@ class LoopThread:
         loop = asyncio.get_running_loop()
         outbox = self._outboxes.get(loop)
         if outbox is None:
-            for old in [each for each in self._outboxes if each.is_closed()]:
-                self._outboxes.pop(old, None)
+            for old in list(self._outboxes):  # a copy, since other threads add their loops
+                if old.is_closed():
+                    self._outboxes.pop(old, None)
             outbox = self._outboxes[loop] = ResultQueue(loop)
         call = AwaitedCall(begin, outbox)
         self._add(call)
