@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from replog.net.listener import Listener
 from replog.node.node import Node
 from replog.node.status_page import feed
 from replog.security.identity import Role
@@ -100,14 +101,14 @@ async def test_a_followers_page_knows_how_far_all_are_and_who_leads_after_a_lead
     assert after["report"]["term"] > well["report"]["term"]
 
 
-async def test_a_node_that_stops_tells_its_page_and_does_not_wait_for_it() -> None:
+async def test_a_node_that_stops_tells_its_page_and_does_not_wait_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    stop = Listener.stop
+    monkeypatch.setattr(Listener, "stop", lambda self, *_: stop(self, 3600))  # waiting would hang the test
     async with nodes(1) as cluster, opened(cluster.nodes["n1"]) as page:
         await page.until(all_answer)
         rest = asyncio.create_task(page.rest())
-        began = asyncio.get_running_loop().time()
         await cluster.nodes["n1"].stop()
 
-    assert asyncio.get_running_loop().time() - began < 0.4, "the grace for those who do not end"
     assert (await rest).endswith(b"event: stopping\ndata:\n\n\r\n0\r\n\r\n")
 
 

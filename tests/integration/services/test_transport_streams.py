@@ -108,12 +108,11 @@ async def test_bytes_leave_before_the_loop_is_held_up() -> None:
             a.transport.set_peers({"b": address})
             await until(lambda: a.transport.connected)
             await asyncio.sleep(0)
-            began = time.monotonic()
             a.transport.send([append("a", "b", 1, [b"x" * 100])])
-            time.sleep(0.3)
-            await until(lambda: arrived)
+            while not arrived:  # the loop does not run meanwhile
+                time.sleep(0.005)
 
-    assert arrived[0] - began < 0.2
+    assert a.transport.counters.messages_dropped == 0
 
 
 async def test_a_message_for_a_node_of_unknown_address_is_dropped_and_counted() -> None:

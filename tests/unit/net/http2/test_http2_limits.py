@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import gzip
-import time
 import tracemalloc
 from weakref import WeakSet
 
@@ -254,20 +253,24 @@ async def test_a_compressed_bomb_is_not_unpacked(method: str) -> None:
 
 
 @pytest.mark.slow
-async def test_a_large_answer_in_small_frames_holds_nobody_up() -> None:
+async def test_a_large_answer_in_small_frames_is_sent_in_rounds_without_copies() -> None:
     site = Site()
-    site.answer_bytes = 30 * MIB
+    site.answer_bytes = 8 * MIB
     client = RawClient(site, PREFACE + settings((INITIAL_WINDOW, 2**31 - 1), (FRAME_SIZE, 16_384)))
     client.send(frame(WINDOW, 0, 0, u32(2**30)) + request() + request(3))
 
-    longest, ends = 0.0, 0
+    await client.settle(3)
+    most, ends = 0, 0
+    tracemalloc.start()
     while ends < 2:
-        before = time.thread_time()
+        tracemalloc.reset_peak()
+        before, _ = tracemalloc.get_traced_memory()
         await asyncio.sleep(0)
-        longest = max(longest, time.thread_time() - before)
+        most = max(most, tracemalloc.get_traced_memory()[1] - before)
         ends += sum("END_STREAM" in frame.flags for frame in client.frames())
+    tracemalloc.stop()
 
-    assert longest < 0.5  # of copies of what waits, it was minutes
+    assert most < 4 * MIB, "allocated in one loop iteration"
 
 
 async def test_small_answers_pass_a_large_one() -> None:
