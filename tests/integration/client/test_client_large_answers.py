@@ -62,6 +62,7 @@ async def test_large_results_of_commands_all_arrive_with_the_errors_among_them()
     assert [type(result) for result in one_by_one if not isinstance(result, bytes)] == [CommandFailed] * 2
 
 
+@pytest.mark.long
 async def test_many_long_errors_arrive_as_well() -> None:
     node = ServedNode("a")
     node.answer = lambda commands: [CommandError("ValueError", "long " * 1_000) for _ in commands]
@@ -71,6 +72,7 @@ async def test_many_long_errors_arrive_as_well() -> None:
     assert len(results) == 18_500
 
 
+@pytest.mark.long
 async def test_answers_are_made_as_the_client_takes_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "SESSION_BYTES_MAX", 4 * MB)
     node = ServedNode("a")

@@ -50,7 +50,7 @@ async def test_what_the_session_did_not_expect_breaks_it_and_is_told(monkeypatch
         with monkeypatch.context() as during:
             during.setattr(requests.ProposeCall, "fill", broken)
             with pytest.raises(OutcomeUnknown, match="a mistake"):
-                await client.propose(b"2")
+                await client.propose(b"2", timeout=0.3)
         assert await client.propose(b"3") == b"did 3"
 
 
@@ -112,6 +112,7 @@ async def test_a_caller_has_all_of_its_own_time_also_where_others_have_waited_fo
         assert isinstance(first.exception(), Unavailable)
 
 
+@pytest.mark.long
 async def test_requests_leave_nothing_behind_whatever_their_timeouts_are() -> None:
     async with served(ServedNode("a")) as client:
         for number in range(500):

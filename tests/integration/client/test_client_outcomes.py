@@ -184,6 +184,7 @@ async def _said_of(proposal: Awaitable[bytes]) -> ReplogError:
     return caught.value
 
 
+@pytest.mark.long
 async def test_no_leader_until_the_deadline_is_unavailable() -> None:
     node = ServedNode("a", leader=False)
     async with served(node) as client:

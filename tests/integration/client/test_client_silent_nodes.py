@@ -36,6 +36,7 @@ def short_times(monkeypatch: pytest.MonkeyPatch) -> None:
 # ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_a_leader_that_answers_nobody_is_left_and_the_next_one_gets_what_it_had() -> None:
     first, second = ServedNode("a"), ServedNode("b", leader=False)
     async with served(first, second) as client:
@@ -64,7 +65,7 @@ async def test_reads_and_commands_move_from_a_silent_leader_to_the_new_one() -> 
         first.wake()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_a_leader_that_is_slow_but_alive_is_not_left() -> None:
     first, second = ServedNode("a"), ServedNode("b")
     first.hold = asyncio.Event()
@@ -79,7 +80,7 @@ async def test_a_leader_that_is_slow_but_alive_is_not_left() -> None:
     assert (first.appended, second.appended) == ([b"x"], [])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_a_large_value_on_a_slow_line_is_no_reason_to_leave() -> None:
     first, second = ServedNode("a"), ServedNode("b")
 
@@ -305,6 +306,7 @@ async def test_a_leader_that_is_reached_elsewhere_than_it_says_is_found() -> Non
         assert await client.propose(b"x", timeout=2) == b"did x"
 
 
+@pytest.mark.long
 async def test_a_name_of_several_machines_leads_past_a_silent_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "GREETING_SECONDS_MIN", 0.2)
     monkeypatch.setattr("replog.net.dial.random", Random(0))  # the silent one is tried first

@@ -84,6 +84,7 @@ async def test_the_status_comes_from_the_first_node_that_answers() -> None:
             assert (await client.status())["node_id"] == cluster.names[0]
 
 
+@pytest.mark.long
 def test_a_watch_that_is_up_to_date_loses_nothing_to_a_compaction() -> None:
     async def main() -> None:
         keys = [b"%05d" % number for number in range(10_000)]
@@ -186,6 +187,7 @@ async def test_the_holder_of_a_lock_is_stopped_when_somebody_deletes_its_key() -
             await hold(client)
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_lock_is_kept_while_slow_renewals_come_in_time() -> None:
     class Slow(KeyValueClient):

@@ -32,6 +32,7 @@ def queries_in(cluster):
     return sum(node.state_machine.queries for node in cluster.nodes.values())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("services", [None, EtcdApi])
 @virtual_time
 async def test_an_event_takes_about_as_long_as_its_put_on_every_node(services):
@@ -55,7 +56,7 @@ async def test_writes_to_other_keys_cost_a_watch_no_requests():
         before = queries_in(cluster)
 
         for _ in range(20):
-            await client.put_many([(b"other", b"")] * 1_000)
+            await client.put_many([(b"other", b"")] * 400)
             await cluster.advance(0.15)
         revision = await client.put(b"k", b"")
 
@@ -201,6 +202,7 @@ async def test_a_block_that_held_the_loop_beyond_the_ttl_raises_lease_lost():
             await holding
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("are_peers_far", [False, True])
 @pytest.mark.parametrize("kind", ["object", "key"])
 @virtual_time

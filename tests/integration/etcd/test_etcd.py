@@ -92,6 +92,7 @@ async def test_errors_have_the_codes_and_texts_that_clients_know(etcd: EtcdCalle
         assert str(refusal.value) == says
 
 
+@pytest.mark.long
 async def test_without_a_leader_calls_end_so_that_clients_try_again() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         survivor = cluster.names.index((await cluster.leader()).config.node_id)
@@ -201,6 +202,7 @@ async def test_a_revision_with_very_many_keys_is_made_in_parts_and_seen_as_one(
 # -- leases, locks, elections --------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_a_key_ends_with_its_lease_which_keepalives_hold(etcd: EtcdCaller) -> None:
     lease = await etcd.grant(1)
     await etcd.put(b"held", b"", lease=lease)

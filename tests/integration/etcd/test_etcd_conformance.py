@@ -89,6 +89,7 @@ async def responses(stream, events):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("prev_kv", [False, True])
 async def test_catch_up_fits_a_default_client_and_keeps_revisions_whole(etcd, prev_kv):
     for _ in range(8):
@@ -249,6 +250,7 @@ async def test_the_status_has_the_quota_and_the_storage_version():
     assert status.HasField("downgradeInfo")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("physical", [True, False])
 async def test_a_physical_compaction_or_a_defragmentation_frees_a_follower_before_it_returns(physical):
     async with etcd_nodes(3) as (_, caller):

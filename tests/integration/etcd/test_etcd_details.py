@@ -100,11 +100,10 @@ async def test_a_permission_for_nothing_is_refused(etcd: EtcdCaller, permission:
         await etcd.call("Auth/RoleGrantPermission", request, pb.AuthResponse)
 
 
-@pytest.mark.parametrize("body", ['{"key": "YQ==", "value": "a%b"}', '{"key": "YQ==", "value": 5}', "[]", "null", "{"])
-async def test_what_is_no_json_of_a_request_writes_nothing(etcd: EtcdCaller, body: str) -> None:
+async def test_what_is_no_json_of_a_request_writes_nothing(etcd: EtcdCaller) -> None:
     address = etcd.api.node.bound_address
 
-    def ask() -> tuple[int, dict[str, Any]]:
+    def ask(body: str) -> tuple[int, dict[str, Any]]:
         connection = http.client.HTTPConnection(address, timeout=10)
         connection.request("POST", "/v3/kv/put", body)
         answer = connection.getresponse()
@@ -112,9 +111,9 @@ async def test_what_is_no_json_of_a_request_writes_nothing(etcd: EtcdCaller, bod
         connection.close()
         return found
 
-    status, said = await asyncio.to_thread(ask)
-
-    assert (status, said["code"]) == (400, 3)
+    for body in ('{"key": "YQ==", "value": "a%b"}', '{"key": "YQ==", "value": 5}', "[]", "null", "{"):
+        status, content = await asyncio.to_thread(ask, body)
+        assert (status, content["code"]) == (400, 3), body
     assert (await etcd.range(b"\0", b"\0")).header.revision == 1
 
 

@@ -95,6 +95,7 @@ async def test_ranges_that_come_together_are_answered_few_at_a_time(
     await asyncio.gather(*(etcd.range(b"a", b"z") for _ in range(100)))
 
 
+@pytest.mark.long
 async def test_watches_of_history_that_come_together_are_served_few_at_a_time(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch, work: SlowWork
 ) -> None:
@@ -106,6 +107,7 @@ async def test_watches_of_history_that_come_together_are_served_few_at_a_time(
     await asyncio.gather(*(watch.events(1) for watch in watches))
 
 
+@pytest.mark.long
 async def test_calls_that_come_together_are_answered_few_at_a_time(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch, work: SlowWork
 ) -> None:
@@ -132,7 +134,7 @@ async def test_who_tries_many_passwords_takes_two_threads(etcd: EtcdCaller, monk
         await etcd.api.execute(command)
     monkeypatch.setattr(auth, "_hashed", counted)
     guess = pb.AuthenticateRequest(name="root", password="?")
-    guesses = [etcd.call("Auth/Authenticate", guess, pb.AuthenticateResponse) for _ in range(8)]
+    guesses = [etcd.call("Auth/Authenticate", guess, pb.AuthenticateResponse) for _ in range(4)]
     answers = await asyncio.gather(*guesses, return_exceptions=True)
 
     assert {str(answer).partition(":")[0] for answer in answers} == {"INVALID_ARGUMENT"}

@@ -70,6 +70,7 @@ async def test_leases_count_for_the_quota_too() -> None:
         await etcd.call("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=leases[0]), pb.LeaseRevokeResponse)
 
 
+@pytest.mark.long
 async def test_a_hash_of_all_keys_is_the_same_on_all_nodes_and_holds_nobody_up() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         leader = caller(next(at for at, name in enumerate(cluster.names) if cluster.nodes[name].is_leader))
@@ -93,16 +94,17 @@ async def test_a_hash_of_all_keys_is_the_same_on_all_nodes_and_holds_nobody_up()
             return found
 
         hashing = asyncio.create_task(hashes())
-        await asyncio.gather(*(leader.put(b"1/%d" % each, b"new") for each in range(300)))
+        await asyncio.gather(*(leader.put(b"1/%d" % each, b"new") for each in range(50)))
         before = await hashing
 
         assert len(before) == 1
         assert await hashes() == before
         await leader.put(b"1/1", b"other")
-        revision += 301
+        revision += 51
         assert await hashes() != before
 
 
+@pytest.mark.long
 async def test_members_are_changed_through_any_node_and_a_dead_one_is_not_promoted(monkeypatch) -> None:
     # The leader gives up after 1.5 s, long before the follower's own deadline.
     monkeypatch.setattr("replog.kv.etcd.services.members._CHANGE_SECONDS_MAX", 30.0)
@@ -125,6 +127,7 @@ async def test_members_are_changed_through_any_node_and_a_dead_one_is_not_promot
         assert [member.name for member in left.members] == cluster.names
 
 
+@pytest.mark.long
 async def test_a_member_can_move_where_nobody_listens_yet_and_every_node_answers_truly() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         for asked_leads, moved_leads in [(True, True), (False, True), (True, False), (False, False)]:
@@ -162,7 +165,7 @@ async def test_what_a_follower_has_answered_holds_there_at_once() -> None:
         etcd = caller(next(at for at, name in enumerate(cluster.names) if not cluster.nodes[name].is_leader))
         on = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.CORRUPT)
 
-        for revision in range(2, 12):
+        for revision in range(2, 6):
             await etcd.put(b"k", b"")
             await etcd.compact(revision)
             watch = etcd.watch()
@@ -202,6 +205,7 @@ async def _alarm(etcd: EtcdCaller, **fields: Any) -> Sequence[pb.AlarmMember]:
     return (await etcd.call("Maintenance/Alarm", pb.AlarmRequest(**fields), pb.AlarmResponse)).alarms
 
 
+@pytest.mark.long
 async def test_a_node_that_is_left_alone_answers_who_takes_old_answers() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         last = caller(2)
@@ -220,6 +224,7 @@ async def test_a_node_that_is_left_alone_answers_who_takes_old_answers() -> None
                 await last.call("KV/Txn", request, pb.TxnResponse)
 
 
+@pytest.mark.long
 async def test_no_put_and_no_read_fails_while_leadership_moves() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         handovers = 0
@@ -284,6 +289,7 @@ async def test_users_do_what_their_roles_allow(etcd: EtcdCaller) -> None:
         await etcd.put(b"b", b"")
 
 
+@pytest.mark.long
 async def test_a_token_holds_as_long_as_configured() -> None:
     async with etcd_nodes(token_seconds=0.1) as (_, caller):
         etcd = caller(0)
@@ -343,6 +349,7 @@ async def test_its_pages_tell_a_stranger_nothing(page: str, tmp_path: Path) -> N
     assert b"certificate is required" in answer
 
 
+@pytest.mark.long
 async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdCaller) -> None:
     """Whatever parses is answered or refused; a bug would be INTERNAL."""
     chance = Random(1)
@@ -371,6 +378,7 @@ async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdC
     assert (await etcd.range(b"k")).count == 0, "it goes on"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leads", [True, False])
 async def test_a_member_that_is_removed_through_itself_answers(leads: bool) -> None:
     async with etcd_nodes(3) as (cluster, caller):

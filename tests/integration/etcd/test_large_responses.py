@@ -6,6 +6,8 @@ import asyncio
 from contextlib import contextmanager
 from unittest.mock import patch
 
+import pytest
+
 from replog.kv.commands import Compact, Grant, Put, encode_command
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.etcd.test_etcd_json import first_lines, page, text
@@ -65,6 +67,7 @@ async def test_a_hash_does_not_begin_again_at_each_compaction(etcd):
     assert (found.hash, found.compact_revision) == (undisturbed.hash, 100)
 
 
+@pytest.mark.long
 async def test_large_responses_arrive_whole_by_grpc_and_json(etcd):
     await fill(etcd)
     everything, expected = {"key": text(b"k/"), "range_end": text(b"k0")}, [*map(text, KEYS)]

@@ -87,7 +87,7 @@ def fuzz(seed: int, caplog: pytest.LogCaptureFixture) -> None:
         raise
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_node_commits_keeps_nothing_and_makes_no_mistake(caplog: pytest.LogCaptureFixture) -> None:
     fuzz(0, caplog)
 

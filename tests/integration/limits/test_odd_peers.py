@@ -32,6 +32,7 @@ async def leader_and_follower(cluster: VirtualCluster) -> tuple[str, str]:
     return leader, next(name for name in cluster.names if name != leader)
 
 
+@pytest.mark.long
 def test_a_link_that_swallows_bytes_is_noticed_within_an_election_timeout_and_replaced() -> None:
     async def main() -> None:
         async with VirtualCluster(Nothing) as cluster:
@@ -82,7 +83,7 @@ def test_a_follower_that_is_down_costs_less_than_one_that_runs_and_is_taken_back
     run(main())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_batch_that_is_larger_than_any_append_reaches_the_followers_in_parts() -> None:
     async def main() -> None:
         async with VirtualCluster(Nothing, cluster_options={"entry_bytes_max": 8 * MIB}) as cluster:

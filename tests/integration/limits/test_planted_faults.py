@@ -13,6 +13,7 @@ from replog.transport.peer import Peer
 from tests.integration.limits import test_odd_peers as stories
 
 
+@pytest.mark.long
 def test_it_is_found_that_nothing_limits_the_time_of_unanswered_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FramedConnection, "_schedule_check", lambda _: None)
 
@@ -20,6 +21,7 @@ def test_it_is_found_that_nothing_limits_the_time_of_unanswered_bytes(monkeypatc
         stories.test_a_link_that_swallows_bytes_is_noticed_within_an_election_timeout_and_replaced()
 
 
+@pytest.mark.long
 def test_it_is_found_that_a_follower_that_is_down_is_probed_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     flush = Peer.flush
     reports = count(1)
@@ -42,7 +44,7 @@ def test_it_is_found_that_a_follower_that_is_down_is_probed_without_a_pause(monk
         stories.test_a_follower_that_is_down_costs_less_than_one_that_runs_and_is_taken_back(5, monkeypatch)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_it_is_found_that_a_large_batch_leaves_as_one_append(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replog.replica.log.entries.split", lambda frames, _: [frames])
 

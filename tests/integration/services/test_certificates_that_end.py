@@ -57,6 +57,7 @@ async def served_until_closed(address: str, files: CertificateFiles, path: str, 
         writer.close()
 
 
+@pytest.mark.long
 async def test_connections_end_with_their_certificate_and_who_has_a_new_one_goes_on(
     cluster: NodeCluster, authority: Authority
 ) -> None:
@@ -73,6 +74,7 @@ async def test_connections_end_with_their_certificate_and_who_has_a_new_one_goes
         assert (await client.propose(b"two")).endswith(b":two")
 
 
+@pytest.mark.long
 async def test_who_has_a_stolen_key_is_shut_out_while_connected_and_everybody_else_stays(
     cluster: NodeCluster, authority: Authority
 ) -> None:
@@ -107,6 +109,7 @@ async def test_who_has_a_stolen_key_is_shut_out_while_connected_and_everybody_el
     assert {node.status().term for node in cluster.nodes.values()} == terms
 
 
+@pytest.mark.long
 async def test_a_stolen_node_is_shut_out_by_the_others(cluster: NodeCluster) -> None:
     """In both directions: nobody listens to it, and nobody talks to it."""
     follower = cluster.followers()[0]

@@ -17,6 +17,7 @@ from tests.integration.served_node import ServedNode, served
 from tests.integration.services.test_services_bad_input import HELLO, requests, stream
 
 
+@pytest.mark.long
 async def test_one_message_of_many_requests_is_worked_off_in_portions_and_the_loop_stays_free(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -56,6 +57,7 @@ class NoAnswer(ValueError):
     pass  # unlike those that are built in, it can be referred to weakly
 
 
+@pytest.mark.long
 async def test_queries_that_fail_hold_neither_the_loop_nor_memory() -> None:
     """A message of 200 kB may have 100,000 of them, and a reader may send it all day."""
     node, count = ServedNode("a"), 20_000
@@ -92,6 +94,7 @@ async def test_queries_that_fail_hold_neither_the_loop_nor_memory() -> None:
     assert len(failures) < 2_000, "they are freed without the garbage collector, which rarely looks at old ones"
 
 
+@pytest.mark.long
 async def test_commands_that_fail_are_answered_in_portions_and_the_loop_stays_free() -> None:
     node, count, written, most_at_once = ServedNode("a"), 20_000, 0, 0
 

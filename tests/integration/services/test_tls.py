@@ -78,6 +78,7 @@ async def test_without_a_certificate_of_its_own_a_client_gets_the_probes_alone(t
             writer.close()
 
 
+@pytest.mark.long
 async def test_all_certificates_and_their_authority_are_replaced_under_load_and_no_write_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

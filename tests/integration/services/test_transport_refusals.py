@@ -10,14 +10,7 @@ from replog.security.callers import ANONYMOUS
 from replog.testing.shell import VirtualCluster, run
 from replog.transport import inbound
 from replog.transport.interface import Counters
-from tests.integration.services.transport_nodes import (
-    CODEC,
-    LIMITS,
-    Endpoint,
-    reply,
-    running,
-    until,
-)
+from tests.integration.services.transport_nodes import CODEC, LIMITS, Endpoint, reply, running, until
 from tests.unit.replica.harness import Register
 
 
@@ -135,6 +128,7 @@ async def test_another_node_at_the_address_is_refused() -> None:
     ("end", "said"),
     [("", []), ("kill", ["n1: the connection", "n3: the connection"]), ("stop", ["n1: n2 at", "n3: n2 at"])],
 )
+@pytest.mark.long
 def test_people_hear_of_a_node_that_is_away_and_not_of_nodes_that_start_and_stop_together(
     end: str, said: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:

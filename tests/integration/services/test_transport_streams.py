@@ -54,7 +54,7 @@ async def test_entries_arrive_with_the_bytes_that_were_sent() -> None:
     assert received.frames.buffer == sent.frames.buffer
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_ten_thousand_messages_keep_their_order() -> None:
     a, b = Endpoint("a"), Endpoint("b")
     async with running(a, b):

@@ -160,6 +160,7 @@ async def test_an_operators_client_asks_no_node_that_was_revoked(authority: Auth
                 await admin.status()
 
 
+@pytest.mark.long
 async def test_a_removed_node_loses_its_watch_and_raft_decides_about_its_own_connection(
     authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

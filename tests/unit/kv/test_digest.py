@@ -43,6 +43,7 @@ def test_each_difference_changes_the_digest() -> None:
     assert len({store.state_digest() for store in different}) == len(different)
 
 
+@pytest.mark.long
 def test_two_processes_with_different_hash_seeds_have_the_same_digest() -> None:
     program = (
         "from replog.kv.store import KeyValueStore; from replog.kv.commands import encode_put; import json;"

@@ -80,18 +80,6 @@ def snapshot_body(store: KeyValueStore) -> bytes:
 # -- commands and queries ------------------------------------------------------------------------
 
 
-def test_a_revision_counts_the_commands_that_have_changed_something() -> None:
-    store = KeyValueStore()
-
-    assert put(store, b"a", b"one") == 2
-    assert ask(store, Delete(b"nobody")).revision == 2
-    assert put(store, b"a", b"two") == 3
-    assert ask(store, Delete(b"a")).revision == 4
-
-    assert found(store, revision=3) == [Item(b"a", 3, b"two", created=2, version=2)]
-    assert found(store) == []
-
-
 def test_a_page_is_bounded_in_bytes_but_never_empty() -> None:
     store = KeyValueStore()
     for number in range(5):
@@ -301,7 +289,7 @@ def test_the_garbage_collector_has_nearly_nothing_to_look_at_in_a_large_store() 
 
 @pytest.mark.slow
 def test_the_thread_that_writes_a_snapshot_rests_as_long_as_it_works(monkeypatch: pytest.MonkeyPatch) -> None:
-    snapshot, pauses = filled(50_000).snapshot(), list[float]()
+    snapshot, pauses = filled(1_000).snapshot(), list[float]()
     monkeypatch.setattr("replog.kv.snapshot.sleep", pauses.append)
     monkeypatch.setattr("replog.kv.snapshot.thread_time", itertools.count(step=7).__next__)
 

@@ -60,7 +60,7 @@ async def test_a_stream_goes_both_ways(channel: grpc.aio.Channel) -> None:
     assert await talk.code() is grpc.StatusCode.OK
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_thousands_of_calls_are_in_flight_at_once(site: ServedSite, channel: grpc.aio.Channel) -> None:
     keep = unary(channel, "Keep")
     calls = [asyncio.ensure_future(keep(b"%d" % n)) for n in range(2_000)]

@@ -221,7 +221,7 @@ async def test_a_refusal_reaches_who_still_sends() -> None:
         writer.close()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 @pytest.mark.parametrize("version", ["--http1.0", "--http1.1", "--http2", "--http2-prior-knowledge"])
 async def test_curl(version: str, tmp_path: Path) -> None:

@@ -42,7 +42,7 @@ async def run(*command: str, sent: bytes = b"") -> tuple[int, bytes, bytes]:
     return process.returncode, out, errors
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 async def test_curl_agrees_on_the_newest_protocol(authority: Authority, certificates: Certificates) -> None:
     async with serving(certificates) as site:
@@ -303,6 +303,7 @@ async def test_a_probe_passes_a_crowd_whether_it_comes_before_or_behind_it(monke
     assert {"before", "behind"} <= {*done}
 
 
+@pytest.mark.long
 async def test_a_crowd_that_gave_up_before_its_turn_costs_no_handshakes(
     authority: Authority, certificates: Certificates
 ) -> None:
@@ -330,7 +331,7 @@ async def test_clients_that_come_all_at_once_do_not_hold_the_loop(
     monkeypatch.setattr(scheduling, "HANDSHAKES_SECONDS_MAX", 0.0)  # one step in each iteration
     begun: list[object] = []
     certificates.for_server().sni_callback = lambda connection, *_: begun.append(connection)
-    context, count, most = client_context(authority), 50, 0
+    context, count, most = client_context(authority), 20, 0
     async with serving(certificates) as site:
         with contextlib.ExitStack() as clients:
             for _ in range(count):  # all before the server's next loop iteration

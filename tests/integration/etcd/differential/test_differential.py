@@ -19,8 +19,8 @@ from tests.sweeps import SECONDS
 needs_etcd = pytest.mark.skipif(shutil.which(ETCD) is None, reason="etcd is not installed")
 
 
+@pytest.mark.long
 @needs_etcd
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_one_seed_gives_the_same_responses(tmp_path):
     async with session(tmp_path, seed=1) as both:

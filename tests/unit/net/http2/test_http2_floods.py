@@ -57,7 +57,10 @@ FLOODS: dict[str, Callable[[int], bytes]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FLOODS)
-async def test_a_flood_of_what_costs_the_sender_nothing_ends_the_connection(name: str) -> None:
+async def test_a_flood_of_what_costs_the_sender_nothing_ends_the_connection(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replog.net.http2.limits.COST_MAX", 1_000)
     site = Site()
     client = RawClient(site, HELLO)
 

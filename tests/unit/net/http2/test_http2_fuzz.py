@@ -211,7 +211,7 @@ async def hold(kind: Callable[[int], Awaitable[None]], seed: int, caplog: pytest
         raise
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [honest, lying])
 @pytest.mark.usefixtures("own_clock")
 async def test_random_clients(kind: Callable[[int], Awaitable[None]], caplog: pytest.LogCaptureFixture) -> None:

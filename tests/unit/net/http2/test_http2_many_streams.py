@@ -11,7 +11,7 @@ from tests.unit.net.http2.test_http2_limits import HELLO
 from tests.unit.net.wire import RawClient, Site
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_ten_thousand_idle_streams_are_counted_and_end_in_portions() -> None:
     site = Site()
     opening = HELLO + b"".join(request(2 * n + 1, call("Watch"), end=False) for n in range(200))

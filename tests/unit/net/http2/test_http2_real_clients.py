@@ -69,6 +69,7 @@ HABITS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("low_flood_limit")
 @pytest.mark.parametrize("habit", HABITS)
 async def test_control_frames_that_follow_from_real_work_are_no_flood(habit):
