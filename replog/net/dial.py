@@ -339,11 +339,11 @@ class _HttpClient(asyncio.Protocol):
     async def get(self, path: str, headers: Sequence[tuple[str, str]] = ()) -> bytes:
         if self._close_reason:
             raise ConnectFailed(f"{self._address}: {self._close_reason}")
-        response = self._response = asyncio.get_running_loop().create_future()
+        self._response = asyncio.get_running_loop().create_future()
         self._status, self._body = 0, bytearray()
         request = h11.Request(method="GET", target=path, headers=[("host", self._address), *headers])
         self._transport.write(self._http.send(request) + self._http.send(h11.EndOfMessage()))
-        return await response
+        return await self._response
 
     def abort(self, reason: str, status: int = 0) -> None:
         """Close the connection, and fail the request in flight."""
@@ -360,12 +360,12 @@ class _HttpClient(asyncio.Protocol):
         self.abort(str(error or "the server closed the connection"))
 
     def data_received(self, data: bytes) -> None:
-        if self._response is None:
+        if (response := self._response) is None:
             self.abort("unsolicited data from the server")
             return
         self._http.receive_data(data)
         try:
-            while self._response is not None and not self._response.done():
+            while not response.done():
                 match self._http.next_event():
                     case h11.NEED_DATA:
                         return
