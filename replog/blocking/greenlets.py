@@ -12,6 +12,9 @@ import os
 import sys
 from typing import Any
 
+_loops: dict[object, asyncio.AbstractEventLoop] = {}
+"""Our running loops, by their greenlets."""
+
 
 def is_patched() -> bool:
     """Whether gevent has replaced threads by greenlets."""
@@ -41,11 +44,11 @@ def new_loop() -> asyncio.AbstractEventLoop:
             if not isinstance(greenlet.gettrace(), _Switch):
                 greenlet.settrace(_Switch(greenlet.gettrace()))
             current = greenlet.getcurrent()
-            current._replog_loop = self
+            _loops[current] = self
             try:
                 super().run_forever()
             finally:
-                del current._replog_loop
+                del _loops[current]
 
     return Loop(Selector())
 
@@ -60,10 +63,10 @@ class _Switch:
 
     def __call__(self, event: str, greenlets: tuple[Any, Any]) -> None:
         origin, target = greenlets
-        if hasattr(origin, "_replog_loop"):
+        if origin in _loops:
             asyncio._set_running_loop(self._displaced)
-        if hasattr(target, "_replog_loop"):
+        if target in _loops:
             self._displaced = asyncio._get_running_loop()
-            asyncio._set_running_loop(target._replog_loop)
+            asyncio._set_running_loop(_loops[target])
         if self._previous is not None:
             self._previous(event, greenlets)

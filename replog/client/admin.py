@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from google.protobuf.message import DecodeError, Message
 
@@ -254,8 +254,8 @@ class AdminClient:
             if error.status == UNAVAILABLE and not self._closed and (reason := await self._certificate_problem()):
                 raise PeerRefused(reason) from None
             raise self._error(method, error, harmless=harmless) from None
-        if hasattr(reply, "failure") and reply.HasField("failure"):
-            raise error_of(reply.failure)
+        if "failure" in reply.DESCRIPTOR.fields_by_name and reply.HasField("failure"):
+            raise error_of(cast("pb.AdminReply", reply).failure)
 
     async def _certificate_problem(self) -> str:
         """A server that rejects our certificate, or needs one, just closes the connection."""
