@@ -18,7 +18,7 @@ from tests.integration.served_node import ServedNode, listening, served, silent,
 NOWHERE = "127.0.0.1:1"
 
 
-async def test_a_wrong_argument_disturbs_nobody() -> None:
+async def test_a_wrong_argument_affects_no_other_call() -> None:
     node = ServedNode("a")
     async with served(node) as client:
         outcomes = await asyncio.gather(

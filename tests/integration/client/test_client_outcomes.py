@@ -106,7 +106,7 @@ async def test_a_command_that_raises_fails_alone() -> None:
     assert bad.kind == "KeyError"
 
 
-async def test_an_oversized_command_is_refused_and_its_batch_goes_on() -> None:
+async def test_an_oversized_command_is_refused_and_its_batch_continues() -> None:
     node = ServedNode("a")
     async with served(node) as client:
         good, large = await asyncio.gather(
@@ -197,7 +197,7 @@ async def test_no_leader_until_the_deadline_is_unavailable() -> None:
 
 
 @virtual_time
-async def test_nobody_there_until_the_deadline_is_unavailable() -> None:
+async def test_no_server_until_the_deadline_is_unavailable() -> None:
     async with ReplogClient(["127.0.0.1:1"], timeout=0.2) as client:
         with pytest.raises(Unavailable):
             await client.propose(b"x")

@@ -4,10 +4,7 @@ import asyncio
 
 import pytest
 
-from replog.errors import (
-    QueryFailed,
-    Unavailable,
-)
+from replog.errors import QueryFailed, Unavailable
 from tests.integration.served_node import ServedNode, served
 
 
@@ -77,7 +74,7 @@ async def test_a_query_follows_the_leader_and_survives_its_death() -> None:
         assert await client.query(b"y") == b"state of y"
 
 
-async def test_a_result_too_large_for_an_answer_is_named_and_the_session_goes_on() -> None:
+async def test_a_result_too_large_for_an_answer_is_named_and_the_session_continues() -> None:
     async with served(ServedNode("a")) as client:
         with pytest.raises(QueryFailed, match="exceeds the reply limit"):
             await client.query(b"size 30000000")

@@ -37,7 +37,7 @@ def short_times(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
-async def test_a_leader_that_answers_nobody_is_left_and_the_next_one_gets_what_it_had() -> None:
+async def test_a_leader_that_never_responds_is_left_and_the_next_one_gets_what_it_had() -> None:
     first, second = ServedNode("a"), ServedNode("b", leader=False)
     async with served(first, second) as client:
         await client.propose(b"1")
@@ -233,7 +233,7 @@ async def rubbish(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
 
 
 @pytest.mark.parametrize("serve", [silent, rubbish])
-async def test_an_address_where_no_node_answers_keeps_nobody_from_the_others(
+async def test_an_address_where_no_node_answers_keeps_no_client_from_the_others(
     serve: Callable[..., Awaitable[None]],
 ) -> None:
     node = ServedNode("a")
@@ -254,7 +254,7 @@ async def test_where_no_node_answers_at_all_callers_are_told_by_their_deadline(
 
 
 @pytest.mark.parametrize("words", [b"\x00", b"\xff" * 40])
-async def test_a_server_of_something_else_keeps_nobody_from_the_nodes(words: bytes) -> None:
+async def test_a_server_of_something_else_keeps_no_client_from_the_nodes(words: bytes) -> None:
     """It has the same protocol's name, and answers a hello with `words`."""
 
     def babble(_request: Request) -> asyncio.Protocol:

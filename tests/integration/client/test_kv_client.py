@@ -176,7 +176,7 @@ async def test_the_holder_of_a_lock_is_stopped_when_it_is_lost() -> None:
 
 
 @virtual_time
-async def test_the_holder_of_a_lock_is_stopped_when_somebody_deletes_its_key() -> None:
+async def test_the_holder_of_a_lock_is_stopped_when_another_client_deletes_its_key() -> None:
     async def hold(client: KeyValueClient) -> None:
         async with KeyValueLock(client, b"l", ttl=9) as lock:
             await client.delete(lock.key)
@@ -211,7 +211,7 @@ async def test_a_lock_is_kept_while_slow_renewals_come_in_time() -> None:
 
 
 @virtual_time
-async def test_who_has_lost_the_place_in_the_queue_does_not_get_the_lock() -> None:
+async def test_a_client_that_has_lost_the_place_in_the_queue_does_not_get_the_lock() -> None:
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
         second = KeyValueLock(client, b"l")
         async with KeyValueLock(client, b"l"):

@@ -8,7 +8,7 @@ from cluster.bench.watches import deliver
 from tests.integration.etcd.etcd_caller import etcd_nodes
 
 
-async def test_every_put_is_told_once_to_who_watches_its_key() -> None:
+async def test_every_put_is_told_once_to_the_watchers_of_its_key() -> None:
     async with etcd_nodes() as (cluster, _):
         address = f"127.0.0.1:{cluster.ports[0]}"
         found = await asyncio.to_thread(

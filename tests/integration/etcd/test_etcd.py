@@ -112,7 +112,7 @@ async def test_without_a_leader_calls_end_so_that_clients_try_again() -> None:
 # -- watches -------------------------------------------------------------------------------------
 
 
-async def test_a_node_that_stops_tells_those_who_watch(etcd: EtcdCaller) -> None:
+async def test_a_node_that_stops_tells_its_watchers(etcd: EtcdCaller) -> None:
     stream = etcd.watch()
     await stream.create(b"k")
 

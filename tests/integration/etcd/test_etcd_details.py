@@ -45,7 +45,7 @@ async def test_the_count_of_a_key_knows_no_filter(etcd: EtcdCaller) -> None:
     assert (found.count, len(found.kvs)) == (1, 0)
 
 
-async def test_a_sort_that_nobody_has_asked_for_is_within_the_page(etcd: EtcdCaller) -> None:
+async def test_a_sort_that_no_client_has_asked_for_is_within_the_page(etcd: EtcdCaller) -> None:
     for key, value in ((b"a", b"3"), (b"b", b"2"), (b"c", b"1"), (b"d", b"0")):
         await etcd.put(key, value)
 

@@ -117,7 +117,9 @@ async def test_calls_that_come_together_are_answered_few_at_a_time(
     await asyncio.gather(*(etcd.call(*status) for _ in range(200)))
 
 
-async def test_who_tries_many_passwords_takes_two_threads(etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_tries_many_passwords_takes_two_threads(
+    etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
+) -> None:
     busy = most = 0
     hashed = auth._hashed
 
@@ -173,7 +175,7 @@ async def test_too_many_operations_are_refused_before_they_are_converted(
         await etcd.call("KV/Txn", pb.TxnRequest(success=[half], failure=[half]), pb.TxnResponse)
 
 
-async def test_locks_that_wait_have_room_of_their_own_and_one_client_has_half(etcd: EtcdCaller) -> None:
+async def test_locks_that_wait_have_capacity_of_their_own_and_one_client_has_half(etcd: EtcdCaller) -> None:
     async def lock() -> bytes:
         return (await etcd.call("v3lockpb.Lock/Lock", pb.LockRequest(name=b"name"), pb.LockResponse)).key
 

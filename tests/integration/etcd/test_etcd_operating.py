@@ -71,7 +71,7 @@ async def test_leases_count_for_the_quota_too() -> None:
 
 
 @pytest.mark.long
-async def test_a_hash_of_all_keys_is_the_same_on_all_nodes_and_holds_nobody_up() -> None:
+async def test_a_hash_of_all_keys_is_the_same_on_all_nodes_and_does_not_block_writes() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         leader = caller(next(at for at, name in enumerate(cluster.names) if cluster.nodes[name].is_leader))
         for number in range(30):
@@ -128,7 +128,7 @@ async def test_members_are_changed_through_any_node_and_a_dead_one_is_not_promot
 
 
 @pytest.mark.long
-async def test_a_member_can_move_where_nobody_listens_yet_and_every_node_answers_truly() -> None:
+async def test_a_member_can_move_where_nothing_listens_yet_and_every_node_answers_truly() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         for asked_leads, moved_leads in [(True, True), (False, True), (True, False), (False, False)]:
             leader = await cluster.leader()
@@ -182,7 +182,7 @@ async def test_what_a_follower_has_answered_holds_there_at_once() -> None:
         assert [alarm.alarm for alarm in alarms] == [pb.CORRUPT]
 
 
-async def test_an_alarm_that_no_client_could_read_harms_nobody_and_can_be_ended() -> None:
+async def test_an_alarm_that_no_client_could_read_is_harmless_and_can_be_ended() -> None:
     """Older versions let one in, and nodes of all versions must have the same state."""
     async with etcd_nodes(1) as (_, caller):
         etcd = caller(0)
@@ -206,7 +206,7 @@ async def _alarm(etcd: EtcdCaller, **fields: Any) -> Sequence[pb.AlarmMember]:
 
 
 @pytest.mark.long
-async def test_a_node_that_is_left_alone_answers_who_takes_old_answers() -> None:
+async def test_a_node_that_is_left_alone_answers_stale_reads() -> None:
     async with etcd_nodes(3) as (cluster, caller):
         last = caller(2)
         await last.put(b"k", b"v")
@@ -335,7 +335,7 @@ async def test_the_role_of_a_certificate_counts_for_every_method(
 
 
 @pytest.mark.parametrize("page", ["/version", "/health", "/v3/kv/range"])
-async def test_its_pages_tell_a_stranger_nothing(page: str, tmp_path: Path) -> None:
+async def test_its_pages_tell_an_anonymous_client_nothing(page: str, tmp_path: Path) -> None:
     """`/health` has all nodes confirm a read, and says what ails them."""
     async with etcd_nodes(authority=Authority(tmp_path)) as (cluster, _):
         host, _, port = (await cluster.leader()).bound_address.rpartition(":")
@@ -350,7 +350,7 @@ async def test_its_pages_tell_a_stranger_nothing(page: str, tmp_path: Path) -> N
 
 
 @pytest.mark.long
-async def test_rubbish_on_any_method_is_refused_and_the_node_goes_on(etcd: EtcdCaller) -> None:
+async def test_garbage_on_any_method_is_refused_and_the_node_continues(etcd: EtcdCaller) -> None:
     """Whatever parses is answered or refused; a bug would be INTERNAL."""
     chance = Random(1)
     rubbish = [bytes(chance.randbytes(chance.randrange(40))) for _ in range(6)]

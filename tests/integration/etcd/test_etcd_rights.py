@@ -186,7 +186,7 @@ async def test_a_transaction_may_have_as_many_operations_as_configured(kind: str
             await caller(0).call("KV/Txn", pb.TxnRequest(success=parts), pb.TxnResponse)
 
 
-async def test_a_put_that_keeps_the_value_needs_room_for_it() -> None:
+async def test_a_put_that_keeps_the_value_needs_capacity_for_it() -> None:
     async with etcd_nodes(quota_bytes=150_000) as (_, caller):
         await caller(0).put(b"k", bytes(100_000))
         with pytest.raises(Refusal, match="space exceeded"):

@@ -79,7 +79,7 @@ async def test_a_copy_follows_what_is_written_until_it_is_enough(source: Store, 
     assert await target.content() == await source.content()
 
 
-async def test_a_copy_that_was_interrupted_goes_on(source: Store, target: Store) -> None:
+async def test_a_copy_that_was_interrupted_continues(source: Store, target: Store) -> None:
     await source.write_at_random(1, 200)
     async with adopting(source, target) as copying:
         work = asyncio.create_task(copying.run(asyncio.Event()))
@@ -125,7 +125,7 @@ async def test_a_cluster_in_use_is_left_alone(target: Store) -> None:
         assert await target.content() == before
 
 
-async def test_what_somebody_else_writes_to_the_target_is_noticed(target: Store) -> None:
+async def test_what_another_client_writes_to_the_target_is_noticed(target: Store) -> None:
     class Disturbed(Putting):
         async def fill(self, reading: Any, leases: Any, tell: Any) -> int:
             written = await super().fill(reading, leases, tell)
@@ -181,7 +181,7 @@ async def test_users_and_roles_are_copied_without_their_passwords(source: Store,
     assert (list(ann.roles), list(reader.perm)) == (["reader"], [permission])
 
 
-async def test_a_second_copy_takes_back_rights_and_names_who_is_left_over(source: Store, target: Store) -> None:
+async def test_a_second_copy_takes_back_rights_and_names_the_surplus_users(source: Store, target: Store) -> None:
     """Here the target is the one that may be an etcd."""
     kept, secret = pb.Permission(key=b"a"), pb.Permission(key=b"s", range_end=b"t")
     wide, lowered = (pb.Permission(permType=kind, key=b"a", range_end=b"b") for kind in ("READWRITE", "READ"))
@@ -286,7 +286,7 @@ async def queue_of(store: Store) -> list[bytes]:
 
 
 @pytest.mark.parametrize("there", [[], [b"l/a"], [b"l/a", b"l/b", b"l/c"], [b"l/c", b"l/a"]])
-async def test_the_way_back_keeps_who_leads_and_who_is_next(target: Store, there: list[bytes]) -> None:
+async def test_the_way_back_keeps_the_order_of_candidates(target: Store, there: list[bytes]) -> None:
     async with replog_store() as source:
         for store, keys in (source, [b"l/c", b"l/b", b"l/a", b"l/c"]), (target, there):
             await store.grant(1, 60)
@@ -298,7 +298,7 @@ async def test_the_way_back_keeps_who_leads_and_who_is_next(target: Store, there
     assert await queue_of(target) == [b"l/c", b"l/b", b"l/a"]
 
 
-async def test_those_who_begin_to_wait_during_a_copy_keep_their_order(target: Store) -> None:
+async def test_clients_that_begin_to_wait_during_a_copy_keep_their_order(target: Store) -> None:
     into = Putting(target)
 
     await into.follow([Item(b"l/b", 2, b"", 2, lease=1), Item(b"l/a", 3, b"", 3, lease=1)], {1: 60})
@@ -345,7 +345,7 @@ async def test_a_deletion_that_is_too_large_to_take_over_says_what_to_do(target:
             await Adopting(store, target).follow([Item(b"%01000d" % each, 5, b"", 0, 0) for each in range(9000)], {})
 
 
-async def test_calls_that_fail_together_go_on_at_the_next_endpoint() -> None:
+async def test_calls_that_fail_together_continue_at_the_next_endpoint() -> None:
     asked: list[str] = []
 
     async def send(channel: str) -> None:

@@ -83,7 +83,7 @@ async def test_the_file_ends_with_its_checksum(etcd: EtcdCaller) -> None:
     assert [part.remaining_bytes for part in parts][-1] == 0
 
 
-async def test_nobody_fills_the_disk_of_the_log_with_copies(
+async def test_no_client_fills_the_disk_of_the_log_with_copies(
     etcd: EtcdCaller, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(10):  # more than what is on its way to a client that does not read
@@ -107,7 +107,7 @@ async def test_nobody_fills_the_disk_of_the_log_with_copies(
     await etcd.put(b"small", b"")
 
 
-async def test_a_copy_that_nobody_reads_makes_room_for_the_next_client(
+async def test_a_copy_that_no_client_reads_frees_its_slot_for_the_next_client(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(10):  # more than what is on its way to a client that does not read
@@ -137,7 +137,7 @@ async def test_a_copy_that_nobody_reads_makes_room_for_the_next_client(
 
 @needs_etcd
 @pytest.mark.parametrize("writes", sweep([0, 1, 500], always=[500]))
-async def test_a_real_etcd_goes_on_with_all_that_a_snapshot_has(writes: int, tmp_path: Path) -> None:
+async def test_a_real_etcd_continues_with_all_that_a_snapshot_has(writes: int, tmp_path: Path) -> None:
     file, directory = str(tmp_path / "file"), tmp_path / "restored"
     async with replog_store() as store:
         await store.write_at_random(writes, writes)

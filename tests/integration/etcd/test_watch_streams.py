@@ -56,7 +56,7 @@ async def watching(etcd: EtcdCaller, *requests: pb.WatchCreateRequest) -> AsyncI
         await asyncio.wait([served])
 
 
-async def test_watches_go_on_behind_the_last_request_and_end_with_their_client(etcd: EtcdCaller) -> None:
+async def test_watches_continue_behind_the_last_request_and_end_with_their_client(etcd: EtcdCaller) -> None:
     async with watching(etcd, pb.WatchCreateRequest(key=b"a")) as client:
         await etcd.put(b"a", b"1")
         assert (await client.next()).events[0].kv.value == b"1"
@@ -96,7 +96,7 @@ async def test_previous_values_count_for_the_size_of_a_fragment() -> None:
             assert [(await client.next()).fragment for _ in range(3)] == [True, True, False]
 
 
-async def test_a_watch_whose_key_finds_no_room_is_refused_and_its_stream_goes_on(etcd: EtcdCaller) -> None:
+async def test_a_watch_whose_key_finds_no_capacity_is_refused_and_its_stream_continues(etcd: EtcdCaller) -> None:
     etcd.api.hub.count_in("127.0.0.1", PARTS["watched keys"] // 2 - 1)
     stream = etcd.watch()
     assert "watched keys" in (await stream.create(b"ab")).cancel_reason

@@ -22,12 +22,12 @@ DEFAULT: Final = NodeConfig(node_id="n1", data_dir="unused")
 LEAST: Final = 584 * MIB
 
 
-def test_the_parts_make_up_the_default_which_has_room_for_any_entry() -> None:
+def test_the_parts_make_up_the_default_which_has_capacity_for_any_entry() -> None:
     assert sum(PARTS.values()) == DEFAULT.caller_bytes_max
     WireLimits.of(ClusterConfig(entry_bytes_max=64 * MIB)).check(DEFAULT)
 
 
-def test_a_node_does_not_start_without_room_for_the_largest_message() -> None:
+def test_a_node_does_not_start_without_capacity_for_the_largest_message() -> None:
     async def main() -> None:
         with pytest.raises(ConfigError, match=r"caller_bytes_max.*at least"):
             await VirtualCluster(Nothing, count=1, node_options={"caller_bytes_max": LEAST - MIB}).start()
@@ -54,7 +54,7 @@ def test_a_lower_setting_keeps_fewer_of_the_largest_messages(bytes_max: int, kep
     run(main())
 
 
-def test_callers_that_take_all_room_keep_no_append_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_callers_that_take_all_capacity_keep_no_append_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replog.transport.limits.check_fits", lambda *_: None)
     monkeypatch.setitem(PARTS, "unfinished messages", 2 * MIB)
 

@@ -73,7 +73,7 @@ async def sent_as_peer(node: Node, files: CertificateFiles | None, source: str) 
         return str(refused)
 
 
-async def test_nobody_but_members_sends_messages_of_raft(authority: Authority, tmp_path: Path) -> None:
+async def test_only_members_send_messages_of_raft(authority: Authority, tmp_path: Path) -> None:
     strangers = Authority(tmp_path, "other")
     n9 = authority.node("n9")
     async with unharmed(authority) as node:
@@ -89,7 +89,7 @@ async def test_nobody_but_members_sends_messages_of_raft(authority: Authority, t
             assert answer in await sent_as_peer(node, files, source), who
 
 
-async def test_nobody_but_operators_changes_the_cluster(authority: Authority, tmp_path: Path) -> None:
+async def test_only_operators_change_the_cluster(authority: Authority, tmp_path: Path) -> None:
     refused: tuple[tuple[str, CertificateFiles | str, type[ReplogError]], ...] = (
         ("no certificate", "", PeerRefused),
         ("another authority's", Authority(tmp_path, "other").client("eve"), PeerRefused),
@@ -114,7 +114,7 @@ async def test_nobody_but_operators_changes_the_cluster(authority: Authority, tm
                     pytest.fail(who)
 
 
-async def test_who_answers_in_the_place_of_another_node_gets_no_messages(authority: Authority) -> None:
+async def test_an_impostor_of_another_node_gets_no_messages(authority: Authority) -> None:
     a = Endpoint("a", certificates=Certificates(authority.node("a")))
     eve = Endpoint("b", certificates=Certificates(authority.node("eve")))
     async with running(a, eve):

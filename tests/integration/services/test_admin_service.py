@@ -249,7 +249,7 @@ async def test_a_member_is_replaced_by_learner_catch_up_and_one_joint_change() -
     assert node.now.membership.voters == ("a", "b", "d")
 
 
-async def test_an_interrupted_replacement_goes_on_where_it_stopped() -> None:
+async def test_an_interrupted_replacement_continues_where_it_stopped() -> None:
     node = OperatedNode()
     async with operated(node) as admin:
         await admin.change_membership([add_learner("d", "d:1")])
@@ -284,7 +284,7 @@ async def test_a_leader_that_is_replaced_hands_over_first() -> None:
     assert (raised.value.leader, raised.value.address) == ("b", "b:1")
 
 
-async def test_who_is_unknown_cannot_be_replaced() -> None:
+async def test_an_unknown_member_cannot_be_replaced() -> None:
     async with operated(OperatedNode()) as admin:
         with pytest.raises(UnknownNode, match="unknown node 'z'; the members are a, b, c"):
             await admin.replace("z", "d", "d:1")
@@ -335,7 +335,7 @@ async def test_a_member_that_has_its_directory_is_not_made_a_learner() -> None:
 
 
 @pytest.mark.usefixtures("plans_give_up_early")
-async def test_a_member_that_nobody_has_heard_of_is_not_readmitted() -> None:
+async def test_an_unknown_member_is_not_readmitted() -> None:
     node = OperatedNode()
     node.now = replace(node.now, peer_errors={"c": "c at c:1: UNAVAILABLE: connection refused"})
     async with operated(node) as admin:
@@ -354,7 +354,7 @@ async def test_a_member_that_nobody_has_heard_of_is_not_readmitted() -> None:
         methods.HEALTH,
     ],
 )
-async def test_rubbish_is_an_invalid_argument_and_the_service_goes_on(method: str) -> None:
+async def test_garbage_is_an_invalid_argument_and_the_service_continues(method: str) -> None:
     node = OperatedNode()
     async with operated(node) as admin:
         channel = open_channel(admin.address, 1 << 20)
@@ -367,7 +367,7 @@ async def test_rubbish_is_an_invalid_argument_and_the_service_goes_on(method: st
         assert await admin.health() == (True, True, "")
 
 
-async def test_nobody_at_the_address_is_unavailable() -> None:
+async def test_no_server_at_the_address_is_unavailable() -> None:
     async with AdminClient("127.0.0.1:1", timeout=2.0) as admin:
         with pytest.raises(Unavailable, match=r"127\.0\.0\.1:1"):
             await admin.status()

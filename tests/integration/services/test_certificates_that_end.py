@@ -58,7 +58,7 @@ async def served_until_closed(address: str, files: CertificateFiles, path: str, 
 
 
 @pytest.mark.long
-async def test_connections_end_with_their_certificate_and_who_has_a_new_one_goes_on(
+async def test_connections_end_with_their_certificate_and_a_client_that_has_a_new_one_continues(
     cluster: NodeCluster, authority: Authority
 ) -> None:
     address = cluster.nodes["n1"].bound_address
@@ -75,7 +75,7 @@ async def test_connections_end_with_their_certificate_and_who_has_a_new_one_goes
 
 
 @pytest.mark.long
-async def test_who_has_a_stolen_key_is_shut_out_while_connected_and_everybody_else_stays(
+async def test_a_client_that_has_a_stolen_key_is_revoked_while_connected_and_other_clients_stay(
     cluster: NodeCluster, authority: Authority
 ) -> None:
     address = cluster.nodes["n1"].bound_address
@@ -110,7 +110,7 @@ async def test_who_has_a_stolen_key_is_shut_out_while_connected_and_everybody_el
 
 
 @pytest.mark.long
-async def test_a_stolen_node_is_shut_out_by_the_others(cluster: NodeCluster) -> None:
+async def test_a_stolen_node_is_revoked_by_the_others(cluster: NodeCluster) -> None:
     """In both directions: nobody listens to it, and nobody talks to it."""
     follower = cluster.followers()[0]
     stolen = follower.config.certificate_files

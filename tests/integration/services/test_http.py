@@ -139,7 +139,9 @@ async def test_a_slow_request_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
         assert (await site.ask(b"GET / HT"))[0] == 408
 
 
-async def test_who_says_nothing_makes_room_for_who_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_says_nothing_frees_its_slot_for_a_client_that_asks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A thousand silent connections keep no probe out."""
     async with serving() as site:
         site.door.slots.held.limit = 3
@@ -156,7 +158,7 @@ async def test_who_says_nothing_makes_room_for_who_asks(monkeypatch: pytest.Monk
             writer.close()
 
 
-async def test_a_reader_that_never_reads_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_reader_that_never_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http1.connection, "ANSWER_SECONDS_MAX", 0.1)
     async with serving() as site:
         things = Counter("replog_things", "x" * 1000, ["name"], registry=site.registry)

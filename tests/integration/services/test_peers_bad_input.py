@@ -57,7 +57,7 @@ async def test_a_hello_under_the_receivers_own_name_is_refused() -> None:
 
 
 @pytest.mark.parametrize("data", [*RUBBISH, hello()], ids=["ff", "random", "cut", "second hello"])
-async def test_rubbish_in_a_stream_ends_it_and_the_next_one_works(data: bytes) -> None:
+async def test_garbage_in_a_stream_ends_it_and_the_next_one_works(data: bytes) -> None:
     a, b = Endpoint("a"), Endpoint("b")
     async with running(a, b):
         async with frames_to(b.address, PEER_PROTOCOL) as call:

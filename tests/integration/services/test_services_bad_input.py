@@ -129,7 +129,7 @@ async def test_commands_with_impossible_numbers_end_the_stream(propose: cpb.Prop
     assert node.service.proposals.used == 0
 
 
-async def test_a_command_over_the_limit_takes_no_room_from_others() -> None:
+async def test_a_command_over_the_limit_takes_no_capacity_from_others() -> None:
     node = ServedNode("a")
     async with served(node) as client:
         async with stream(node.address, methods.SESSION) as call:
@@ -291,7 +291,7 @@ async def test_a_request_of_too_many_items_ends_its_session_alone(
 
 
 @virtual_time
-async def test_answers_that_nobody_takes_are_bounded_for_all_sessions_of_a_client(
+async def test_answers_that_no_client_takes_are_bounded_for_all_sessions_of_a_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(PARTS, "answers", 1_000)

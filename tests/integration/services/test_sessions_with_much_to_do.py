@@ -191,7 +191,7 @@ async def test_one_message_of_very_many_requests_that_wait_takes_no_more_than_is
     assert most - before < 80
 
 
-async def test_large_queries_that_nobody_confirms_hold_their_client_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_queries_that_are_unconfirmed_hold_their_client_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "SESSION_BYTES_MAX", 500_000)
     node, barrier, under_way, most = ServedNode("a"), ServedNode.read_barrier, 0, 0
     node.confirms_reads = False

@@ -74,7 +74,7 @@ def all_caught_up(sample: Sample) -> bool:
 
 
 @pytest.mark.long
-async def test_a_followers_page_knows_how_far_all_are_and_who_leads_after_a_leaders_end() -> None:
+async def test_a_followers_page_knows_how_far_all_are_and_the_leader_after_a_leaders_end() -> None:
     async with nodes(3) as cluster:
         leader, follower = await cluster.leader(), cluster.followers()[0]
         await leader.propose(b"one")

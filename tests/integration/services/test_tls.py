@@ -37,7 +37,9 @@ async def test_a_cluster_speaks_tls_to_peers_clients_and_operators(tmp_path: Pat
                     await client.propose(b"two", timeout=1.0)
 
 
-async def test_who_shows_no_certificate_is_told_where_one_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_shows_no_certificate_is_told_where_one_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     made = tmp_path / "data" / "certificates" / "client"
     monkeypatch.setenv("REPLOG_DIR", str(tmp_path / "data"))
     async with (
@@ -118,7 +120,7 @@ async def test_all_certificates_and_their_authority_are_replaced_under_load_and_
     assert not [line for line in lines if line["kind"] == "refusal" and line["action"] == "connect"]
 
 
-async def test_an_operators_client_goes_on_with_its_new_certificate(
+async def test_an_operators_client_continues_with_its_new_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It may watch the cluster for years."""

@@ -38,7 +38,7 @@ async def test_a_newer_stream_of_the_same_node_takes_the_older_ones_place() -> N
         ({"epoch": 0}, "epoch: found '0', expected '2'"),
     ],
 )
-async def test_a_stranger_is_refused_with_both_values_and_delivers_nothing(
+async def test_an_unknown_node_is_refused_with_both_values_and_delivers_nothing(
     theirs: dict[str, Any], words: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "replog.transport")
@@ -55,7 +55,7 @@ async def test_a_stranger_is_refused_with_both_values_and_delivers_nothing(
         assert a.transport.connected == ()
 
 
-async def test_a_refusal_is_told_to_people_once_for_each_reason(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_refusal_is_logged_once_for_each_reason(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "replog.transport")
     a, b = Endpoint("a", fingerprint=ClusterConfig(tick_ms=7).fingerprint()), Endpoint("b")
 
@@ -98,7 +98,7 @@ def test_refusals_of_ever_new_names_are_not_remembered_for_ever(
     assert told == ["s1", "s2", "s3", "s4", "s1"]
 
 
-async def test_a_wiped_peer_is_noticed_by_who_calls_it_and_by_who_is_called() -> None:
+async def test_a_wiped_peer_is_noticed_in_both_directions() -> None:
     seen_by_a: list[tuple[str, int]] = []
     a = Endpoint(
         "a", expected_incarnation=lambda _: 1, on_incarnation_seen=lambda node, number: seen_by_a.append((node, number))
@@ -129,7 +129,7 @@ async def test_another_node_at_the_address_is_refused() -> None:
     [("", []), ("kill", ["n1: the connection", "n3: the connection"]), ("stop", ["n1: n2 at", "n3: n2 at"])],
 )
 @pytest.mark.long
-def test_people_hear_of_a_node_that_is_away_and_not_of_nodes_that_start_and_stop_together(
+def test_the_log_tells_of_a_node_that_is_away_and_not_of_nodes_that_start_and_stop_together(
     end: str, said: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "replog")

@@ -123,7 +123,7 @@ async def test_a_message_for_a_node_of_unknown_address_is_dropped_and_counted() 
     assert a.transport.counters.messages_dropped == 1
 
 
-async def test_a_node_that_knows_nobody_can_answer_its_leader() -> None:
+async def test_a_node_that_knows_no_peer_can_answer_its_leader() -> None:
     """A joining node has no membership: it learns the address from the leader's hello."""
     leader, joining = Endpoint("leader"), Endpoint("new")
     async with running(leader, joining):
@@ -242,7 +242,7 @@ async def test_a_mistake_of_ours_is_told_and_does_not_cost_the_peer(caplog: pyte
     assert "internal error in the connection to b" in caplog.text
 
 
-async def test_a_peer_that_is_no_longer_one_is_let_go() -> None:
+async def test_a_peer_that_is_no_longer_one_is_disconnected() -> None:
     """Also when it still calls us: two that are no longer peers must not hold each other."""
     a, b = Endpoint("a"), Endpoint("b")
     async with running(a, b):
@@ -256,7 +256,7 @@ async def test_a_peer_that_is_no_longer_one_is_let_go() -> None:
         await until(lambda: not b.transport.connected and not len(a.listener.slots))
 
 
-async def test_who_is_answered_without_being_a_peer_is_let_go_with_its_stream() -> None:
+async def test_a_node_that_is_answered_without_being_a_peer_is_disconnected_with_its_stream() -> None:
     a, b = Endpoint("a"), Endpoint("b")
     async with running(a, b):
         a.transport.set_peers({"b": b.address})

@@ -87,7 +87,7 @@ async def test_a_query_without_requests_has_no_answers() -> None:
         assert [reply.WhichOneof("content") for reply in caller.replies] == ["results"]
 
 
-async def test_queries_that_have_waited_for_time_look_for_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queries_that_have_waited_for_time_check_the_quota(monkeypatch: pytest.MonkeyPatch) -> None:
     node, asked = ServedNode("a"), []
 
     def slow(request: bytes) -> bytes:

@@ -18,7 +18,7 @@ async def test_each_gets_its_own_result() -> None:
 
 
 @pytest.mark.parametrize("gone", [(0,), (4,), (1, 2), (0, 1, 2, 3, 4)])
-async def test_those_who_went_away_keep_nobody_from_its_result(gone: tuple[int, ...]) -> None:
+async def test_clients_that_went_away_keep_no_client_from_its_result(gone: tuple[int, ...]) -> None:
     futures = [asyncio.get_running_loop().create_future() for _ in range(5)]
     for position in gone:
         futures[position].cancel()

@@ -38,7 +38,7 @@ def test_what_a_node_did_not_do_or_may_have_done_is_sent_elsewhere(error: Replog
     assert decide(error) is Retry.ELSEWHERE
 
 
-def test_what_a_node_has_no_room_for_is_sent_later() -> None:
+def test_what_a_node_has_no_capacity_for_is_sent_later() -> None:
     assert decide(Busy("bytes", 2, 1)) is Retry.LATER
 
 

@@ -26,7 +26,7 @@ def copy() -> KeyValueStore:
     return store
 
 
-def test_keys_keep_their_numbers_and_the_store_goes_on_from_there(copy: KeyValueStore) -> None:
+def test_keys_keep_their_numbers_and_the_store_continues_from_there(copy: KeyValueStore) -> None:
     assert found(copy) == [SECOND, FIRST]
 
     assert put(copy, b"b", b"newer") == 911
@@ -71,7 +71,9 @@ def test_no_lease_ends_before_all_was_taken_over(copy: KeyValueStore) -> None:
     assert found(copy) == [FIRST]
 
 
-def test_the_first_write_of_somebody_else_ends_the_taking_over_and_gives_leases_their_time(copy: KeyValueStore) -> None:
+def test_the_first_write_of_another_client_ends_the_taking_over_and_gives_leases_their_time(
+    copy: KeyValueStore,
+) -> None:
     copy.advance(60_000)
     put(copy, b"mine", b"")
 

@@ -29,7 +29,7 @@ def test_a_put_survives_its_bytes_whatever_the_length_of_its_key(key_bytes: int,
 
 
 @given(st.one_of(st.binary(max_size=60), st.binary(max_size=60).map(_OTHER.__add__)))
-def test_rubbish_is_refused_with_the_named_error(payload: bytes) -> None:
+def test_garbage_is_refused_with_the_named_error(payload: bytes) -> None:
     for decode in (
         commands.decode_command,
         commands.decode_query,

@@ -40,7 +40,7 @@ def test_a_put_with_anything_else_is_left_to_protobuf(request: pb.PutRequest) ->
 
 
 @given(st.binary(max_size=40) | st.binary(max_size=40).map(b"\x0a".__add__))
-def test_rubbish_is_no_plain_call_unless_protobuf_reads_the_same(data: bytes) -> None:
+def test_garbage_is_no_plain_call_unless_protobuf_reads_the_same(data: bytes) -> None:
     command, key = command_of(data), key_of(data)
 
     if command is not None:

@@ -74,7 +74,7 @@ def count(store: KeyValueStore, revision: int = 0) -> int:
 
 
 @given(st.lists(payloads, max_size=14), st.lists(st.integers(0, 3), min_size=14, max_size=14))
-def test_nobody_can_tell_how_far_a_deletion_is(commands: list[bytes], steps: list[int]) -> None:
+def test_no_client_can_tell_how_far_a_deletion_is(commands: list[bytes], steps: list[int]) -> None:
     with tiny_steps():
         slow, quick = KeyValueStore(), KeyValueStore()
         for index, (command, more) in enumerate(zip(commands, steps, strict=False), 1):
@@ -88,7 +88,7 @@ def test_nobody_can_tell_how_far_a_deletion_is(commands: list[bytes], steps: lis
         assert events(slow) == events(quick)
 
 
-def test_a_large_deletion_is_done_at_once_for_all_who_ask() -> None:
+def test_a_large_deletion_is_done_at_once_for_all_readers() -> None:
     store = filled()
 
     store.apply_batch(KEYS + 3, 1, 0, [DELETE, encode_put(b"a1", b"new"), encode_put(b"a000001", b"back")])

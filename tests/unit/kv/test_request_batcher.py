@@ -140,7 +140,7 @@ async def test_an_answer_that_was_made_ahead_counts_if_it_is_new_enough(confirme
     assert [pb.RangeResponse.FromString(end).kvs[0].value for end in call.ends] == [value]
 
 
-async def test_who_comes_alone_again_does_not_wait_for_company() -> None:
+async def test_sequential_calls_do_not_wait_for_a_batch() -> None:
     api, batcher = make()
     batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]
     assert not api.node.batches
@@ -157,7 +157,7 @@ async def test_who_comes_alone_again_does_not_wait_for_company() -> None:
     assert len(api.node.batches) == 3
 
 
-async def test_many_who_come_behind_a_lone_caller_share_a_batch_although_he_was_answered_at_once() -> None:
+async def test_calls_that_come_behind_a_single_caller_share_a_batch_although_it_was_answered_at_once() -> None:
     api, batcher = make()
     for _ in range(2):
         batcher.put(FakeCall(), PUT)  # type: ignore[arg-type]
@@ -178,7 +178,7 @@ async def test_many_who_come_behind_a_lone_caller_share_a_batch_although_he_was_
     assert len(waiter.calls) == 3
 
 
-async def test_what_takes_too_long_is_given_up_and_its_late_result_is_for_nobody() -> None:
+async def test_what_takes_too_long_is_given_up_and_its_late_result_is_dropped() -> None:
     api, batcher = make()
     api.request_seconds_max = 0.0
     put, read = FakeCall(), FakeCall()
@@ -205,7 +205,7 @@ async def test_puts_that_lose_their_leader_go_to_the_next_one() -> None:
     assert isinstance(call.ends[0], bytes)
 
 
-async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_lone_one_at_once() -> None:
+async def test_reads_under_a_lease_are_answered_without_asking_the_node_and_a_single_one_at_once() -> None:
     lone_reads: list[None] = []
     api, batcher = make(lambda: lone_reads.append(None))
     api.options = SimpleNamespace(lease_reads=True)

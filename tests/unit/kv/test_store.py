@@ -248,7 +248,7 @@ def test_from_version_6_new_leaders_extend_a_lease_once_per_renewal() -> None:
 # -- history -------------------------------------------------------------------------------------
 
 
-def test_what_was_compacted_is_refused_at_once_and_its_memory_freed_while_writes_go_on() -> None:
+def test_what_was_compacted_is_refused_at_once_and_its_memory_freed_while_writes_continue() -> None:
     store = filled(3000)
     for _ in range(5):
         store.apply_batch(1, 1, 0, [encode_put(b"k%05d" % number, b"w") for number in range(3000)])
@@ -300,7 +300,7 @@ def test_the_thread_that_writes_a_snapshot_rests_as_long_as_it_works(monkeypatch
 
 
 @pytest.mark.slow
-def test_a_lone_put_waits_for_less_freeing_than_an_idle_store_does_at_a_time() -> None:
+def test_a_single_put_waits_for_less_freeing_than_an_idle_store_does_at_a_time() -> None:
     def steps_until_free(*, puts: bool) -> int:
         store = filled(20_000)
         store.apply_batch(1, 1, 0, [encode_put(b"k%05d" % number, b"w") for number in range(20_000)])
@@ -318,7 +318,7 @@ def test_a_lone_put_waits_for_less_freeing_than_an_idle_store_does_at_a_time() -
 
 
 @pytest.mark.parametrize(("is_full", "waits"), [(False, True), (True, False)])
-def test_memory_is_freed_though_nobody_writes_and_at_once_if_there_is_too_little(is_full: bool, waits: bool) -> None:
+def test_memory_is_freed_though_no_client_writes_and_at_once_if_there_is_too_little(is_full: bool, waits: bool) -> None:
     store = filled(100)
     for _ in range(300):
         store.apply_batch(1, 1, 0, [encode_put(b"k%05d" % number, b"w" * 100) for number in range(100)])
@@ -334,7 +334,7 @@ def test_memory_is_freed_though_nobody_writes_and_at_once_if_there_is_too_little
     assert (store.time >= KEPT_MS) == waits
 
 
-def test_who_compacts_often_needs_no_memory_for_what_was_compacted() -> None:
+def test_a_client_that_compacts_often_needs_no_memory_for_what_was_compacted() -> None:
     store, most = filled(1), 0
     for time in range(1, 101):
         store.advance(time)
@@ -360,7 +360,7 @@ def test_the_store_forgets_by_itself_what_is_more_than_was_allowed() -> None:
 # -- snapshots -----------------------------------------------------------------------------------
 
 
-def test_a_snapshot_is_written_in_a_thread_while_the_store_goes_on() -> None:
+def test_a_snapshot_is_written_in_a_thread_while_the_store_continues() -> None:
     store = filled(10_000)
     expected = found(store)
     frozen = store.snapshot()

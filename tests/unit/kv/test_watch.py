@@ -128,7 +128,7 @@ async def test_watches_that_have_begun_get_what_is_compacted_before_they_look() 
         store.find(Changes(b"\0", TO_THE_END, begun, goes_on=True))
 
 
-async def test_a_watch_goes_on_at_a_node_that_has_got_its_state_from_a_snapshot() -> None:
+async def test_a_watch_continues_at_a_node_that_has_got_its_state_from_a_snapshot() -> None:
     """It was up to date when somebody compacted, so every other node would let it go on."""
     store, restored = KeyValueStore(), KeyValueStore()
     hub = WatchHub(restored)
@@ -155,7 +155,7 @@ async def test_a_watch_goes_on_at_a_node_that_has_got_its_state_from_a_snapshot(
         restored.find(Changes(b"k", b"", begun, goes_on=True))
 
 
-async def test_a_write_that_nobody_watches_leaves_nothing_for_the_loop_to_do() -> None:
+async def test_a_write_that_no_client_watches_leaves_nothing_for_the_loop_to_do() -> None:
     store = KeyValueStore()
     hub = WatchHub(store)
 
@@ -263,7 +263,7 @@ async def test_a_watch_gets_a_deletion_of_very_many_keys_before_what_was_written
     assert [revision for revision, *_ in reader.seen[all_keys]] == [first, *[first + 1] * count, first + 2]
 
 
-async def test_watches_go_on_behind_a_snapshot_that_has_replaced_the_state() -> None:
+async def test_watches_continue_behind_a_snapshot_that_has_replaced_the_state() -> None:
     store, ahead = KeyValueStore(), KeyValueStore()
     reader = Reader(WatchHub(store))
     one = reader.watch(b"a", TO_THE_END, 0)
@@ -307,7 +307,7 @@ def test_parts_are_bounded_and_leave_nothing_out(sizes: list[int]) -> None:
     assert all(len(part) == 1 or sum(201 + len(each.value) for each in part) <= 1000 for part in parts if part)
 
 
-async def test_a_key_that_is_shorter_than_somebody_elses_prefix_is_told_once() -> None:
+async def test_a_key_that_is_shorter_than_another_prefix_is_told_once() -> None:
     store = KeyValueStore()
     queue = WatchQueue(WatchHub(store))
     short, _ = queue.watch(b"a", b"b", 0), queue.watch(b"xyz", b"xy{", 0)
@@ -317,7 +317,7 @@ async def test_a_key_that_is_shorter_than_somebody_elses_prefix_is_told_once() -
 
 
 @pytest.mark.parametrize(("keys_bytes", "count", "what"), [(8, 100, "watched keys"), (100, 4, "watches")])
-def test_one_client_has_half_of_the_room_for_watches(keys_bytes: int, count: int, what: str) -> None:
+def test_one_client_has_half_of_the_capacity_for_watches(keys_bytes: int, count: int, what: str) -> None:
     with patch.dict(PARTS, {"watched keys": keys_bytes}), patch.object(watch, "WATCHES_MAX", count):
         hub = WatchHub(KeyValueStore())
 

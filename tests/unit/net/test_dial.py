@@ -59,7 +59,7 @@ def test_a_name_that_gets_no_answer_takes_one_thread_however_many_ask(monkeypatc
         runner.run(ask())
 
 
-async def test_a_node_that_goes_on_behind_its_page_loses_the_connection() -> None:
+async def test_a_node_that_continues_behind_its_page_loses_the_connection() -> None:
     callers: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
     async with await asyncio.start_server(lambda *both: callers.put_nowait(both), "127.0.0.1", 0) as server:
         page = asyncio.create_task(PageReader(f"127.0.0.1:{server.sockets[0].getsockname()[1]}").get("/"))

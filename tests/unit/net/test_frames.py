@@ -93,7 +93,7 @@ async def test_single_bytes() -> None:
     [LENGTH.pack(0), LENGTH.pack(4 * MIB + 1), LENGTH.pack(0xFFFFFFFC), LAST + b"\0\0\xff\xff", PING * 5_000],
     ids=["no payload", "over the limit", "almost a control", "a long last word", "a flood of pings"],
 )
-async def test_who_breaks_the_rules_is_told_and_let_go(data: bytes) -> None:
+async def test_a_client_that_breaks_the_rules_is_told_and_disconnected(data: bytes) -> None:
     end = End()
 
     end.send(framed(b"before") + data + framed(b"behind"))
@@ -127,7 +127,7 @@ async def test_one_sign_of_life_answers_many_pings() -> None:
     assert end.wire.written == PONG
 
 
-async def test_pings_of_who_does_not_read_are_not_answered() -> None:
+async def test_pings_of_a_client_that_does_not_read_are_not_answered() -> None:
     end = End()
     end.wire.is_read = False
     for _ in range(10_000):
@@ -165,7 +165,7 @@ async def until_over(end: End, each: bytes = b"", seconds: float = 5.0) -> None:
 
 
 @pytest.mark.parametrize("writes", [True, False])
-async def test_silence_of_who_owes_a_sign_of_life_is_noticed(writes: bool) -> None:
+async def test_silence_of_a_client_that_owes_a_keepalive_is_noticed(writes: bool) -> None:
     end = End(silence_seconds_max=0.1, is_waiting=not writes)
     if writes:
         end.frames.write((b"request",))
@@ -176,7 +176,7 @@ async def test_silence_of_who_owes_a_sign_of_life_is_noticed(writes: bool) -> No
     assert PING in end.wire.written
 
 
-async def test_who_reads_nothing_for_now_is_kept_while_it_shows_life() -> None:
+async def test_a_client_that_reads_nothing_for_now_is_kept_while_it_shows_life() -> None:
     end = End(silence_seconds_max=0.1)
     end.wire.is_read = False
     assert not end.frames.write((bytes(100_000),))
@@ -200,7 +200,7 @@ async def test_a_large_frame_on_a_slow_line_is_no_silence() -> None:
     assert PONG in end.wire.written, "the sender, whose line is full, hears that we live"
 
 
-async def test_who_is_not_read_from_is_not_blamed_for_silence() -> None:
+async def test_a_client_that_is_not_read_from_is_not_blamed_for_silence() -> None:
     end = End(silence_seconds_max=0.05, is_waiting=True)
     end.frames.pause_reading()
 

@@ -99,7 +99,7 @@ async def test_failures_have_a_status(site: ServedSite, channel: grpc.aio.Channe
     assert (full.value.code(), full.value.details()) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "100 % full: ü\n")
 
 
-async def test_who_gives_up_is_heard(site: ServedSite, channel: grpc.aio.Channel) -> None:
+async def test_a_client_that_gives_up_is_heard(site: ServedSite, channel: grpc.aio.Channel) -> None:
     while not site.calls:  # on a busy machine the time may be up before the call is sent
         with pytest.raises(grpc.aio.AioRpcError) as late:
             await unary(channel, "Keep")(b"", timeout=0.05)

@@ -73,7 +73,7 @@ async def test_a_body_may_come_in_chunks_and_single_bytes(client: Client) -> Non
     assert request.body == b"hello world"
 
 
-async def test_who_asks_whether_to_go_on_is_told(client: Client) -> None:
+async def test_a_client_that_asks_whether_to_continue_is_told(client: Client) -> None:
     head = b"POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: "
 
     assert (await client.send(head + b"5\r\n\r\n")).startswith(b"HTTP/1.1 100 ")
@@ -104,7 +104,7 @@ async def test_a_body_is_counted_and_forgotten() -> None:
 
 
 @pytest.mark.usefixtures("own_clock")
-async def test_who_does_not_read_gets_no_further_answers() -> None:
+async def test_a_client_that_does_not_read_gets_no_further_answers() -> None:
     site = Site()
     site.answer_bytes = 100_000
     client = Client(site)
@@ -147,7 +147,7 @@ async def test_behind_a_stream_that_ends_the_next_request_is_answered(client: Cl
     assert answers.endswith(b"x" * 100)
 
 
-async def test_a_stream_that_fails_is_cut_so_that_nobody_takes_it_for_whole(
+async def test_a_stream_that_fails_is_cut_so_that_no_client_takes_it_for_whole(
     client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     answer = await client.send(STREAM.replace(b"stream", b"broken"))
@@ -165,7 +165,9 @@ async def test_the_head_of_a_stream_may_be_asked_for_alone(client: Client) -> No
 
 
 @pytest.mark.usefixtures("own_clock")
-async def test_who_takes_nothing_of_a_stream_for_long_is_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_takes_nothing_of_a_stream_for_long_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(http1.connection, "ANSWER_SECONDS_MAX", 0.02)
     client = Client(Site())
     client.wire.is_read = False
@@ -210,7 +212,7 @@ async def test_an_upgrade_hands_over_the_bytes_behind_it() -> None:
     assert other.received == b"HTTP/1.1 \0more"
 
 
-async def test_a_refusal_reaches_who_still_sends() -> None:
+async def test_a_refusal_reaches_a_client_that_still_sends() -> None:
     """Over a real socket, where closing with unread bytes would throw it away."""
     async with serving() as site:
         reader, writer = await asyncio.open_connection("127.0.0.1", site.port)

@@ -15,7 +15,7 @@ from replog.net.listener import Listener
 
 
 @pytest.mark.parametrize("steps", range(5))
-def test_who_connects_while_a_listener_stops_is_disconnected(steps: int) -> None:
+def test_a_client_that_connects_while_a_listener_stops_is_disconnected(steps: int) -> None:
     async def answer(_request: Request) -> Response:
         return Response(200, b"")
 

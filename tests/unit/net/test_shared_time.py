@@ -104,7 +104,7 @@ async def test_a_long_head_is_refused_unparsed_though_it_comes_whole(site: SlowS
     assert answer.startswith(b"HTTP/1.1 431")
 
 
-async def test_small_calls_of_strangers_share_one_slice(site: SlowSite) -> None:
+async def test_small_calls_of_anonymous_clients_share_one_slice(site: SlowSite) -> None:
     for _ in range(40):
         RawClient(site, READY + calls(1), caller=ANONYMOUS)
 
@@ -112,7 +112,7 @@ async def test_small_calls_of_strangers_share_one_slice(site: SlowSite) -> None:
 
 
 @pytest.mark.parametrize(("connections", "at_once"), [(16, 16), (60, 32)])
-async def test_small_calls_wait_for_nobody_unless_very_many_connections_have_a_burst(
+async def test_small_calls_wait_for_no_budget_unless_very_many_connections_have_a_burst(
     site: SlowSite, connections: int, at_once: int
 ) -> None:
     site.work_seconds = 0
@@ -141,14 +141,14 @@ async def test_small_calls_of_hundreds_of_connections_are_not_all_taken_at_once(
     assert 320 <= await site.most_at_once(400) < 330
 
 
-async def test_lone_calls_of_a_counted_connection_never_wait() -> None:
+async def test_single_calls_of_a_counted_connection_never_wait() -> None:
     decode_budget = DecodeBudget()
     for _ in range(1_000):
         assert decode_budget.allows("lone", 100)
         await asyncio.sleep(0)
 
 
-async def test_small_calls_of_one_connection_go_on_when_its_slice_is_over(site: SlowSite) -> None:
+async def test_small_calls_of_one_connection_continue_when_its_slice_is_over(site: SlowSite) -> None:
     client = RawClient(site, READY + calls(1_000))
     was_paused = client.wire.is_paused
 

@@ -45,7 +45,7 @@ async def test_whoever_comes_finds_a_place_whatever_the_others_hold() -> None:
     assert slots.refused == 32 + 100 + 2 - 16
 
 
-async def test_one_client_holds_no_more_than_its_share_and_strangers_hold_nothing() -> None:
+async def test_one_client_holds_no_more_than_its_share_and_anonymous_clients_hold_nothing() -> None:
     slots = ConnectionSlots(16)
     held = [taken(slots, ANNA, holds=True) for _ in range(16)]
     assert slots.held.used == 12
@@ -56,7 +56,7 @@ async def test_one_client_holds_no_more_than_its_share_and_strangers_hold_nothin
     assert not slots.held.used
 
 
-async def test_bytes_of_one_client_leave_room_for_the_others() -> None:
+async def test_bytes_of_one_client_leave_capacity_for_the_others() -> None:
     slots = ConnectionSlots(16)
     slots.unfinished.limit, slots.connection_bytes_max = 100 * MIB, 30 * MIB
     first, second = taken(slots, ANNA), taken(slots, ANNA)
@@ -81,7 +81,7 @@ async def test_bytes_of_one_client_leave_room_for_the_others() -> None:
     taken(slots, ANNA).grow(30 * MIB)
 
 
-async def test_of_many_strangers_the_oldest_goes_and_nobody_else() -> None:
+async def test_of_many_anonymous_clients_the_oldest_goes_and_no_other() -> None:
     slots = ConnectionSlots(10_000)
     friends = [taken(slots, ANNA) for _ in range(10)]
     strangers = [taken(slots, ANONYMOUS) for _ in range(ANONYMOUS_MAX + 5)]

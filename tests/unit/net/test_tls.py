@@ -131,7 +131,7 @@ async def test_a_certificate_is_replaced_while_clients_are_served(authority: Aut
         assert await seen(site.port) != first
 
 
-async def test_who_is_not_believed_is_told_whose_certificate_is_wrong_and_what_to_do(
+async def test_a_client_that_is_not_trusted_is_told_whose_certificate_is_wrong_and_what_to_do(
     authority: Authority, tmp_path: Path
 ) -> None:
     anna, stranger = authority.client("anna"), Authority(tmp_path, "other").client("eve")
@@ -183,7 +183,7 @@ def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replac
         b"\x16",
     ],
 )
-async def test_rubbish_in_the_handshake_ends_it(
+async def test_garbage_in_the_handshake_ends_it(
     certificates: Certificates, data: bytes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(tls, "HANDSHAKE_SECONDS_MAX", 0.2)
@@ -212,7 +212,7 @@ async def test_a_handshake_that_takes_too_long_is_counted(
         assert site.slots.deadlines_missed == 1
 
 
-async def test_nobody_keeps_a_handshake_open_by_sending_it_byte_by_byte(
+async def test_no_client_keeps_a_handshake_open_by_sending_it_byte_by_byte(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "HANDSHAKE_SECONDS_MAX", 2.0)
@@ -246,7 +246,7 @@ async def greeted(
     return client, incoming, outgoing, reader, writer
 
 
-async def test_rubbish_behind_the_handshake_ends_the_connection(
+async def test_garbage_behind_the_handshake_ends_the_connection(
     authority: Authority, certificates: Certificates
 ) -> None:
     """Bytes that no key has sealed are written behind a whole handshake."""
@@ -277,7 +277,9 @@ def _read(client: ssl.SSLObject, incoming: ssl.MemoryBIO, data: bytes) -> bytes:
         return b""
 
 
-async def test_who_ends_its_half_still_gets_the_answer(authority: Authority, certificates: Certificates) -> None:
+async def test_a_client_that_ends_its_half_still_gets_the_answer(
+    authority: Authority, certificates: Certificates
+) -> None:
     async with serving(certificates) as site:
         client, incoming, outgoing, reader, writer = await greeted(authority, site.port)
         client.write(b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -45,7 +45,7 @@ async def test_a_step_serves_few_watches_and_none_that_has_ended(kind: str, monk
     assert not waiting
 
 
-async def test_the_watches_of_readers_who_are_gone_end_in_steps() -> None:
+async def test_the_watches_of_readers_that_are_gone_end_in_steps() -> None:
     hub = WatchHub(KeyValueStore())
     for queue in [WatchQueue(hub) for _ in range(5)]:
         hub.forget_all([queue.watch(KEY, b"", 0) for _ in range(1_000)])

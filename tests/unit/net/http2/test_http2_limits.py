@@ -188,7 +188,7 @@ async def test_half_a_frame_is_counted() -> None:
     assert ended_with(clients[-1]) is ErrorCode.ENHANCE_YOUR_CALM
 
 
-async def test_who_does_not_read_is_not_read_from() -> None:
+async def test_a_client_that_does_not_read_is_not_read_from() -> None:
     site = Site()
     client = RawClient(site, WIDE)
     client.wire.is_read = False
@@ -206,7 +206,7 @@ async def test_who_does_not_read_is_not_read_from() -> None:
     assert sum(frame.type == DATA for frame in client.frames()) == sent
 
 
-async def test_answers_that_nobody_takes_have_a_limit() -> None:
+async def test_answers_that_no_client_takes_have_a_limit() -> None:
     site = Site()
     site.slots.connection_bytes_max = MIB
     client = RawClient(site, PREFACE + settings((INITIAL_WINDOW, 0)) + frame(SETTINGS, ACK))
@@ -344,7 +344,7 @@ async def test_draining_answers_what_is_open_and_refuses_the_rest() -> None:
         request(1, call("Watch"), ("grpc-timeout", "1n"), end=False) + frame(DATA, END_STREAM, 1, message(b"x")),
     ],
 )
-async def test_what_nobody_has_read_is_forgotten_with_the_answer(begin: bytes) -> None:
+async def test_what_is_unread_is_forgotten_with_the_answer(begin: bytes) -> None:
     client = RawClient(Site(), HELLO)
 
     client.send(begin)

@@ -78,7 +78,7 @@ async def test_an_answer_without_a_window_is_given_up() -> None:
 
 
 @pytest.mark.usefixtures("short_looks")
-async def test_a_client_that_is_gone_without_a_word_is_let_go() -> None:
+async def test_a_client_that_is_gone_without_a_word_is_disconnected() -> None:
     client = RawClient(Site(), HELLO)
     client.send(request(1, call("Watch"), end=False))
     await client.settle()
@@ -107,7 +107,7 @@ async def test_a_client_that_answers_pings_may_be_silent() -> None:
 
 
 @pytest.mark.usefixtures("short_looks")
-async def test_a_client_that_never_reads_is_let_go() -> None:
+async def test_a_client_that_never_reads_is_disconnected() -> None:
     site = Site()
     site.answer_bytes = 10 * MIB
     client = RawClient(site, WIDE)
