@@ -160,7 +160,7 @@ class Listener:
 
     def _sockets(self) -> list[Any]:
         """The listening sockets, except simulated ones, which have no descriptor."""
-        return [taken for server in self._servers for taken in server.sockets if hasattr(taken, "dup")]
+        return [taken for server in self._servers for taken in server.sockets if taken.fileno() >= 0]
 
     def _close_servers(self) -> None:
         for server in self._servers:
