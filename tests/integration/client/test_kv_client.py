@@ -20,6 +20,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster, run
 from replog.types import CommandError
+from tests.compat.support import deprecated
 from tests.integration.cluster_of_nodes import NodeCluster
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
 
@@ -273,3 +274,13 @@ async def test_put_many_raises_what_the_store_refused() -> None:
     async with VirtualCluster(ReadOnly) as cluster, KeyValueClient(cluster.client()) as client:
         with pytest.raises(CommandFailed, match="no writes"):
             await client.put_many([(b"k", b"v")])
+
+
+async def test_former_names_still_work() -> None:
+    async with store_of() as (client, etcd, _):
+        with deprecated("use execute"):
+            assert (await client.ask(Put(b"k", b"1"))).revision == 2
+        with deprecated("use execute"):
+            assert (await etcd.api.ask(Put(b"k", b"2"), needs_room=True)).revision == 3
+        with deprecated("use call_quotas"):
+            assert etcd.api.rooms is etcd.api.call_quotas
