@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from types import TracebackType
 from typing import Literal, ParamSpec, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
@@ -141,7 +142,9 @@ class Lock(Proxy[lock.Lock]):
         self._blocks.enter(user, user)
         return lease
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         user = self._blocks.leave(threading.current_thread())
         latest = self._leases.pop(user, None)  # the block may have acquired the lock again
         was_lost = latest is not None and not latest and latest._held._release is not None
@@ -269,7 +272,9 @@ class Working(Proxy[queue.Working[_T]]):
             thread.run_later(give_back)
             raise
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         """Finish the job. Raises `LeaseLost` if the claim was lost meanwhile."""
         user = threading.current_thread()
         self._loop_thread.run_to_end(lambda: self._inner._leave_for(user, kind))
@@ -309,5 +314,7 @@ class DoubleBarrier(Proxy[barriers.DoubleBarrier]):
     def __enter__(self) -> None:
         self.enter()
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         self.leave()

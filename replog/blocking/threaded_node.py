@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from types import TracebackType
 from typing import Self
 
 from replog.blocking.node import NodeInThread
@@ -87,7 +88,9 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         await self.start()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         await self.stop()
 
     def __repr__(self) -> str:

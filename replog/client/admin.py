@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import PurePath
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from google.protobuf.message import DecodeError, Message
@@ -193,7 +194,9 @@ class AdminClient:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         await self.close()
 
     async def _do(self, method: str, request: Message) -> str:

@@ -12,6 +12,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextvars import Context
+from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
 from replog.client.admin import AdminClient, Unreachable
@@ -347,7 +348,9 @@ class ReplogClient(ObjectAccess):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         await self.close()
 
     def _seconds(self, timeout: float | None) -> float:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import aclosing
 from contextvars import ContextVar
+from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
@@ -91,7 +92,9 @@ class KeyValueLock:
         _ENTERED.set((*_ENTERED.get(), (self, contender)))
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         _ENTERED.set(tuple(each for each in _ENTERED.get() if each[0] is not self))
         await self._blocks.leave(asyncio.current_task()).leave_block(error)
 

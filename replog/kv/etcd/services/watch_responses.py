@@ -13,6 +13,7 @@ The Go client discards the fragments it has collected if another response arrive
 
 from __future__ import annotations
 
+from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from replog.errors import Busy
@@ -45,7 +46,9 @@ class WatchResponseBuilder:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         self._forget()
 
     async def add(self, data: bytes, *, in_fragments: bool) -> None:
