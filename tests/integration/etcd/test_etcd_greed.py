@@ -15,7 +15,8 @@ from replog import ReplogClient
 from replog.errors import PermissionDenied
 from replog.kv.commands import OPERATIONS_MAX, encode_put
 from replog.kv.commands.auth import AddUser, GrantRole, SetAuth
-from replog.kv.etcd.services import auth, keys
+from replog.kv.etcd import convert
+from replog.kv.etcd.services import auth
 from replog.kv.watch import WatchQueue
 from replog.net.quotas import PARTS, Quota, RequestQuota
 from replog.node.services.health import CHECK
@@ -168,7 +169,7 @@ async def test_a_message_far_above_the_limit_is_refused_unparsed(etcd: EtcdCalle
 async def test_too_many_operations_are_refused_before_they_are_converted(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(keys, "transaction_of")
+    monkeypatch.delattr(convert, "transaction_of")
     half = pb.RequestOp(request_txn=pb.TxnRequest(compare=[pb.Compare()] * (OPERATIONS_MAX // 2)))
 
     with pytest.raises(Refusal, match="too many operations"):

@@ -201,7 +201,7 @@ async def test_so_does_one_of_etcds_api(caplog: pytest.LogCaptureFixture, monkey
         await asyncio.Event().wait()
 
     async with etcd_nodes() as (_, caller):
-        monkeypatch.setattr(caller(0).api, "ask", never_answered)
+        monkeypatch.setattr(caller(0).api, "execute", never_answered)
         call = asyncio.create_task(caller(0).compact(1))
         await is_proposed.wait()
         call.cancel()

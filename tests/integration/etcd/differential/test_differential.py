@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
+from replog.kv.etcd import convert
 from replog.kv.etcd.services import keys
 from tests.integration.etcd.differential.differences import INTENDED
 from tests.integration.etcd.differential.session import session
@@ -49,7 +50,7 @@ async def test_many_seeds_give_the_same_responses(tmp_path):
 @pytest.mark.timeout(300)
 async def test_a_planted_difference_is_found(tmp_path):
     async with session(tmp_path, seed=1) as both:
-        forgets_previous = patch.object(keys, "written", lambda header, _: keys.pb.PutResponse(header=header))
+        forgets_previous = patch.object(convert, "written", lambda header, _: keys.pb.PutResponse(header=header))
         with forgets_previous, pytest.raises(AssertionError, match="KV/Put"):
             await both.run(400)
 

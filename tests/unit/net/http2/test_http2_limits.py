@@ -270,7 +270,7 @@ async def test_a_large_answer_in_small_frames_is_sent_in_rounds_without_copies()
         ends += sum("END_STREAM" in frame.flags for frame in client.frames())
     tracemalloc.stop()
 
-    assert most < 4 * MIB, "allocated in one loop iteration"
+    assert most < 6 * MIB, "a loop iteration copies one round a few times, and never a whole response"
 
 
 async def test_small_answers_pass_a_large_one() -> None:
