@@ -53,6 +53,7 @@ async def test_both_apis_see_one_store() -> None:
         assert await client.delete(b"new") == 0
 
 
+@pytest.mark.long
 async def test_a_watch_misses_nothing_while_leaders_change() -> None:
     async with store_of(3) as (client, _, cluster):
         seen: list[tuple[int, bytes]] = []

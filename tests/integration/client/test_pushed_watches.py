@@ -78,6 +78,7 @@ async def test_a_large_deletion_reaches_a_waiting_watch_whole():
             assert [(await first).key] + [(await anext(events)).key for _ in keys[1:]] == keys
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_write_that_arrives_in_a_snapshot_wakes_a_waiting_watch():
     small_log = {**TEST_MIN, "snapshot_entries": 10_000, "trailing_entries": 0, "segment_bytes_max": 4096}
@@ -101,6 +102,7 @@ async def test_a_write_that_arrives_in_a_snapshot_wakes_a_waiting_watch():
             assert (await asyncio.wait_for(watching, 0.5)).value == b"v"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reason", ["an older node", "too many watches"])
 @virtual_time
 async def test_a_watch_that_cannot_wait_at_the_node_polls_with_backoff(reason, monkeypatch):
@@ -170,6 +172,7 @@ async def test_a_block_is_not_entered_with_a_lease_that_has_expired():
                 pytest.fail("another holder may have the lock")
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_waiter_keeps_its_turn_for_longer_than_its_ttl_and_past_a_compaction():
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:

@@ -145,6 +145,7 @@ DEADLINES: Final[dict[str, tuple[dict[str, int], bytes, int]]] = {
 """Limits that are lowered, all that is sent, and how many deadlines that misses."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deadline", DEADLINES)
 def test_a_missed_deadline_is_counted_once(deadline: str, monkeypatch: pytest.MonkeyPatch) -> None:
     lowered, sent, missed = DEADLINES[deadline]

@@ -120,6 +120,7 @@ async def test_all_certificates_and_their_authority_are_replaced_under_load_and_
     assert not [line for line in lines if line["kind"] == "refusal" and line["action"] == "connect"]
 
 
+@pytest.mark.long
 async def test_an_operators_client_continues_with_its_new_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

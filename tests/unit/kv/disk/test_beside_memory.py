@@ -234,6 +234,7 @@ def expire_leases(seed, directory):
         assert body_of(settled(disk).snapshot()) == body_of(settled(memory).snapshot())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_both_engines_expire_the_same_leases_at_each_entry(seed, tmp_path):
     with tiny_disk_steps(), patch.object(transactions, "LARGE_MIN", 6):
