@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import tempfile
 from collections.abc import Awaitable
 from pathlib import Path
@@ -324,9 +325,36 @@ def bench(
         ),
     ] = 10_000_000,
     times: Annotated[int, typer.Option("--times", help="With --scale failover: number of leaders to kill.")] = 30,
+    publishes: Annotated[
+        bool, typer.Option("--publish", help="Measure every published figure, and write it into the documentation.")
+    ] = False,
+    sections: Annotated[
+        list[str] | None, typer.Option("--section", help="With --publish: measure only this section. Repeatable.")
+    ] = None,
+    quick: Annotated[
+        bool, typer.Option("--quick", help="With --publish: a scaled-down trial, which writes to build/bench.")
+    ] = False,
+    time_limit: Annotated[
+        float,
+        typer.Option(
+            "--time-limit",
+            parser=values.duration(1),
+            metavar="DURATION",
+            help="With --publish: the time for all sections. One that takes twice its share fails.",
+        ),
+    ] = 3600.0,
     as_json: AsJson = False,
 ) -> None:
     """Benchmark a durable cluster on this machine. Every write is synced on a majority."""
+    if publishes:
+        from cluster.bench.publish import publish
+
+        signal.signal(signal.SIGTERM, signal.default_int_handler)  # stops the running section too
+        names = parsing.items("--section", sections) if sections else []
+        failed = publish(names, etcd=etcd, quick=quick, seconds_max=time_limit, directory=directory)
+        raise SystemExit(EXIT_FAILED if failed else 0)
+    if sections or quick:
+        raise CallerError("--section and --quick need --publish")
     if scale:
         from cluster.bench.scale import ScaleOptions, run_scale
 

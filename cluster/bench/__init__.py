@@ -1,5 +1,5 @@
-"""The benchmark: ``python -m cluster bench``.
+"""The benchmarks: ``python -m cluster bench``.
 
-Begin with `run`: it starts three nodes and puts `load` on them. `compare` runs other systems in
-turn, `scale` and `endurance` measure how cost grows, and `rows` and `picture` show the results.
+Begin with `run`: it starts three nodes and puts `load` on them. The other benchmarks yield Markdown
+`tables`. `sections` lists the published ones, and `publish` runs them and writes the `pages`.
 """

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-import statistics
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from functools import partial
-from itertools import pairwise, product
+from itertools import pairwise
 from multiprocessing import get_context
 from typing import Any, Final
 
 import replog
 from cluster.bench.rollback import Bank, Prices
+from cluster.bench.tables import Lines, header, row, with_range
 from replog.cluster_version import NEWEST_VERSION
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
@@ -30,7 +30,6 @@ from replog.sqlite.digest import BLOCK_ROWS, digest
 
 _SIZES: Final = (1_000, 30_000, 1_000_000)
 _ROUNDS: Final = 3
-_PAIRS: Final = 7
 _SCHEMA: Final = "CREATE TABLE prices (name TEXT, price INTEGER)"
 
 
@@ -54,32 +53,32 @@ _WORKLOADS: Final[dict[str, tuple[Callable[[], Any], Callable[[replog.Node, Any]
 }
 
 
-async def audit(where: str, *, seconds: float, items_max: int) -> AsyncIterator[str]:
-    yield "| State | Items | Longest pause, ms | Total, ms | Whole state compared every |"
-    yield "|---|---:|---:|---:|---:|"
+async def audit(where: str, *, seconds: float, items_max: int, pairs: int = 7) -> Lines:
+    yield header("State", "Items", "Longest pause, ms", "Total, ms", "Whole state compared every")
     for name, measure in (
         ("object: `dict` of numbers", partial(_digest_object, Prices)),
         ("object: `dict` of dataclasses", partial(_digest_object, Bank)),
         ("SQLite", _digest_table),
     ):
-        for size in (each for each in _SIZES if each <= max(items_max, _SIZES[0])):
+        for size in sorted({min(each, items_max) for each in _SIZES}):
             pause, total, share = min(measure(size) for _ in range(_ROUNDS))
             interval = interval_between(total) / share
             yield f"| {name} | {size:,} | {1000 * pause:,.1f} | {1000 * total:,.1f} | {interval:,.1f} s |"
     yield ""
-    yield "| State machine | Callers | Throughput with audits, relative to without | Range |"
-    yield "|---|---:|---:|---:|"
+    yield header("Throughput relative to no digests", "1 caller", "256 callers")
     loop = asyncio.get_running_loop()
     with ProcessPoolExecutor(2, mp_context=get_context("spawn")) as pool:
-        for name, callers in product(_WORKLOADS, (1, 256)):
-            ratios, measure_rate = [], partial(_run_rate, name, where, callers, seconds)
-            for _ in range(_PAIRS):  # both at once, so that the machine's speed is the same for them
-                runs = zip(free_ports(2), (True, False), strict=True)
-                audited, plain = await asyncio.gather(
-                    *(loop.run_in_executor(pool, measure_rate, *each) for each in runs)
-                )
-                ratios.append(audited / plain)
-            yield f"| {name} | {callers} | {statistics.median(ratios):.2f} | {min(ratios):.2f}-{max(ratios):.2f} |"
+
+        async def ratio(name: str, callers: int) -> float:
+            """Both nodes run concurrently, so that the machine's speed is the same for them."""
+            rate = partial(_run_rate, name, where, callers, seconds)
+            runs = zip(free_ports(2), (True, False), strict=True)
+            audited, plain = await asyncio.gather(*(loop.run_in_executor(pool, rate, *each) for each in runs))
+            return audited / plain
+
+        for name in _WORKLOADS:
+            ratios = [[await ratio(name, callers) for _ in range(pairs)] for callers in (1, 256)]
+            yield row(name, *(with_range(each, ".2f") for each in ratios))
 
 
 def _digest_object(make: Callable[[int], replog.Replicated], size: int) -> tuple[float, float, float]:

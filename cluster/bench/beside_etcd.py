@@ -12,7 +12,6 @@ import json
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.request
@@ -22,19 +21,16 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-from cluster.bench.compare import machine
-from cluster.bench.etcd_cluster import EtcdCluster
+from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
+from cluster.bench.machine import machine
 from cluster.bench.plain_etcd import field as encoded
 from cluster.bench.plain_etcd import put_request, with_prefix
 from cluster.bench.processes import Stolen, cpu_seconds
+from cluster.bench.tables import header, progress, row, with_range
 from replog.errors import OperatorError
 from replog.server.local import LocalCluster
 
 WIDTHS: Final = (1, 64, 1024, 4096)
-TARGETS: Final = {("put", 1): 1.0, ("put", 64): 1.5, ("put", 1024): 3.0, ("put", 4096): 3.0} | {
-    ("range", width): 2.0 for width in WIDTHS
-}
-"""The target ratio to etcd's throughput, by method and calls in flight."""
 _CONNECTIONS_MAX: Final = 16
 _START_SECONDS_MAX: Final = 90.0
 _KEY: Final = b"k" * 8
@@ -60,17 +56,17 @@ class System:
         while time.monotonic() < deadline:
             for address in self.addresses:
                 with contextlib.suppress(OSError, ValueError):
-                    status = _ask(address, "maintenance/status", {})
+                    status = _post(address, "maintenance/status", {})
                     if status.get("leader") == status["header"]["member_id"]:
                         return address
             time.sleep(0.1)
         raise OperatorError(f"{self.name}: no leader after {_START_SECONDS_MAX:.0f} s")
 
 
-def _ask(address: str, page: str, request: dict[str, str]) -> dict[str, Any]:
-    posted = urllib.request.Request(f"http://{address}/v3/{page}", json.dumps(request).encode())
-    with urllib.request.urlopen(posted, timeout=5) as answer:  # noqa: S310 - as above
-        found: dict[str, Any] = json.load(answer)
+def _post(address: str, route: str, request: dict[str, str]) -> dict[str, Any]:
+    posted = urllib.request.Request(f"http://{address}/v3/{route}", json.dumps(request).encode())
+    with urllib.request.urlopen(posted, timeout=5) as response:  # noqa: S310 - a loopback address
+        found: dict[str, Any] = json.load(response)
     return found
 
 
@@ -79,7 +75,11 @@ def run_etcd(binary: str, directory: Path) -> Iterator[System]:
     """Three members, which are killed at the end. Raises `OperatorError`."""
     with EtcdCluster(binary, directory) as etcd:
         etcd.start_all()
-        yield System("etcd", list(etcd.addresses.values()), [process.pid for process in etcd.processes.values()])
+        yield System(
+            f"etcd {etcd_version(binary)}",
+            list(etcd.addresses.values()),
+            [process.pid for process in etcd.processes.values()],
+        )
 
 
 @contextlib.contextmanager
@@ -115,7 +115,7 @@ def _bodies(directory: Path, payload_bytes: int) -> dict[str, Path]:
 def drive(system: System, method: str, in_flight: int, seconds: int, body: Path) -> None:
     """Run `h2load` with one repeated request. Raises `OperatorError` if that fails."""
     leader = system.leader()
-    before = int(_ask(leader, "kv/range", {"key": "AA=="})["header"]["revision"])
+    before = int(_post(leader, "kv/range", {"key": "AA=="})["header"]["revision"])
     clients = min(in_flight, _CONNECTIONS_MAX)
     path = {"put": "KV/Put", "range": "KV/Range"}[method]
     command = ["h2load", f"--duration={seconds}", "--warm-up-time=1", f"--clients={clients}", "--threads=1"]
@@ -130,7 +130,7 @@ def drive(system: System, method: str, in_flight: int, seconds: int, body: Path)
     counts = re.search(r"(\d+) done, (\d+) succeeded, (\d+) failed", done.stdout)
     if rate is None or counts is None or int(counts[3]):
         raise OperatorError(f"{system.name}: h2load: {(done.stderr or done.stdout).strip()[-300:]}")
-    written = int(_ask(leader, "kv/range", {"key": "AA=="})["header"]["revision"]) - before
+    written = int(_post(leader, "kv/range", {"key": "AA=="})["header"]["revision"]) - before
     if method == "put" and written < int(counts[2]):
         raise OperatorError(f"{system.name} acknowledged {counts[2]} puts, but its revision grew by only {written}")
     # h2load does not count the calls of its warm-up. The revision does, for puts.
@@ -153,7 +153,7 @@ def compare_with_etcd(
     lease_reads: bool = False,
     directory: str | None = None,
 ) -> str:
-    """Returns the page, in Markdown. Raises `OperatorError` if something is missing or fails."""
+    """Returns the table, in Markdown. Raises `OperatorError` if something is missing or fails."""
     for program in (binary, "h2load"):
         if shutil.which(program) is None:
             raise OperatorError(f"{program} is not installed; Debian has it in etcd-server and nghttp2-client")
@@ -161,7 +161,6 @@ def compare_with_etcd(
     try:
         bodies = _bodies(where, payload_bytes)
         with run_etcd(binary, where) as etcd, run_replog(where, lease_reads=lease_reads) as ours:
-            stolen = Stolen()
             for number in range(rounds):
                 for method, body in bodies.items():
                     for width in widths:
@@ -173,29 +172,20 @@ def compare_with_etcd(
                                 f"  {system.rates[key][-1]:,.0f} calls/s, {system.cpu_us[key][-1]:.1f} us of CPU per"
                                 " call"
                             )
-        version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False)
-        about = {"etcd": version.stdout.partition("\n")[0]}
-        about["replog's reads"] = "by the leader's lease" if lease_reads else "confirmed by a majority"
-        about["CPU time stolen by the host"] = f"{stolen.share():.0%}"
-        return report(ours, etcd, machine(str(where)) | about)
+        return table(ours, etcd)
     finally:
         shutil.rmtree(where, ignore_errors=True)
 
 
-def report(ours: System, etcd: System, environment: dict[str, str]) -> str:
-    """The medians of both systems, their ratio, and whether it meets the target."""
-    lines = [f"- {name}: {value}" for name, value in environment.items()]
-    lines += ["", "| method | in flight | replog, calls/s | etcd, calls/s | ratio | target | met |"]
-    lines[-1] += " replog, us of CPU per call | etcd |"
-    lines.append("|---|---:|---:|---:|---:|---:|---|---:|---:|")
-    for key, rates in ours.rates.items():
-        mine, theirs = median(rates), median(etcd.rates[key])
-        wanted = TARGETS.get(key)
-        verdict = f"{wanted:g} | {'yes' if mine >= wanted * theirs else 'NO'}" if wanted else " | "
-        lines.append(
-            f"| {key[0]} | {key[1]:,} | {mine:,.0f} | {theirs:,.0f} | {mine / theirs:.2f} | {verdict} |"
-            f" {median(ours.cpu_us[key]):.1f} | {median(etcd.cpu_us[key]):.1f} |"
-        )
+def table(ours: System, etcd: System) -> str:
+    """The medians of both systems, and their ratio."""
+    rates = (f"{each.name}, requests/s" for each in (ours, etcd))
+    lines = [header("Request", "In flight", *rates, "Ratio", "replog, CPU µs/request", "etcd, CPU µs/request")]
+    for key, mine in ours.rates.items():
+        theirs = etcd.rates[key]
+        ratio = f"{median(mine) / median(theirs):.2f}"
+        cpu = (f"{median(each.cpu_us[key]):,.1f}" for each in (ours, etcd))
+        lines.append(row(key[0], f"{key[1]:,}", with_range(mine), with_range(theirs), ratio, *cpu))
     return "\n".join(lines)
 
 
@@ -203,14 +193,17 @@ async def run_beside_etcd(
     binary: str, *, rounds: int, seconds: float, widths: Sequence[int], payload_bytes: int, lease_reads: bool
 ) -> None:
     """`bench --beside-etcd`. Progress goes to stderr, the page to stdout."""
-    page = await asyncio.to_thread(
+    about, stolen = machine(tempfile.gettempdir()), Stolen()
+    figures = await asyncio.to_thread(
         compare_with_etcd,
         binary,
         rounds=rounds,
-        seconds=max(1, round(seconds)),  # h2load counts in these
-        say=lambda line: print(line, file=sys.stderr, flush=True),
+        seconds=max(1, round(seconds)),  # h2load takes whole seconds
+        say=progress,
         widths=widths,
         payload_bytes=payload_bytes,
         lease_reads=lease_reads,
     )
-    print(page)
+    about["replog's reads"] = "by the leader's lease" if lease_reads else "confirmed by a majority"
+    about["CPU time stolen by the host"] = f"{stolen.share():.0%}"
+    print(*(f"- {name}: {value}" for name, value in about.items()), "", figures, sep="\n")

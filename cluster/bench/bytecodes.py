@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import replog
 from cluster.bench.counter import CommandCounter
+from cluster.bench.tables import header, row
 from replog.server.local_files import free_ports
 
 _ROOT: Final = f"{Path(replog.__file__).parent}/"
@@ -103,6 +104,16 @@ def _measure(directory: str, in_flight: int) -> dict[str, list[_TracedNode]]:
     for each in nodes:
         each.run(each.node.stop())
     return {"leader": [leader], "followers": [each for each in nodes if each is not leader]}
+
+
+def table(directory: str) -> str:
+    """The cost of a single write."""
+    lines = [header("Per single write", "Bytecodes", "Python calls")]
+    for label, nodes in zip(("Leader", "Both followers together"), _measure(directory, 1).values(), strict=True):
+        counts = [count for each in nodes for count in each.counts.values()]
+        totals = sum(each.bytecodes for each in counts), sum(each.calls for each in counts)
+        lines.append(row(label, *(f"{total / _BATCHES:,.0f}" for total in totals)))
+    return "\n".join(lines)
 
 
 def main() -> None:

@@ -10,27 +10,27 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import platform
-import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from importlib import metadata
 from pathlib import Path
 from statistics import median
 
+from cluster.bench.machine import machine
 from cluster.bench.peers import PEERS, Peer
 from cluster.bench.picture import picture
 from cluster.bench.rows import Comparison, Row
 from cluster.bench.run import BenchOptions, run_bench
+from cluster.bench.tables import header, progress, row, with_range
 from replog.errors import OperatorError, ReplogError
 
 WIDTHS = (1, 64, 1024, 4096)
 _SCRIPT_PEERS = ("hashicorp", "etcd", "pysyncobj")
 _SCRIPT_SECONDS_MAX = 600
-_COMPARABLE = "replog (embedded, counter)"
+COMPARABLE = "replog (embedded, counter)"
+CHART_TITLE = "Three nodes on one machine, 100-byte commands"
 
 Say = Callable[[str], None]
 
@@ -66,6 +66,7 @@ async def compare(
     say: Say,
     series: Sequence[Series] = SERIES,
     libraries: Sequence[Peer] = PEERS,
+    widths: Sequence[int] = WIDTHS,
     directory: str | None = None,
 ) -> Comparison:
     """Run `series` and `libraries` in turn, `rounds` times. Failed runs are named in the result.
@@ -84,7 +85,7 @@ async def compare(
             await _ours(found, kind, seconds, directory)
         for library, command in commands.items():
             say(f"round {number + 1} of {rounds}: {library.name}")
-            await asyncio.to_thread(_library, found, library, command, seconds, directory)
+            await asyncio.to_thread(_library, found, library, command, widths, seconds, directory)
         if script is not None:
             for name in _SCRIPT_PEERS:
                 say(f"round {number + 1} of {rounds}: {name}")
@@ -97,14 +98,16 @@ def _build(found: Comparison, libraries: Sequence[Peer], say: Say) -> dict[Peer,
     for library in libraries:
         say(f"building {library.name}")
         try:
-            commands[library] = library.build()
-        except (OSError, OperatorError) as error:
-            found.failures.append(f"{library.name} needs {library.needs}: {error}")
+            commands[library] = library.command()
+        except OperatorError as error:
+            found.failures.append(str(error))
     return commands
 
 
-def _library(found: Comparison, library: Peer, command: list[str], seconds: float, directory: str | None) -> None:
-    for width in WIDTHS:
+def _library(
+    found: Comparison, library: Peer, command: list[str], widths: Sequence[int], seconds: float, directory: str | None
+) -> None:
+    for width in widths:
         try:
             found.add(library.measure(command, width, seconds, directory))
         except OperatorError as error:
@@ -120,8 +123,8 @@ async def _ours(found: Comparison, kind: Series, seconds: float, directory: str 
     ]
     with tempfile.TemporaryDirectory(prefix="replog-compare-", dir=directory) as where:
         try:
-            async for row in run_bench(where, runs):
-                found.add(row)
+            async for result in run_bench(where, runs):
+                found.add(result)
         except (ReplogError, OSError) as error:
             found.failures.append(f"replog, {kind.name}: {error}")
 
@@ -141,7 +144,7 @@ def _script(found: Comparison, script: Path, name: str, seconds: float) -> None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=_SCRIPT_SECONDS_MAX, check=False)
     except subprocess.TimeoutExpired:
-        found.failures.append(f"{name}: no end within {_SCRIPT_SECONDS_MAX} s")
+        found.failures.append(f"{name}: timed out after {_SCRIPT_SECONDS_MAX} s")
         return
     for line in done.stdout.splitlines():
         try:
@@ -149,8 +152,8 @@ def _script(found: Comparison, script: Path, name: str, seconds: float) -> None:
         except (ValueError, KeyError):
             found.failures.append(f"{name}: not a result: {line[:200]}")
     if done.returncode or done.stderr.strip():
-        said = done.stderr.strip().splitlines() or [f"exit code {done.returncode}"]
-        found.failures.append(f"{name}: {said[-1][:300]}")
+        errors = done.stderr.strip().splitlines() or [f"exit code {done.returncode}"]
+        found.failures.append(f"{name}: {errors[-1][:300]}")
 
 
 async def run_comparison(*, rounds: int, seconds: float, peers: str | None, svg: str | None, as_json: bool) -> None:
@@ -163,7 +166,7 @@ async def run_comparison(*, rounds: int, seconds: float, peers: str | None, svg:
         rounds=rounds,
         seconds=seconds,
         peers=Path(peers) if peers else None,
-        say=lambda line: print(line, file=sys.stderr, flush=True),
+        say=progress,
     )
     environment["load after"] = " ".join(f"{load:.1f}" for load in os.getloadavg())
     environment["runs"] = f"{rounds} rounds, {seconds:g} s each, payload 100 bytes"
@@ -180,63 +183,8 @@ async def run_comparison(*, rounds: int, seconds: float, peers: str | None, svg:
     else:
         print(report(found, environment))
     if svg:
-        drawn = picture(found, "Three durable nodes on one machine, 100-byte commands")
+        drawn = picture(found, CHART_TITLE)
         await asyncio.to_thread(Path(svg).write_text, drawn, encoding="utf-8")
-
-
-# --- What the machine is
-
-
-def machine(directory: str) -> dict[str, str]:
-    """What a figure depends on, for people."""
-    return {
-        "processor": f"{_processor()}, {os.cpu_count()} cores",
-        "load before": " ".join(f"{load:.1f}" for load in os.getloadavg()),
-        "kernel": f"{platform.system()} {platform.release()}",
-        "disk": _disk(directory),
-        "Python": f"{platform.python_implementation()} {platform.python_version()}",
-        "libraries": ", ".join(
-            f"{name} {version}" for name in ("grpcio", "uvloop", "zlib-ng", "protobuf") if (version := _version(name))
-        ),
-        "compilers": ", ".join(filter(None, (_first_line("rustc", "--version"), _first_line("go", "version"))))
-        or "none found",
-        "data sync": "on, at every node, before a write is acknowledged",
-    }
-
-
-def _processor() -> str:
-    try:
-        lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
-    except OSError:
-        return platform.processor() or platform.machine()
-    return next((line.partition(":")[2].strip() for line in lines if line.startswith("model name")), platform.machine())
-
-
-def _disk(directory: str) -> str:
-    """Device and file system of `directory`, from the longest mount point above it."""
-    where = os.path.realpath(directory)
-    try:
-        mounts = [line.split() for line in Path("/proc/mounts").read_text(encoding="utf-8").splitlines()]
-    except OSError:
-        return "unknown"
-    above = [mount for mount in mounts if where == mount[1] or where.startswith(mount[1].rstrip("/") + "/")]
-    device, _, kind, options, *_ = max(above, key=lambda mount: len(mount[1]), default=["unknown", "", "unknown", ""])
-    return f"{device}, {kind} ({options})"
-
-
-def _version(package: str) -> str:
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError:
-        return ""
-
-
-def _first_line(program: str, argument: str) -> str:
-    path = shutil.which(program)
-    if path is None:
-        return ""
-    done = subprocess.run([path, argument], capture_output=True, text=True, check=False)
-    return next(iter(done.stdout.splitlines()), "")
 
 
 # --- As text
@@ -245,28 +193,26 @@ def _first_line(program: str, argument: str) -> str:
 def report(found: Comparison, environment: dict[str, str]) -> str:
     """The comparison as a page of Markdown."""
     lines = [f"- {name}: {value}" for name, value in environment.items()]
-    lines += ["", *_table(found)]
+    lines += ["", table(found)]
     lines += ["", *(f"- note: {note}" for note in found.notes), *(f"- failed: {failure}" for failure in found.failures)]
     if not found.failures:
         lines.append("- failures: none")
     return "\n".join(lines)
 
 
-def _table(found: Comparison) -> Iterable[str]:
-    yield "| System | In flight | Operations/s, median | Range | p50, ms | p99, ms | Ratio to the best durable peer |"
-    yield "|---|---:|---:|---:|---:|---:|---:|"
+def table(found: Comparison) -> str:
+    lines = [header("System", "In flight", "Operations/s", "p50, ms", "p99, ms", "Ratio to the best durable peer")]
     for (system, width), rows in found.rows.items():
         rates = [row["ops_per_second"] for row in rows]
         best = found.best_peer(width)
-        ratio = f"{median(rates) / best:.2f}" if best and system == _COMPARABLE else ""
+        ratio = f"{median(rates) / best:.2f}" if best and system == COMPARABLE else ""
         durable = "" if rows[0]["durable"] else " (not durable)"
-        yield (
-            f"| {system}{durable} | {width:,} | {median(rates):,.0f} | {min(rates):,.0f}–{max(rates):,.0f} "
-            f"| {_middle(rows, 'p50_ms', 'mean_ms')} | {_middle(rows, 'p99_ms')} | {ratio} |"
-        )
+        latencies = _median_of(rows, "p50_ms", "mean_ms"), _median_of(rows, "p99_ms")
+        lines.append(row(system + durable, f"{width:,}", with_range(rates), *latencies, ratio))
+    return "\n".join(lines)
 
 
-def _middle(rows: Sequence[Row], key: str, otherwise: str = "") -> str:
+def _median_of(rows: Sequence[Row], key: str, otherwise: str = "") -> str:
     for name, mark in ((key, ""), (otherwise, " (mean)")):
         if name and all(name in row for row in rows):
             return f"{median(row[name] for row in rows):.2f}{mark}"

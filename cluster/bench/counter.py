@@ -17,7 +17,7 @@ _pack_count: Final = Struct("<Q").pack
 
 
 class CommandCounter(StateMachine):
-    """Results, answers and snapshots are the count: u64, little-endian."""
+    """Results, query responses and snapshots are the count: u64, little-endian."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -37,7 +37,7 @@ class CommandCounter(StateMachine):
         self.count += len(payloads)
         return [*map(_pack_count, range(start, self.count + 1))]
 
-    def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is one question
+    def query(self, request: bytes) -> bytes:  # noqa: ARG002 - there is only one query
         return self.count.to_bytes(8, "little")
 
     def snapshot(self) -> CounterSnapshot:

@@ -2,6 +2,7 @@
  *
  * A sync takes at least SYNC_NS. A TCP connection to 127.0.0.1 passes through two threads, which
  * hold its bytes for half of ROUND_TRIP_NS in each direction without limiting the bandwidth.
+ * delays.py defines both times.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -17,8 +18,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#define SYNC_NS 1000000
-#define ROUND_TRIP_NS 1000000
 #define SECOND_NS 1000000000
 
 static int64_t now(void) {

@@ -1,8 +1,8 @@
-"""The disk engine beside etcd: memory, throughput, restart, and a follower that catches up.
+"""The storage engines beside etcd: memory, throughput, restart, and a follower that catches up.
 
     python -m cluster.bench.disk_engine --keys 1000000
 
-Three nodes of each run on this machine, one system after the other. Keys have 32 bytes and are
+Three nodes of each run on this machine, and are measured alternately. Keys have 32 bytes and are
 written in random order. One Python process sends the same requests to each leader.
 
 `--preload` shortens a large fill. It writes nine keys in ten directly into one engine, in key
@@ -16,13 +16,13 @@ import asyncio
 import os
 import shutil
 import statistics
-import sys
 import tempfile
 import time
 import zlib
 from array import array
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import closing, suppress
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -35,6 +35,7 @@ from cluster.bench.beside_etcd import System
 from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
 from cluster.bench.plain_etcd import PlainConnection, field, put_request
 from cluster.bench.processes import bytes_on_disk, cpu_seconds, rss_bytes
+from cluster.bench.tables import Lines, alternating, header, progress, row, with_range
 from replog.cluster_version import NEWEST_VERSION
 from replog.config import MIB
 from replog.errors import OperatorError
@@ -48,30 +49,57 @@ from replog.server.local import LocalCluster
 WIDTHS: Final = (64, 1024)
 _QUOTA_BYTES: Final = 64 * 1024 * MIB
 _WAIT_SECONDS_MAX: Final = 3600.0
-_IDLE_CORES: Final = 0.15
-_RUNS: Final = 3
-_FILLED_AT_ONCE: Final = 128
+_IDLE_CORES: Final = 0.3
+_IDLE_SECONDS_MAX: Final = 60
+_POLL_SECONDS: Final = 0.25
+_PUTS_PER_BATCH: Final = 128
 _SENT_ONE_IN: Final = 10
 PARTS: Final = ("throughput", "restart", "catch-up")
 
 
-class Figures(dict[str, str]):
-    """Shows each figure as it is found, since a run is long."""
+class _Store:
+    """A running cluster of either system, and its figures so far."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self._began = time.monotonic()
+    def __init__(self, name: str, nodes: LocalCluster | EtcdCluster, directory: Path) -> None:
+        self.nodes, self.directory = nodes, directory
+        addresses = nodes.addresses if isinstance(nodes, LocalCluster) else [*nodes.addresses.values()]
+        self.system = System(name, addresses, [])
+        self.peak_mib = 0.0
+        self._figures: dict[str, list[float]] = defaultdict(list)
+        self.cells: dict[str, str] = {}
+        self.start()
 
-    def __setitem__(self, name: str, figure: str) -> None:
-        print(f"{time.monotonic() - self._began:4.0f} s  {name}: {figure}", file=sys.stderr, flush=True)
-        super().__setitem__(name, figure)
+    def start(self) -> None:
+        nodes = self.nodes
+        nodes.start_all()
+        processes = map(nodes.process, nodes.nodes) if isinstance(nodes, LocalCluster) else nodes.processes.values()
+        self.system.pids = [each.pid for each in processes]
+
+    def record(self, name: str, figure: float, style: str = ",.0f") -> None:
+        progress(f"{self.system.name}: {name}: {figure:{style}}")
+        figures = self._figures[name]
+        figures.append(figure)
+        self.cells[name] = with_range(figures, style) if len(figures) > 1 else format(figure, style)
+
+    def settle(self) -> None:
+        """Sample the memory, and wait for background work, which would slow the next system."""
+        self.peak_mib = max(self.peak_mib, _private_mib(self.system.pids))
+        deadline, used = time.monotonic() + _IDLE_SECONDS_MAX, 0.0
+        while (now := sum(map(cpu_seconds, self.system.pids))) - used > _IDLE_CORES * _POLL_SECONDS:
+            if time.monotonic() > deadline:
+                progress(f"{self.system.name}: still busy after {_IDLE_SECONDS_MAX} s")
+                return
+            used = now
+            time.sleep(_POLL_SECONDS)
 
 
 class Workload:
     """The keys, requests for them, and the parts to measure."""
 
-    def __init__(self, keys: int, value_bytes: int, seconds: float, restarts: int, skipped: Collection[str]) -> None:
-        self.keys, self.seconds, self.restarts = keys, seconds, restarts
+    def __init__(
+        self, keys: int, value_bytes: int, seconds: float, *, rounds: int, restarts: int, skipped: Collection[str]
+    ) -> None:
+        self.keys, self.seconds, self.rounds, self.restarts = keys, seconds, rounds, restarts
         self.parts = [part for part in PARTS if part not in skipped]
         self._value_bytes = value_bytes
         self._random = Random(1)
@@ -83,7 +111,7 @@ class Workload:
 
     def batches(self, numbers: Iterable[int]) -> Iterator[list[tuple[bytes, bytes]]]:
         pairs = map(self.pair, numbers)
-        return iter(lambda: [*islice(pairs, _FILLED_AT_ONCE)], [])
+        return iter(lambda: [*islice(pairs, _PUTS_PER_BATCH)], [])
 
     def shuffled(self, step: int = 1) -> Iterator[list[tuple[bytes, bytes]]]:
         """Every `step`-th key, in batches."""
@@ -117,92 +145,78 @@ def _private_mib(pids: Iterable[int]) -> float:
     return max(rss_bytes(pid, "RssAnon") for pid in pids) / MIB
 
 
-def _under_load(system: System, work: Workload, directory: Path, found: Figures) -> None:
-    found["private memory per node after the fill, MiB"] = f"{_private_mib(system.pids):,.0f}"
-    _until_idle(system)
-    found["disk space per node, MiB"] = f"{bytes_on_disk(str(directory)) / 3 / MIB:,.0f}"
-    if "throughput" not in work.parts:
-        return
-    work.send(system.leader(), "Range", max(WIDTHS))  # it warms the caches
-    peak_mib = 0.0
+async def engines(
+    directory: Path, work: Workload, *, storages: Sequence[str], etcd: str, preloads: bool = False
+) -> Lines:
+    """A table with a column for each of `storages`, and one for `etcd` unless that is empty."""
+    theirs = f"etcd {etcd_version(etcd)}" if etcd else ""
+    async with AsyncExitStack() as running:
+        stores = [await _filled_replog(running, directory / each, each, work, preloads=preloads) for each in storages]
+        if etcd:
+            peer = running.enter_context(EtcdCluster(etcd, directory / "etcd", quota_bytes=_QUOTA_BYTES))
+            stores.append(_Store(theirs, peer, directory / "etcd"))
+            _fill_etcd(stores[-1].system.leader(), work)
+        for store in stores:
+            store.settle()
+            store.record("Disk space per node, MiB", bytes_on_disk(str(store.directory)) / 3 / MIB)
+        if "throughput" in work.parts:
+            _throughput(stores, work)
+        for store in stores:
+            store.record("Private memory per node, MiB", store.peak_mib)
+        for store in alternating(stores, work.restarts if "restart" in work.parts else 0):
+            _restart(store, work)
+        for store in stores:
+            if "catch-up" in work.parts and isinstance(store.nodes, LocalCluster):
+                await _catch_up(store.nodes, work, store.record)
+    yield header(f"{work.keys:,} keys", *(store.system.name for store in stores))
+    for name in stores[0].cells:
+        yield row(name, *(store.cells.get(name, "") for store in stores))
+
+
+def _throughput(stores: Sequence[_Store], work: Workload) -> None:
+    for store in stores:
+        work.send(store.system.leader(), "Range", max(WIDTHS))  # warms the caches
     for method in ("Range", "Put"):
-        rates: dict[int, list[float]] = {width: [] for width in WIDTHS}
-        for width in WIDTHS * _RUNS:
-            leader, began = system.leader(), time.monotonic()
-            rates[width].append(work.send(leader, method, width) / (time.monotonic() - began))
-            peak_mib = max(peak_mib, _private_mib(system.pids))
-        for width, each in rates.items():
-            found[f"{method.lower()}s/s at {width:,} in flight: median (range)"] = _spread(each, ",.0f")
-    found["most private memory of any node after those runs, MiB"] = f"{peak_mib:,.0f}"
+        for store in alternating(stores, work.rounds):
+            for width in WIDTHS:
+                leader, began = store.system.leader(), time.monotonic()
+                count = work.send(leader, method, width)
+                store.record(f"{method}s/s, {width:,} in flight", count / (time.monotonic() - began))
+            store.settle()
 
 
-def _until_idle(system: System) -> None:
-    """Wait for the background work that follows a fill, such as compaction."""
-    began, used = time.monotonic(), 0.0
-    while (now := sum(map(cpu_seconds, system.pids))) - used > _IDLE_CORES:
-        if time.monotonic() - began > _WAIT_SECONDS_MAX:
-            raise OperatorError("the nodes are still busy long after the fill")
-        used = now
-        time.sleep(1)
-
-
-def _spread(figures: list[float], style: str) -> str:
-    return f"{statistics.median(figures):{style}} ({min(figures):{style}} to {max(figures):{style}})"
-
-
-def _restart(
-    system: System, kill_all: Callable[[], None], start_all: Callable[[], list[int]], work: Workload, found: Figures
-) -> None:
-    """The time from starting the killed nodes to the first linearizable read.
+def _restart(store: _Store, work: Workload) -> None:
+    """The time from starting the killed nodes to a linearizable read.
 
     Puts precede each kill, which therefore finds the nodes at any distance from a checkpoint.
     """
-    if "restart" not in work.parts:
-        return
-    times, used = [], []
-    for _ in range(work.restarts):
-        work.send(system.leader(), "Put", max(WIDTHS))
-        kill_all()
-        began = time.monotonic()
-        system.pids = start_all()
-        _until_one_serves(system.addresses, work)
-        times.append(time.monotonic() - began)
-        for address in system.addresses:  # the others may still be replaying their logs
-            _until_one_serves([address], work)
-        used.append(statistics.mean(map(cpu_seconds, system.pids)))
-    found["time to serve after SIGKILL of all nodes, s: median (range)"] = _spread(times, ".1f")
-    found["CPU time per node until all serve, s"] = f"{statistics.median(used):.1f}"
+    system = store.system
+    work.send(system.leader(), "Put", max(WIDTHS))
+    store.nodes.kill("n1", "n2", "n3")
+    began = time.monotonic()
+    store.start()
+    for address in system.addresses:
+        _until_serving(address, work)
+    store.record("Restart until all nodes serve, s", time.monotonic() - began, ".1f")
+    store.record("Restart, CPU per node, s", statistics.mean(map(cpu_seconds, system.pids)), ".1f")
+    store.settle()
 
 
-def _until_one_serves(addresses: list[str], work: Workload) -> None:
+def _until_serving(address: str, work: Workload) -> None:
+    """Attempts are short, because etcd may hold a read from before the election for seconds."""
     began = time.monotonic()
     while time.monotonic() - began < _WAIT_SECONDS_MAX:
-        for address in addresses:
-            with suppress(OSError, OperatorError):
-                call_all(address, "Range", iter([field(1, work.pair(0)[0])]), 1)
-                return
+        with suppress(OSError, OperatorError), PlainConnection(address) as connection:
+            connection.socket.settimeout(_POLL_SECONDS)
+            connection.call(connection.head("KV/Range"), field(1, work.pair(0)[0]))
+            return
         time.sleep(0.02)
-    raise OperatorError("no node serves after the restart")
+    raise OperatorError(f"{address} does not serve after the restart")
 
 
-def measure_etcd(binary: str, directory: Path, work: Workload) -> Figures:
-    found = Figures()
-    with EtcdCluster(binary, directory, quota_bytes=_QUOTA_BYTES) as etcd:
-
-        def start_all() -> list[int]:
-            etcd.start_all()
-            return [each.pid for each in etcd.processes.values()]
-
-        system = System("etcd", [*etcd.addresses.values()], start_all())
-        filling = (b"".join(field(2, field(2, put_request(*pair))) for pair in batch) for batch in work.shuffled())
-        _fill_etcd(system.leader(), filling)
-        _under_load(system, work, directory, found)
-        _restart(system, lambda: etcd.kill(*etcd.processes), start_all, work, found)
-    return found
-
-
-def _fill_etcd(address: str, transactions: Iterator[bytes]) -> None:
+def _fill_etcd(address: str, work: Workload) -> None:
     """These requests exceed a frame and a flow-control window, so they need a real client."""
+    transactions = (b"".join(field(2, field(2, put_request(*pair))) for pair in batch) for batch in work.shuffled())
     with grpc.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
         call = channel.unary_unary("/etcdserverpb.KV/Txn", None, None)
         while futures := [call.future(each, timeout=60) for each in islice(transactions, 16)]:
@@ -210,40 +224,35 @@ def _fill_etcd(address: str, transactions: Iterator[bytes]) -> None:
                 future.result()
 
 
-async def measure_replog(directory: Path, work: Workload, *, preloads: bool) -> Figures:
-    found = Figures()
-    process: dict[str, object] = {"app": "kv", "storage": "disk", "log_level": "warning"}
-    with LocalCluster.create(str(directory), 3, cluster_id="bench", process=process) as local:
+async def _filled_replog(
+    running: AsyncExitStack, directory: Path, storage: str, work: Workload, *, preloads: bool
+) -> _Store:
+    progress(f"replog, {storage}: filling")
+    process: dict[str, object] = {"app": "kv", "storage": storage, "log_level": "warning"}
+    local = running.enter_context(LocalCluster.create(str(directory), 3, cluster_id="bench", process=process))
+    running.push_async_callback(local.disconnect)
+    for node in local.nodes.values():
+        with open(node.config_path, "a", encoding="utf-8") as file:  # noqa: ASYNC230 - nothing else runs
+            file.write(f"\n[etcd]\nquota_bytes = {_QUOTA_BYTES}\n")
+    if preloads:
+        await _preload(local, work)
+    filled = _Store(f"replog, {storage}", local, directory)
+    await local.wait_serving()
+    await local.wait_leader()
+    async with KeyValueClient(local.client()) as store:
+        batches = work.shuffled(_SENT_ONE_IN if preloads else 1)
 
-        def start_all() -> list[int]:
-            local.start_all()
-            return [local.process(name).pid for name in local.nodes]
+        async def fill() -> None:
+            for batch in batches:
+                await store.put_many(batch, timeout=120.0)
 
-        for node in local.nodes.values():
-            with open(node.config_path, "a", encoding="utf-8") as file:  # noqa: ASYNC230 - nothing else runs
-                file.write(f"\n[etcd]\nquota_bytes = {_QUOTA_BYTES}\n")
-        if preloads:
-            await _preload(local, work)
-        system = System("replog", local.addresses, start_all())
-        await local.wait_serving()
-        await local.wait_leader()
-        async with KeyValueClient(local.client()) as store:
-            batches = work.shuffled(_SENT_ONE_IN if preloads else 1)
-
-            async def fill() -> None:
-                for batch in batches:
-                    await store.put_many(batch, timeout=120.0)
-
-            await asyncio.gather(*(fill() for _ in range(16)))
-            count = cast("Found", (await store.range(Range(key=b"\0", end=TO_THE_END, limit=1))).result).count
-            if count != work.keys:
-                raise OperatorError(f"the store has {count} keys after the fill, but should have {work.keys}")
-        await asyncio.to_thread(_under_load, system, work, directory, found)
-        _restart(system, lambda: local.kill(*local.nodes), start_all, work, found)
-        if "catch-up" in work.parts:
-            await _catch_up(local, work, found)
-        await local.disconnect()
-    return found
+        await asyncio.gather(*(fill() for _ in range(16)))
+        count = cast("Found", (await store.range(Range(key=b"\0", end=TO_THE_END, limit=1))).result).count
+        if count != work.keys:
+            raise OperatorError(f"the store has {count} keys after the fill, but should have {work.keys}")
+    await local.disconnect()
+    filled.settle()
+    return filled
 
 
 @dataclass(frozen=True)
@@ -287,7 +296,7 @@ def _checkpoint_in(path: str) -> _Checkpoint:
     return _Checkpoint(decode_record(record, path).last_index, record)
 
 
-async def _catch_up(local: LocalCluster, work: Workload, found: Figures) -> None:
+async def _catch_up(local: LocalCluster, work: Workload, record: Callable[[str, float], None]) -> None:
     """A follower returns with an empty data directory, while the leader takes puts."""
     leader = await local.wait_leader()
     address, follower = local.node(leader).address, next(name for name in local.nodes if name != leader)
@@ -315,11 +324,11 @@ async def _catch_up(local: LocalCluster, work: Workload, found: Figures) -> None
     finally:
         took, is_done = time.monotonic() - began, True
     puts, last = await load, await status(leader)
-    found["an empty follower catches up, s"] = f"{took:.0f}"
-    found["snapshots that its status showed it restoring"] = str(len(restored))
-    found["puts/s meanwhile"] = f"{puts / took:,.0f}"
-    found["elections meanwhile"] = str(last["term"] - first["term"])
-    found["peak private memory of any node meanwhile, MiB"] = f"{peak_mib:,.0f}"
+    record("An empty follower catches up, s", took)
+    record("Snapshots that it restored", len(restored))
+    record("Puts/s meanwhile", puts / took)
+    record("Elections meanwhile", last["term"] - first["term"])
+    record("Peak private memory of any node meanwhile, MiB", peak_mib)
 
 
 def main() -> None:
@@ -327,20 +336,21 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
     parser.add_argument("--value-bytes", type=int, default=100, help="size of each value")
     parser.add_argument("--seconds", type=float, default=4.0, help="duration of each throughput run")
-    parser.add_argument("--etcd", default="etcd", help="the etcd program; empty: measure replog alone")
+    parser.add_argument("--etcd", default="etcd", help="the etcd binary; empty: measure replog alone")
     parser.add_argument("--restarts", type=int, default=3, help="number of restarts")
     parser.add_argument("--skip", action="append", choices=PARTS, default=[], help="leave out this part; repeatable")
     parser.add_argument("--preload", action="store_true", help="load most of replog's keys offline")
     options = parser.parse_args()
-    work = Workload(options.keys, options.value_bytes, options.seconds, options.restarts, options.skip)
-    version = etcd_version(options.etcd) if options.etcd else ""
+    work = Workload(
+        options.keys, options.value_bytes, options.seconds, rounds=3, restarts=options.restarts, skipped=options.skip
+    )
+
+    async def measure(directory: Path) -> None:
+        async for line in engines(directory, work, storages=["disk"], etcd=options.etcd, preloads=options.preload):
+            print(line)
+
     with tempfile.TemporaryDirectory(prefix="replog-disk-") as where:
-        ours = asyncio.run(measure_replog(Path(where, "replog"), work, preloads=options.preload))
-        etcd = measure_etcd(options.etcd, Path(where, "etcd"), work) if options.etcd else {}
-    print(f"| {work.keys:,} keys of 32 + {options.value_bytes} bytes | replog, disk | etcd {version} |")
-    print("|---|---:|---:|")
-    for name, figure in ours.items():
-        print(f"| {name} | {figure} | {etcd.get(name, '')} |")
+        asyncio.run(measure(Path(where)))
 
 
 if __name__ == "__main__":

@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import tempfile
 import time
-from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.bench.processes import bytes_on_disk, cpu_seconds, rss_bytes
-from cluster.bench.run import BenchOptions, answer_on_stdout, embedded
+from cluster.bench.run import BenchOptions, embedded, use_bench_nodes
+from cluster.bench.tables import Lines, header
 from replog.config import MIB
 from replog.kv import commands
 from replog.server.config_file import load
@@ -21,11 +21,9 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.types import EntryKind, HardState, NodeId
 
-Lines = AsyncIterator[str]
-
 _SAMPLE_SECONDS: Final = 0.1
 _TENTHS: Final = 10
-_GENERATED_AT_ONCE: Final = 10_000
+_BATCH_ENTRIES: Final = 10_000
 _LENGTHS: Final = (10_000, 100_000, 1_000_000, 10_000_000)
 _KEYS: Final = 10_000
 _QUICK_ELECTION: Final = {
@@ -45,20 +43,20 @@ class Sampler:
     """The peak memory of each process since the last `take`."""
 
     pids: dict[NodeId, int]
-    most: dict[NodeId, int] = field(default_factory=dict)
+    peaks: dict[NodeId, int] = field(default_factory=dict)
 
     async def run(self) -> None:
         while True:
-            self.look()
+            self.sample()
             await asyncio.sleep(_SAMPLE_SECONDS)
 
-    def look(self) -> None:
+    def sample(self) -> None:
         for node, pid in self.pids.items():
-            self.most[node] = max(self.most.get(node, 0), rss_bytes(pid))
+            self.peaks[node] = max(self.peaks.get(node, 0), rss_bytes(pid))
 
     def take(self) -> dict[NodeId, int]:
-        self.look()
-        taken, self.most = self.most, {}
+        self.sample()
+        taken, self.peaks = self.peaks, {}
         return taken
 
 
@@ -68,18 +66,22 @@ async def memory(where: str, *, entries: int) -> Lines:
     They put 100 bytes to 10,000 keys. Snapshots and compaction are as by default.
     """
     local = LocalCluster.create(where, 3, cluster_id="memory", process={"app": "kv", "log_level": "warning"})
-    answer_on_stdout(local)
+    use_bench_nodes(local)
     with local:
         local.start_all()
         await local.wait_serving()
         leader = await local.wait_leader()
         sampler = Sampler({node: local.process(node).pid for node in local.nodes})
         await asyncio.sleep(2.0)
-        yield (
-            "| entries | leader, peak MiB | followers, peak MiB | log and snapshots of the leader, MiB | snapshots |"
-            " entries/s |"
+        yield header(
+            "entries",
+            "leader, peak MiB",
+            "followers, peak MiB",
+            "log and snapshots of the leader, MiB",
+            "snapshots",
+            "entries/s",
+            labels=0,
         )
-        yield "|---:|---:|---:|---:|---:|---:|"
         yield await _memory_row(local, sampler, leader, 0, 0.0)
         sampling = asyncio.create_task(sampler.run())
         done = 0
@@ -105,12 +107,12 @@ def _seconds_for(entries: int) -> float:
 
 
 async def _memory_row(local: LocalCluster, sampler: Sampler, leader: NodeId, done: int, rate: float) -> str:
-    most = sampler.take()
-    followers = max(size for node, size in most.items() if node != leader)
+    peaks = sampler.take()
+    followers = max(size for node, size in peaks.items() if node != leader)
     status = (await local.statuses([leader]))[leader]
     snapshot = f"up to {status['snapshot_index']:,}" if status and status["snapshot_index"] else "none"
     return (
-        f"| {f'{done:,}' if done else 'at rest'} | {most[leader] / MIB:.0f} | {followers / MIB:.0f} "
+        f"| {f'{done:,}' if done else 'at rest'} | {peaks[leader] / MIB:.0f} | {followers / MIB:.0f} "
         f"| {bytes_on_disk(local.node(leader).data_dir) / MIB:,.0f} | {snapshot} | {rate:,.0f} |"
     )
 
@@ -123,11 +125,15 @@ async def startup(where: str, *, entries_max: int) -> Lines:
 
     There is no snapshot, so every entry is verified, read and applied.
     """
-    yield (
-        "| entries in the log | log, MiB | until it serves, s | until all is applied, s | us of CPU per entry | MiB"
-        " of memory |"
+    yield header(
+        "entries in the log",
+        "log, MiB",
+        "until it serves, s",
+        "until all is applied, s",
+        "CPU µs per entry",
+        "MiB of memory",
+        labels=0,
     )
-    yield "|---:|---:|---:|---:|---:|---:|"
     for length in sorted({min(length, entries_max) for length in _LENGTHS}):
         with tempfile.TemporaryDirectory(dir=where) as directory:
             yield await _startup_row(directory, length)
@@ -171,8 +177,8 @@ def write_log(local: LocalCluster, node: NodeId, length: int) -> None:
     storage = DiskStorage.open_for(configuration.cluster, configuration.node)
     try:
         storage.persist(Write(hard_state=HardState(term=1, vote=node)))
-        for first in range(1, length + 1, _GENERATED_AT_ONCE):
-            count = min(_GENERATED_AT_ONCE, length + 1 - first)
+        for first in range(1, length + 1, _BATCH_ENTRIES):
+            count = min(_BATCH_ENTRIES, length + 1 - first)
             payloads = [made[(first + step) % _KEYS] for step in range(count)]
             storage.persist(Write(frames=[codec.encode(first, 1, EntryKind.COMMAND, payloads)]))
     finally:

@@ -9,17 +9,15 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from math import isqrt
-from statistics import median
 from typing import Final
 from unittest.mock import patch
 
 from cluster.bench.plain_etcd import PlainConnection, field
 from cluster.bench.run import BenchOptions, bench_cluster, embedded, run_in_node
-from replog.net.http2 import wire
+from cluster.bench.tables import Lines, header, with_interval
 from replog.node.node import Node
 from replog.raft.rules import thrifty
 from replog.replica.messages import Message
@@ -42,7 +40,7 @@ class FastPath:
 
 PATHS: Final = {
     "Thrifty replication": FastPath(thrifty, ("on_commit", "on_round"), ("write", "read")),
-    "Read rounds without a turn": FastPath(ReadRounds, ("begin", "receive"), ("read",)),
+    "Fast path for reads": FastPath(ReadRounds, ("begin", "receive"), ("read",)),
     "Busy polling (`poll_us = 1000`)": FastPath(BusyPoller, ("_start",), ("etcd range",)),
 }
 
@@ -69,13 +67,12 @@ def _delayed(seconds: float) -> Callable[[PeerTransport, Sequence[Message]], obj
     return lambda transport, messages: asyncio.get_running_loop().call_later(seconds, _send, transport, messages)
 
 
-async def fast_paths(where: str, *, seconds: float) -> AsyncIterator[str]:
+async def fast_paths(where: str, *, seconds: float) -> Lines:
     """A table. Each path is on for about `seconds` per cell, with one request in flight."""
     with bench_cluster(where, "kv", process={"poll_us": 1000}) as local:
         local.start_all()
         await local.wait_serving()
-        yield "| Path | Request | Loopback | 1 ms delay |"
-        yield "|---|---|---:|---:|"
+        yield header("Path", "Request", "Loopback", "1 ms delay", labels=2)
         for name, path in PATHS.items():
             for load in path.loads:
                 cells = [await _gain(local, name, load, delay, seconds) for delay in (0, 0.001)]
@@ -88,9 +85,7 @@ async def _gain(local: LocalCluster, name: str, load: str, delay: float, seconds
     for _ in range(max(1, round(seconds / _RUN_SECONDS / 2))):
         on, off, off_again, on_again = [await _rate(local, without, load, delay) for without in ("", name, name, "")]
         ratios += [on / off, on_again / off_again]
-    ratios.sort()
-    rank = max(0, len(ratios) // 2 - isqrt(len(ratios)))  # the sign test's 95% interval of the median
-    return f"{median(ratios):.2f} ({ratios[rank]:.2f}–{ratios[-1 - rank]:.2f})"
+    return with_interval(ratios, ".2f")
 
 
 async def _rate(local: LocalCluster, without: str, load: str, delay: float) -> float:
@@ -112,8 +107,6 @@ def _ranges(address: str) -> float:
     with PlainConnection(address) as connection:
         head, count, began = connection.head("KV/Range"), 0, time.perf_counter()
         while (elapsed := time.perf_counter() - began) < _RUN_SECONDS:
-            connection.socket.sendall(connection.begin(head, [field(1, b"key")], ends=True))
-            while wire.HEADERS not in dict(connection.receive()):
-                pass
+            connection.call(head, field(1, b"key"))
             count += 1
     return count / elapsed

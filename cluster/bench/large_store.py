@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Final
 
 from cluster.bench.processes import Stolen, rss_bytes
+from cluster.bench.tables import Lines, header
 from replog.client.admin import AdminClient
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Delete, end_of
@@ -22,14 +23,10 @@ from replog.server.local import LocalCluster
 from replog.server.process import quieten_garbage_collection
 from replog.types import NodeId
 
-ADDED_MB_MAX: Final = 550
-"""The memory target, in MB, for a million 32-byte keys with 100-byte values."""
-PAUSE_MS_MAX: Final = 50.0
-"""The latency target for the slowest call."""
 SNAPSHOTS: Final = 5
 """Snapshots per node. From the third on, each also removes an old one."""
-_PUT_AT_ONCE: Final = 1_000
-_PUTTING: Final = 8
+_PUTS_PER_BATCH: Final = 1_000
+_BATCHES_IN_FLIGHT: Final = 8
 _SETTLE_SECONDS: Final = 3.0
 _PREFIX: Final = b"large/"
 
@@ -55,7 +52,7 @@ class Probe:
             began = time.perf_counter()
             await work()
             took = time.perf_counter() - began
-            await asyncio.sleep(settle_seconds)  # some of the work is put off
+            await asyncio.sleep(settle_seconds)  # some of the work is deferred
         finally:
             for call in calls:
                 call.cancel()
@@ -71,7 +68,7 @@ class Probe:
                 seconds.append(time.perf_counter() - began)
 
 
-async def large_store(where: str, *, keys: int) -> AsyncIterator[str]:
+async def large_store(where: str, *, keys: int) -> Lines:
     """Two tables: memory, and the longest calls."""
     local = LocalCluster.create(where, 3, cluster_id="large", process={"app": "kv", "log_level": "warning"})
     with local:
@@ -87,14 +84,11 @@ async def large_store(where: str, *, keys: int) -> AsyncIterator[str]:
             await asyncio.sleep(_SETTLE_SECONDS)
             leader = await local.wait_leader()
             added = {name: (size - before[name]) / 1e6 for name, size in _memory(local).items()}
-            yield "| keys | leader, added MB | followers, added MB | target |"
-            yield "|---:|---:|---:|---|"
+            yield header("keys", "leader, added MB", "followers, added MB", labels=0)
             most = max(size for name, size in added.items() if name != leader)
-            holds = "yes" if max(added.values()) <= ADDED_MB_MAX * keys / 1e6 else "NO"
-            yield f"| {keys:,} | {added[leader]:.0f} | {most:.0f} | at most {ADDED_MB_MAX * keys / 1e6:.0f}: {holds} |"
+            yield f"| {keys:,} | {added[leader]:.0f} | {most:.0f} |"
             yield ""
-            yield "| during | duration s | puts | longest put, ms | reads | longest read, ms | stolen | target |"
-            yield "|---|---:|---:|---:|---:|---:|---:|---|"
+            yield header("during", "duration s", "puts", "longest put, ms", "reads", "longest read, ms", "stolen")
             await _snapshots(nodes)  # this waits for those that they have begun by themselves
             probe = Probe(store)
             for name, work in _tasks(nodes, store):
@@ -110,14 +104,14 @@ def _memory(local: LocalCluster) -> dict[NodeId, int]:
 
 async def fill(store: KeyValueClient, keys: int) -> None:
     """Keys of 32 bytes with values of 100."""
-    following = iter(range(0, keys, _PUT_AT_ONCE))
+    following = iter(range(0, keys, _PUTS_PER_BATCH))
 
     async def put() -> None:
         for first in following:
-            numbers = range(first, min(keys, first + _PUT_AT_ONCE))
+            numbers = range(first, min(keys, first + _PUTS_PER_BATCH))
             await store.put_many([(b"%b%026d" % (_PREFIX, each), b"%0100d" % each) for each in numbers])
 
-    await asyncio.gather(*(put() for _ in range(_PUTTING)))
+    await asyncio.gather(*(put() for _ in range(_BATCHES_IN_FLIGHT)))
 
 
 async def _snapshots(nodes: list[AdminClient]) -> None:
@@ -141,9 +135,7 @@ def _tasks(nodes: list[AdminClient], store: KeyValueClient) -> list[tuple[str, C
 
 def _row(name: str, took: float, probe: Probe, stolen: float) -> str:
     puts, reads = probe.put_seconds, probe.read_seconds
-    longest = max(*puts, *reads) * 1e3
-    verdict = f"at most {PAUSE_MS_MAX:.0f}: {'yes' if longest <= PAUSE_MS_MAX else 'NO'}"
     return (
         f"| {name} | {took:.2f} | {len(puts):,} | {max(puts) * 1e3:.1f} | {len(reads):,} | {max(reads) * 1e3:.1f} "
-        f"| {stolen:.0%} | {verdict} |"
+        f"| {stolen:.0%} |"
     )

@@ -1,7 +1,4 @@
-"""A closed-loop load generator: one worker per operation in flight, timing each operation.
-
-Its overhead is 0.2 us per operation.
-"""
+"""A closed-loop load generator: one worker per operation in flight, timing each operation."""
 
 from __future__ import annotations
 
@@ -48,7 +45,7 @@ async def closed_loop(
     start = clock() + min(warmup_seconds, seconds / 2)
     deadline = start + seconds
     ends: list[list[float]] = []
-    """The times of each worker: the begin of its first operation, then the end of each one.
+    """The times of each worker: the start of its first operation, then the end of each one.
 
     The next operation begins when one ends.
     """

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2s
@@ -22,6 +22,7 @@ from google.protobuf.message import Message
 
 from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
 from cluster.bench.processes import cpu_seconds
+from cluster.bench.tables import Lines, header, progress
 from replog.config import MIB, CertificateFiles
 from replog.errors import OperatorError
 from replog.kv.client import KeyValueClient
@@ -65,7 +66,7 @@ class GrpcClient:
         unary = self._channels[node].unary_unary(f"/etcdserverpb.{method}")
         return response.FromString(await unary(request.SerializeToString(), timeout=seconds))
 
-    async def until_answered(
+    async def call_with_retries(
         self, node: str, method: str, request: Message, response: type[_M], seconds: float = 10.0
     ) -> _M:
         """Repeat the call to `node` until it succeeds."""
@@ -97,10 +98,10 @@ class GrpcClient:
             await asyncio.wait([trying])
 
     async def until_serving(self) -> None:
-        """Wait until every node has answered a linearizable read."""
+        """Wait until every node has served a linearizable read."""
         read = pb.RangeRequest(key=_PREFIX)
         await asyncio.gather(
-            *(self.until_answered(node, "KV/Range", read, pb.RangeResponse, 0.25) for node in self._channels)
+            *(self.call_with_retries(node, "KV/Range", read, pb.RangeResponse, 0.25) for node in self._channels)
         )
 
     async def leader(self) -> str:
@@ -108,7 +109,7 @@ class GrpcClient:
         while True:
             await self.until_serving()
             for node in self._channels:
-                status = await self.until_answered(node, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
+                status = await self.call_with_retries(node, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse)
                 if status.leader == status.header.member_id:
                     return node
 
@@ -123,7 +124,7 @@ async def _limited(what: str, work: Awaitable[object]) -> None:
 # --- Failover
 
 
-async def failover(where: str, *, times: int, etcd: str, say: Callable[[str], None]) -> AsyncIterator[str]:
+async def failover(where: str, *, times: int, etcd: str) -> Lines:
     """The time from SIGKILL of the leader until each kind of client gets a write acknowledged.
 
     All clients are measured in each kill. The two systems run concurrently, as both mostly wait.
@@ -151,17 +152,16 @@ async def failover(where: str, *, times: int, etcd: str, say: Callable[[str], No
                 }
 
             found = await asyncio.gather(
-                _kill_leaders(local, to_replog, writers, times, lambda line: say(f"replog: {line}")),
-                _kill_leaders(peer, to_etcd, lambda _: {_GRPC: to_etcd.put}, times, lambda line: say(f"etcd: {line}")),
+                _kill_leaders(local, to_replog, writers, times, lambda line: progress(f"replog: {line}")),
+                _kill_leaders(
+                    peer, to_etcd, lambda _: {_GRPC: to_etcd.put}, times, lambda line: progress(f"etcd: {line}")
+                ),
             )
-    yield "| System | Client | Kills | Minimum | Median | Maximum | Median / etcd's | Maximum / etcd's median |"
-    yield "|---|---|---:|---:|---:|---:|---:|---:|"
-    reference = median(found[1][_GRPC])
+    yield header("System", "Client", "Kills", "Minimum", "Median", "Maximum", labels=2)
     for system, pauses in zip(("replog", theirs), found, strict=True):
         for client, seconds in pauses.items():
             figures = " | ".join(f"{1000 * pick(seconds):,.0f} ms" for pick in (min, median, max))
-            ratios = f"{median(seconds) / reference:.2f} | {max(seconds) / reference:.2f}"
-            yield f"| {system} | {client} | {len(seconds)} | {figures} | {ratios} |"
+            yield f"| {system} | {client} | {len(seconds)} | {figures} |"
 
 
 async def _embedded_write(local: LocalCluster, node: str) -> None:
@@ -211,11 +211,12 @@ async def _kill_leaders(
 # --- Restart
 
 
-async def restart(where: str, *, keys: int, etcd: str) -> AsyncIterator[str]:
+async def restart(where: str, *, keys: int, etcd: str) -> Lines:
     """The time from starting all nodes, after SIGKILL, until each of them serves all keys again."""
     theirs = f"etcd {etcd_version(etcd)}"
-    yield "| System | Filled with | Keys | First write acknowledged | All nodes serve reads | CPU per node |"
-    yield "|---|---|---:|---:|---:|---:|"
+    yield header(
+        "System", "Filled with", "Keys", "First write acknowledged", "All nodes serve reads", "CPU per node", labels=2
+    )
     for engine, fill in product(("memory", "disk"), ("puts", "transactions")):
         yield f"| replog, {engine} | {fill} " + await _restart_replog(f"{where}/{engine}-{fill}", keys, engine, fill)
     with EtcdCluster(etcd, Path(where)) as peer:
@@ -256,7 +257,7 @@ async def _fill(keys: int, put_many: Callable[[list[tuple[bytes, bytes]]], Await
 
 async def _put_in_transaction(client: GrpcClient, node: str, pairs: list[tuple[bytes, bytes]]) -> None:
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key, value=value)) for key, value in pairs]
-    await client.until_answered(node, "KV/Txn", pb.TxnRequest(success=puts), pb.TxnResponse)
+    await client.call_with_retries(node, "KV/Txn", pb.TxnRequest(success=puts), pb.TxnResponse)
 
 
 async def _restart(nodes: LocalCluster | EtcdCluster, pid: Callable[[str], int], client: GrpcClient, keys: int) -> str:
@@ -276,7 +277,9 @@ async def _restart(nodes: LocalCluster | EtcdCluster, pid: Callable[[str], int],
     everything = pb.RangeRequest(key=_PREFIX, range_end=_PREFIX + b"\xff", count_only=True)
     for name in names:
         found = (
-            await asyncio.wait_for(client.until_answered(name, "KV/Range", everything, pb.RangeResponse), _SECONDS_MAX)
+            await asyncio.wait_for(
+                client.call_with_retries(name, "KV/Range", everything, pb.RangeResponse), _SECONDS_MAX
+            )
         ).count
         if found != keys:
             raise OperatorError(f"{name} has {found:,} of {keys:,} keys after the restart")

@@ -16,7 +16,7 @@ from replog.net.http2.wire import frame
 
 SILENT_SECONDS_MAX: Final = 30.0
 """The socket timeout."""
-_RECEIVED_AT_ONCE: Final = 1024 * 1024
+_RECEIVE_BYTES: Final = 1024 * 1024
 _OK: Final = b"grpc-status\x010"
 _OK_HUFFMAN: Final = bytes.fromhex("9acac8b21234da8f") + b"\x010"
 """The same trailer as etcd encodes it."""
@@ -28,7 +28,7 @@ def field(number: int, content: bytes) -> bytes:
 
 
 def with_prefix(message: bytes) -> bytes:
-    """As gRPC sends it."""
+    """Add gRPC's length prefix."""
     return struct.pack(">BI", 0, len(message)) + message
 
 
@@ -41,7 +41,7 @@ def watch_request(key: bytes) -> bytes:
 
 
 def count_messages(data: bytes) -> int:
-    """Of whole messages, each with its prefix."""
+    """`data` must consist of whole messages, each with its prefix."""
     count = at = 0
     while at < len(data):
         at += 5 + int.from_bytes(data[at + 1 : at + 5])
@@ -77,12 +77,18 @@ class PlainConnection:
         parts.append(frame(wire.DATA, wire.END_STREAM if ends else 0, number, with_prefix(messages[-1])))
         return b"".join(parts)
 
+    def call(self, head: bytes, request: bytes) -> None:
+        """Send a request, and wait for its response. No other call may be in flight."""
+        self.socket.sendall(self.begin(head, [request], ends=True))
+        while wire.HEADERS not in dict(self.receive()):
+            pass
+
     def receive(self) -> Iterator[tuple[int, bytes]]:
         """Data frames (`wire.DATA`), and the trailers of successful calls (`wire.HEADERS`).
 
         Raises `OperatorError` if a call fails or the connection closes.
         """
-        received = self.socket.recv(_RECEIVED_AT_ONCE)
+        received = self.socket.recv(_RECEIVE_BYTES)
         if not received:
             raise OperatorError(f"{self.address} closed the connection")
         data, at = self._rest + received, 0

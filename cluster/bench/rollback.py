@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import replog
+from cluster.bench.tables import Lines, header
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects import Queue, Set
 from replog.objects.binding import method_of
@@ -113,23 +114,21 @@ CASES: Final = (
     Case("`dict` of dataclasses: assigns a field, then raises", Bank, "change"),
     Case("`Set.remove` raises", _set, "remove"),
     Case("`Queue.get` raises", _queue, "get", 0),
-    Case("query of a `dict`", Prices, "get", fails=False),
-    Case("query of a `dict` of dataclasses", Bank, "get", fails=False),
-    Case("query of a `dict` of `defaultdict`s", Votes, "get", fails=False),
+    Case("Query of a `dict`", Prices, "get", fails=False),
+    Case("Query of a `dict` of dataclasses", Bank, "get", fails=False),
+    Case("Query of a `dict` of `defaultdict`s", Votes, "get", fails=False),
 )
 
 
-async def rollback() -> AsyncIterator[str]:
-    yield f"| call | {SMALL_ITEMS:,} items, us | {LARGE_ITEMS:,} items, us | ratio |"
-    yield "|---|---:|---:|---:|"
+async def rollback(items: int = LARGE_ITEMS) -> Lines:
+    yield header("Call", f"{SMALL_ITEMS:,} items, µs", f"{items:,} items, µs")
     hosted: dict[tuple[Any, int], ObjectMachine] = {}
     for case in CASES:
         hosted = {
-            (case.make, size): hosted.get((case.make, size)) or _host(case.make(size))
-            for size in (SMALL_ITEMS, LARGE_ITEMS)
+            (case.make, size): hosted.get((case.make, size)) or _host(case.make(size)) for size in (SMALL_ITEMS, items)
         }
         small, large = (_microseconds(machine, case) for machine in hosted.values())
-        yield f"| {case.name} | {small:,.1f} | {large:,.1f} | {large / small:,.1f} |"
+        yield f"| {case.name} | {small:,.1f} | {large:,.1f} |"
 
 
 def _host(instance: replog.Replicated) -> ObjectMachine:

@@ -4,7 +4,7 @@ Each line of `--json` has the keys that the comparison with other systems uses: 
 in_flight, payload_bytes, ops_per_second, p50_ms, p99_ms.
 
 The nodes are like those of `replog up`, but each takes a load as a line on its standard input, and
-runs it in its own process (`bench-node`). The line goes to the node that leads.
+runs it in its own process (`bench-node`). The line goes to the leader.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ WITHOUT_SESSIONS = Mutant(
     ),
     kills=(),
 )
-_RSS_UNITS_A_MIB = 1 << 20 if sys.platform == "darwin" else 1 << 10
+_RSS_UNITS_PER_MIB = 1 << 20 if sys.platform == "darwin" else 1 << 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BenchOptions:
-    """One run. With a `batch` above 1, each operation is a `propose_many` of so many commands.
+    """One run. With a `batch` above 1, each operation is a `propose_many` of that many commands.
 
     `in_flight` then counts batches.
     """
@@ -115,7 +115,7 @@ async def run_in_node(node: Node, line: str) -> None:
     """Run the load that a line on standard input describes. Print a JSON line with the result."""
     options = BenchOptions(**json.loads(line))
     if not node.is_leader:
-        answer: dict[str, Any] = {"error": f"{node.config.node_id} is not the leader"}
+        response: dict[str, Any] = {"error": f"{node.config.node_id} is not the leader"}
     else:
         if options.operation == "read":
             await node.propose_many(load_commands(options))  # something to read
@@ -123,9 +123,9 @@ async def run_in_node(node: Node, line: str) -> None:
         persists = _persists(node)
         with nullcontext() if options.sessions else planted(WITHOUT_SESSIONS):
             result = await closed_loop(operation, arguments, in_flight=options.in_flight, seconds=options.seconds)
-        answer = row(options, result)
-        answer["entries_per_write"] = round(answer["operations_all"] / max(1, _persists(node) - persists), 1)
-    sys.stdout.write(json.dumps(answer) + "\n")
+        response = row(options, result)
+        response["entries_per_write"] = round(response["operations_all"] / max(1, _persists(node) - persists), 1)
+    sys.stdout.write(json.dumps(response) + "\n")
     sys.stdout.flush()
 
 
@@ -155,14 +155,14 @@ def row(options: BenchOptions, result: LoadResult) -> dict[str, Any]:
         "seconds": round(result.seconds, 3),
         "operations_all": operations_all,
         "cpu_us_per_op": round(result.cpu_seconds / operations_all * 1e6, 2),
-        "rss_mib": round(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / _RSS_UNITS_A_MIB, 1),
+        "rss_mib": round(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / _RSS_UNITS_PER_MIB, 1),
     }
 
 
 # --- The coordinator
 
 
-def answer_on_stdout(local: LocalCluster) -> None:
+def use_bench_nodes(local: LocalCluster) -> None:
     """Start the nodes as `bench-node`, which `embedded` can talk to."""
     local.command = (sys.executable, "-m", "cluster", "bench-node")
     local.stdout = subprocess.PIPE
@@ -183,7 +183,7 @@ def bench_cluster(
     local = LocalCluster.create(
         directory, nodes, cluster_id="bench", cluster=cluster, node=node, process=process, secure=tls
     )
-    answer_on_stdout(local)
+    use_bench_nodes(local)
     return local
 
 
@@ -209,7 +209,7 @@ async def run_bench(
             leader = await local.wait_leader()
             await asyncio.sleep(_SETTLE_SECONDS)
             before = {name: cpu_seconds(local.process(name).pid) for name in local.nodes}
-            found = await (embedded(local, leader, run) if run.via == "embedded" else _via_client(local, run))
+            found = await (embedded(local, leader, run) if run.via == "embedded" else via_client(local, run))
             used = {name: cpu_seconds(local.process(name).pid) - before[name] for name in local.nodes}
             followers = [seconds for name, seconds in used.items() if name != leader]
             if tls:
@@ -237,13 +237,13 @@ async def embedded(local: LocalCluster, leader: NodeId, options: BenchOptions) -
     except TimeoutError:
         local.kill(leader)
         raise OperatorError(f"{leader} gave no result: {local.last_log_line(leader)}") from None
-    answer: dict[str, Any] = json.loads(line) if line else {"error": f"{leader} ended: {local.last_log_line(leader)}"}
-    if "error" in answer:
-        raise OperatorError(answer["error"])
-    return answer
+    response: dict[str, Any] = json.loads(line) if line else {"error": f"{leader} ended: {local.last_log_line(leader)}"}
+    if "error" in response:
+        raise OperatorError(response["error"])
+    return response
 
 
-async def _via_client(local: LocalCluster, options: BenchOptions) -> dict[str, Any]:
+async def via_client(local: LocalCluster, options: BenchOptions) -> dict[str, Any]:
     async with local.client() as client:
         await client.propose_many(load_commands(options))  # finds the leader, and gives reads something to read
         operation, arguments = load_of(options, client)

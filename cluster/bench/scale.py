@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from statistics import median
 from typing import Any, Final
@@ -20,15 +19,16 @@ from typing import Any, Final
 from cluster.bench.audit import audit
 from cluster.bench.backup import backup
 from cluster.bench.certificates import certificates
-from cluster.bench.compare import machine
 from cluster.bench.endurance import memory, startup
 from cluster.bench.fast_paths import fast_paths
 from cluster.bench.large_store import large_store
 from cluster.bench.load import bare_futures
+from cluster.bench.machine import machine
 from cluster.bench.outages import failover, restart
 from cluster.bench.rollback import rollback
 from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
+from cluster.bench.tables import Lines, header
 from cluster.bench.watches import watches
 from replog.config import KIB, MIB, check_choice, check_range
 from replog.server.process import loop_factory, quieten_garbage_collection
@@ -40,10 +40,8 @@ PAYLOADS: Final = ((16, 1024), (100, 1024), (KIB, 1024), (16 * KIB, 256), (MIB, 
 """(bytes of a value, in flight)."""
 SIZES: Final = (1, 3, 5)
 KEYS_MAX: Final = 1_000_000
-"""Of the large key-value store."""
+"""The size of the large key-value store."""
 SESSION_RUNS: Final = 16
-LARGE_SHARE_MIN: Final = 1 / 6
-"""The target for values of 1 MiB, as a share of what one process can write and sync."""
 _BARE_BYTES_MIN, _BARE_BYTES_MAX = 64 * MIB, 1024 * MIB
 """Size of the file that one process writes alone."""
 
@@ -67,8 +65,9 @@ class ScaleOptions:
         check_range("entries", self.entries, 1_000, 1_000_000_000)
         check_range("times", self.times, 1, 1_000)
 
-
-Lines = AsyncIterator[str]
+    @property
+    def keys(self) -> int:
+        return min(self.entries, KEYS_MAX)
 
 
 async def run_scale(names: list[str], options: ScaleOptions) -> None:
@@ -90,19 +89,21 @@ async def run_scale(names: list[str], options: ScaleOptions) -> None:
 async def _one(where: str, run: BenchOptions, **more: Any) -> dict[str, Any]:
     """One run on a new cluster."""
     with tempfile.TemporaryDirectory(dir=where) as directory:
-        (found,) = [
-            row async for row in run_bench(directory, [run], **more)
-        ]  # to its end: that is when the nodes are stopped
+        (found,) = [row async for row in run_bench(directory, [run], **more)]  # the nodes stop when the generator ends
         return found
 
 
 async def cost(options: ScaleOptions, where: str) -> Lines:
     """CPU per entry against batch size."""
-    yield (
-        "| in flight | commands per call | entries per write | entries/s | leader, us of CPU per entry (with the"
-        " load) | follower, us of CPU per entry |"
+    yield header(
+        "in flight",
+        "commands per call",
+        "entries per write",
+        "entries/s",
+        "leader, CPU µs per entry (with the load)",
+        "follower, CPU µs per entry",
+        labels=0,
     )
-    yield "|---:|---:|---:|---:|---:|---:|"
     for in_flight, batch in COSTS:
         run = BenchOptions(in_flight=in_flight, batch=batch, seconds=options.seconds, app="counter")
         row = await _one(where, run)
@@ -124,11 +125,15 @@ async def callers(options: ScaleOptions, where: str) -> Lines:
             result = runner.run(bare_futures(in_flight=in_flight, seconds=options.seconds))
         return result.cpu_seconds / (result.operations + result.operations_before) * 1e6
 
-    yield (
-        "| in flight | leader, us of CPU per command | of that: bare future, task and load generator"
-        " | log, replication and apply | the rest | follower, us of CPU per command |"
+    yield header(
+        "in flight",
+        "leader, CPU µs per command",
+        "of that: bare future, task and load generator",
+        "log, replication and apply",
+        "the rest",
+        "follower, CPU µs per command",
+        labels=0,
     )
-    yield "|---:|---:|---:|---:|---:|---:|"
     quieten_garbage_collection()  # as in a node
     for in_flight in (64, 1024, 4096):
         singly = BenchOptions(in_flight=in_flight, seconds=options.seconds, app="counter")
@@ -147,22 +152,28 @@ async def payload(options: ScaleOptions, where: str) -> Lines:
 
     Beside it is the rate at which one process writes and syncs such values.
     """
-    yield (
-        "| bytes of a value | in flight | values/s | MB/s | p50 ms | p99 ms | leader, us of CPU | follower, us of"
-        " CPU | one process alone, values/s | share |"
+    yield header(
+        "bytes of a value",
+        "in flight",
+        "values/s",
+        "MB/s",
+        "p50 ms",
+        "p99 ms",
+        "leader, CPU µs",
+        "follower, CPU µs",
+        "one process alone, values/s",
+        "share",
+        labels=0,
     )
-    yield "|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|"
     for size, in_flight in PAYLOADS:
         before = await asyncio.to_thread(bare_rate, where, size, options.seconds / 2)
         run = BenchOptions(in_flight=in_flight, payload_bytes=size, seconds=options.seconds, app="counter")
         row = await _one(where, run)
         alone = (
             before + await asyncio.to_thread(bare_rate, where, size, options.seconds / 2)
-        ) / 2  # before and after: the disk is not always the same
+        ) / 2  # before and after: the disk's speed varies
         rate = row["ops_per_second"]
         share = f"{rate / alone:.2f}"
-        if size == MIB:
-            share += f" (wanted {LARGE_SHARE_MIN:.2f}: {'yes' if rate / alone >= LARGE_SHARE_MIN else 'NO'})"
         yield (
             f"| {size:,} | {in_flight:,} | {rate:,.0f} | {rate * size / 1e6:,.1f} | {row['p50_ms']:.2f} |"
             f" {row['p99_ms']:.2f} "
@@ -192,11 +203,17 @@ def bare_rate(where: str, size_bytes: int, seconds: float) -> float:
 
 async def nodes(options: ScaleOptions, where: str) -> Lines:
     """Throughput against the number of nodes, all on this machine."""
-    yield (
-        "| nodes | entries/s at 1 in flight | p50 ms | entries/s at 1,024 | p50 ms | p99 ms | leader, us of CPU per"
-        " entry | follower, us of CPU per entry |"
+    yield header(
+        "nodes",
+        "entries/s at 1 in flight",
+        "p50 ms",
+        "entries/s at 1,024",
+        "p50 ms",
+        "p99 ms",
+        "leader, CPU µs per entry",
+        "follower, CPU µs per entry",
+        labels=0,
     )
-    yield "|---:|---:|---:|---:|---:|---:|---:|---:|"
     for size in SIZES:
         alone, many = [
             await _one(where, BenchOptions(in_flight=in_flight, seconds=options.seconds, app="counter"), nodes=size)
@@ -217,10 +234,9 @@ async def sessions(options: ScaleOptions, where: str) -> Lines:
     wide = BenchOptions(in_flight=64, batch=100, seconds=options.seconds / 4, app="counter")
     runs = [replace(wide, sessions=number % 4 in (0, 3)) for number in range(SESSION_RUNS)]
     rows = [row async for row in run_bench(where, runs)]
-    yield (
-        "| sessions | entries/s, median | leader, us of CPU per entry (with the load) | follower, us of CPU per entry |"
+    yield header(
+        "sessions", "entries/s, median", "leader, CPU µs per entry (with the load)", "follower, CPU µs per entry"
     )
-    yield "|---|---:|---:|---:|"
     for has_sessions in (False, True):
         mine = [row for run, row in zip(runs, rows, strict=True) if run.sessions is has_sessions]
         rate, leader, follower = [
@@ -230,63 +246,21 @@ async def sessions(options: ScaleOptions, where: str) -> Lines:
         yield f"| {'with' if has_sessions else 'without'} | {rate:,.0f} | {leader:.2f} | {follower:.2f} |"
 
 
-async def _certificates(options: ScaleOptions, where: str) -> Lines:
-    async for line in certificates(where, seconds=options.seconds):
-        yield line
-
-
-async def _memory(options: ScaleOptions, where: str) -> Lines:
-    async for line in memory(where, entries=options.entries):
-        yield line
-
-
-async def _startup(options: ScaleOptions, where: str) -> Lines:
-    async for line in startup(where, entries_max=options.entries):
-        yield line
-
-
-async def _failover(options: ScaleOptions, where: str) -> Lines:
-    async for line in failover(
-        where, times=options.times, etcd=options.etcd, say=lambda line: print(line, file=sys.stderr, flush=True)
-    ):
-        yield line
-
-
-async def _restart(options: ScaleOptions, where: str) -> Lines:
-    async for line in restart(where, keys=min(options.entries, KEYS_MAX), etcd=options.etcd):
-        yield line
-
-
-async def _watches(options: ScaleOptions, where: str) -> Lines:
-    async for line in watches(where, seconds=options.seconds):
-        yield line
-
-
-async def _keys(options: ScaleOptions, where: str) -> Lines:
-    async for line in large_store(where, keys=min(options.entries, KEYS_MAX)):
-        yield line
-
-
-async def _stalls(options: ScaleOptions, where: str) -> Lines:
-    async for line in stalls(where, keys=min(options.entries, KEYS_MAX)):
-        yield line
-
-
 MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "cost": cost,
     "callers": callers,
     "payload": payload,
     "nodes": nodes,
     "sessions": sessions,
-    "certificates": _certificates,
-    "memory": _memory,
-    "startup": _startup,
-    "failover": _failover,
-    "restart": _restart,
-    "watches": _watches,
-    "keys": _keys,
-    "stalls": _stalls,
-    "backup": lambda options, where: backup(where, keys=min(options.entries, KEYS_MAX)),
+    "certificates": lambda options, where: certificates(where, seconds=options.seconds),
+    "memory": lambda options, where: memory(where, entries=options.entries),
+    "startup": lambda options, where: startup(where, entries_max=options.entries),
+    "failover": lambda options, where: failover(where, times=options.times, etcd=options.etcd),
+    "restart": lambda options, where: restart(where, keys=options.keys, etcd=options.etcd),
+    "watches": lambda options, where: watches(where, seconds=options.seconds),
+    "keys": lambda options, where: large_store(where, keys=options.keys),
+    "stalls": lambda options, where: stalls(where, keys=options.keys),
+    "backup": lambda options, where: backup(where, keys=options.keys),
     "rollback": lambda _options, _where: rollback(),
     "audit": lambda options, where: audit(where, seconds=options.seconds / 2, items_max=options.entries),
     "fast-paths": lambda options, where: fast_paths(where, seconds=options.seconds),

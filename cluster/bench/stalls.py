@@ -14,7 +14,7 @@ import multiprocessing
 import socket
 import time
 from base64 import b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection
@@ -23,6 +23,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 
+from cluster.bench.tables import Lines, header
 from replog import ClusterConfig, CommandFailed, Node, NodeConfig, ReplogClient
 from replog.config import CALLER_BYTES_DEFAULT
 from replog.kv import EtcdApi, EtcdOptions, KeyValueClient, KeyValueStore
@@ -44,7 +45,6 @@ from replog.kv.commands import (
 from replog.rpc.etcd import api_pb2 as pb
 from replog.server.process import loop_factory, quieten_garbage_collection
 
-STEP_MS_MAX: Final = 50.0
 _BEGIN, _END = b"large/", b"large0"
 _VALUE: Final = bytes(100)
 _BATCH: Final = 2_000
@@ -53,7 +53,7 @@ _LEASE: Final = 1
 _Case = tuple[str, Callable[[], Awaitable[object]]]
 
 
-async def stalls(where: str, *, keys: int) -> AsyncIterator[str]:
+async def stalls(where: str, *, keys: int) -> Lines:
     """One row for each kind of request, at the largest size that the limits allow."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
@@ -66,16 +66,14 @@ async def stalls(where: str, *, keys: int) -> AsyncIterator[str]:
         await asyncio.to_thread(ours.recv)
         channel = grpc.aio.insecure_channel(address, options=[("grpc.max_receive_message_length", -1)])
         async with channel, KeyValueClient(ReplogClient([address], tls="", timeout=_SECONDS_MAX)) as store:
-            yield f"| request, with {keys:,} keys | takes s | longest step, CPU ms | wall ms | within target |"
-            yield "|---|---:|---:|---:|---|"
+            yield header(f"request, with {keys:,} keys", "duration, s", "longest step, CPU ms", "wall ms")
             for name, work in _Requests(address, store, channel, keys).cases():
                 began = time.perf_counter()
                 await work()
                 took = time.perf_counter() - began
                 ours.send(None)
                 cpu_ms, wall_ms = await asyncio.to_thread(ours.recv)
-                verdict = "yes" if cpu_ms <= STEP_MS_MAX else "NO"
-                yield f"| {name} | {took:.2f} | {cpu_ms:.0f} | {wall_ms:.0f} | {verdict} |"
+                yield f"| {name} | {took:.2f} | {cpu_ms:.0f} | {wall_ms:.0f} |"
     finally:
         process.kill()
         process.join()
@@ -149,7 +147,7 @@ class _Requests:
             "native: sort by value, limit 10",
             partial(store.range, everything(limit=10, field=Field.VALUE, order=Order.DESCENDING)),
         )
-        yield "native: a filter that nothing passes", partial(store.range, everything(revision_min=2**60))
+        yield "native: a filter that matches nothing", partial(store.range, everything(revision_min=2**60))
         yield "native: all keys at an old revision, in pages of 500", self._page
         yield "gRPC: all keys and values", partial(self._call, "KV/Range", ranged())
         by_revision = ranged(sort_target=pb.RangeRequest.MOD, sort_order=pb.RangeRequest.DESCEND, keys_only=True)
@@ -232,7 +230,7 @@ class _Requests:
             key, count = found.items[-1].key + b"\0", count + len(found.items)
 
     async def _delete_too_much(self) -> None:
-        """In a small store the answer would fit, and a missing lease refuses it."""
+        """In a small store the response would fit, and a missing lease refuses it."""
         with suppress(CommandFailed):
             await self._store.transaction([], [Delete(_BEGIN, _END, previous=True), Put(b"mark", b"", -1)])
 

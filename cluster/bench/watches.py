@@ -10,19 +10,18 @@ import asyncio
 import re
 import select
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from cluster.bench.plain_etcd import PlainConnection, count_messages, put_request, watch_request
+from cluster.bench.tables import Lines, header
 from replog.errors import OperatorError
 from replog.net.http2 import wire
 from replog.server.local import LocalCluster
 
 WATCHES: Final = 10_000
 STREAMS: Final = 100
-P99_MS_MAX: Final = 50.0
-"""What is wanted."""
 _LATE_SECONDS_MAX: Final = 10.0
 """How long to wait for the last events after the last put."""
 _OPEN_MAX: Final = 4_000
@@ -42,23 +41,21 @@ class Delivered:
     max_ms: float
 
 
-async def watches(where: str, *, seconds: float) -> AsyncIterator[str]:
+async def watches(where: str, *, seconds: float, rate: int = 10_000) -> Lines:
     """Once with the watches at the leader, and once at a follower."""
     local = LocalCluster.create(where, 3, cluster_id="watches", process={"app": "kv", "log_level": "warning"})
     with local:
         local.start_all()
         await local.wait_serving()
-        yield "| watched at | watches | streams | puts/s | p50 ms | p99 ms | longest ms | target |"
-        yield "|---|---:|---:|---:|---:|---:|---:|---|"
+        yield header("Watching", "Watches", "Streams", "Puts/s", "p50, ms", "p99, ms", "Maximum, ms")
         for name in ("the leader", "a follower"):
             leader = await local.wait_leader()
             watched = leader if name == "the leader" else next(node for node in local.nodes if node != leader)
             addresses = local.node(leader).address, local.node(watched).address
-            found = await asyncio.to_thread(deliver, *addresses, seconds=seconds)
-            verdict = f"p99 below {P99_MS_MAX:.0f}: {'yes' if found.p99_ms < P99_MS_MAX else 'NO'}"
+            found = await asyncio.to_thread(deliver, *addresses, seconds=seconds, rate=rate)
             yield (
                 f"| {name} | {WATCHES:,} | {STREAMS} | {found.per_second:,.0f} | {found.p50_ms:.1f} "
-                f"| {found.p99_ms:.1f} | {found.max_ms:.1f} | {verdict} |"
+                f"| {found.p99_ms:.1f} | {found.max_ms:.1f} |"
             )
         await asyncio.to_thread(local.stop_all)
         await local.disconnect()
@@ -116,18 +113,18 @@ def _write(
     clock, head, rest = time.perf_counter_ns, writer.head("KV/Put"), b"v" * max(0, payload_bytes - 21)
     total = int(rate * (seconds + warm_up_seconds))
     counted_from = int(rate * warm_up_seconds)
-    began, sent, answered = clock(), 0, 0
+    began, sent, acknowledged = clock(), 0, 0
     taken: list[tuple[int, int]] = []
     """When a put was due, and how long its event took."""
     deadline = began + int((seconds + warm_up_seconds + _LATE_SECONDS_MAX) * 1e9)
-    while len(taken) < total or answered < total:
+    while len(taken) < total or acknowledged < total:
         now = clock()
         if now > deadline:
             raise OperatorError(
-                f"this machine cannot sustain {rate:,} puts/s now: of {total:,}, {sent:,} were sent, {answered:,}"
+                f"this machine cannot sustain {rate:,} puts/s now: of {total:,}, {sent:,} were sent, {acknowledged:,}"
                 f" acknowledged and {len(taken):,} delivered in time"
             )
-        due = min(total, (now - began) * rate // 1_000_000_000, answered + _OPEN_MAX)
+        due = min(total, (now - began) * rate // 1_000_000_000, acknowledged + _OPEN_MAX)
         if due > sent:
             puts = []
             for number in range(sent, due):
@@ -137,7 +134,7 @@ def _write(
             sent = due
         for ready in select.select([writer.socket, reader.socket], [], [], 0.001)[0]:
             if ready is writer.socket:
-                answered += sum(kind == wire.HEADERS for kind, _ in writer.receive())
+                acknowledged += sum(kind == wire.HEADERS for kind, _ in writer.receive())
                 continue
             for _, message in reader.receive():
                 now = clock()

@@ -44,6 +44,13 @@ class Peer:
     tunings: Sequence[Mapping[str, str]] = ({},)
     """Environment variables of the nodes. Each set is measured, and the fastest one counts."""
 
+    def command(self) -> list[str]:
+        """Build the node. Raises `OperatorError`."""
+        try:
+            return self.build()
+        except (OSError, OperatorError) as error:
+            raise OperatorError(f"{self.name} needs {self.needs}: {error}") from None
+
     def measure(self, command: list[str], in_flight: int, seconds: float, directory: str | None) -> Row:
         """Raises `OperatorError`."""
         runs = [_run(command, tuning, in_flight, seconds, directory) for tuning in self.tunings]
@@ -99,8 +106,9 @@ def _pysyncobj() -> list[str]:
     return [sys.executable, str(_HERE / "pysyncobj_node.py")]
 
 
+OPENRAFT: Final = Peer(name="openraft", needs="cargo", build=_openraft, tunings=({"THREADS": "1"}, {"THREADS": "2"}))
 PEERS: Final = (
-    Peer(name="openraft", needs="cargo", build=_openraft, tunings=({"THREADS": "1"}, {"THREADS": "2"})),
+    OPENRAFT,
     Peer(
         name="hashicorp/raft with BoltDB",
         needs="Debian's golang-go, golang-github-hashicorp-raft-dev and golang-github-hashicorp-raft-boltdb-dev",

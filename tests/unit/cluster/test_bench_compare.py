@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.bench.compare import compare, machine, report
+from cluster.bench.compare import compare, report
+from cluster.bench.machine import machine
 from cluster.bench.peers import Peer
 from cluster.bench.picture import apart, picture
 from cluster.bench.rows import Comparison
@@ -45,7 +46,7 @@ def test_the_page_has_medians_spread_and_ratios_to_the_best_durable_peer(found: 
     page = report(found, {"kernel": "K"})
 
     assert "- kernel: K" in page
-    assert "| replog (embedded, counter) | 1 | 1,000 | 900–3,000 | 1.00 | 2.00 | 2.00 |" in page
+    assert "| replog (embedded, counter) | 1 | 1,000 (900–3,000) | 1.00 | 2.00 | 2.00 |" in page
     assert "| loose (not durable) | 1 |" in page
     assert "failures: none" in page
 
@@ -54,7 +55,7 @@ def test_reads_and_other_workloads_get_no_ratio_to_the_writes_of_a_peer(found):
     for system in ("replog (embedded, kv, reads)", "replog (client, kv)"):
         found.add(a_row(system, 1024, 300_000))
 
-        assert f"| {system} | 1,024 | 300,000 | 300,000–300,000 | 1.00 | 2.00 |  |" in report(found, {})
+        assert f"| {system} | 1,024 | 300,000 (300,000–300,000) | 1.00 | 2.00 |  |" in report(found, {})
 
 
 NODE = """
@@ -95,7 +96,7 @@ def test_names_are_moved_apart_in_their_order() -> None:
     assert apart([10.0, 30.0, 11.0], 15.0) == [10.0, 40.0, 25.0]
 
 
-async def test_a_script_that_is_not_there_or_talks_rubbish_is_told(tmp_path: Path) -> None:
+async def test_a_script_that_is_missing_or_prints_no_json_is_reported(tmp_path: Path) -> None:
     script = tmp_path / "peers.py"
     script.write_text("import sys; print('rubbish'); print('no luck', file=sys.stderr); sys.exit(3)")
 

@@ -6,7 +6,9 @@ import sys
 
 import pytest
 
-from cluster.bench.delays import build_library
+from cluster.bench.delays import build_library, check_applied
+from cluster.bench.rows import Comparison
+from replog.errors import OperatorError
 
 _PROGRAM = """
 import os, random, socket, threading, timeit
@@ -36,3 +38,12 @@ def test_no_round_trip_or_sync_takes_less_than_a_millisecond(tmp_path):
     )
 
     assert done.returncode == 0, done.stderr
+
+
+def test_a_system_that_commits_faster_than_the_delays_allow_is_named():
+    found = Comparison()
+    found.add({"system": "delayed", "in_flight": 1, "p50_ms": 2.1})
+    found.add({"system": "static", "in_flight": 1, "p50_ms": 1.9})
+
+    with pytest.raises(OperatorError, match="static bypassed the delays"):
+        check_applied(found)

@@ -48,13 +48,13 @@ def test_a_process_has_cpu_time_and_memory_and_a_dead_one_has_none() -> None:
     assert (cpu_seconds(2**22 - 1), rss_bytes(2**22 - 1)) == (0.0, 0)
 
 
-def test_the_sampler_gives_the_most_since_it_was_asked_last() -> None:
+def test_the_sampler_gives_the_peak_since_the_last_call() -> None:
     sampler = Sampler({"n1": os.getpid()})
     first = sampler.take()["n1"]
     with mmap.mmap(-1, 64 << 20) as held:  # fresh pages: a bytearray may get some that were freed before
         for offset in range(0, len(held), mmap.PAGESIZE):
             held[offset] = 1
-        sampler.look()
+        sampler.sample()
 
     assert sampler.take()["n1"] > first + (32 << 20)
     assert sampler.take()["n1"] < first + (32 << 20)

@@ -1,0 +1,72 @@
+"""Writes the generated blocks of the benchmarks page, its chart, and the README's figures.
+
+A block lies between ``<!-- bench: NAME -->`` and ``<!-- /bench -->``. The README's block is derived
+from the page, so the two agree after any section is measured again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from cluster.bench.compare import COMPARABLE
+from cluster.bench.tables import cells_of, header, row
+from replog.errors import OperatorError
+
+PAGE: Final = Path("docs/benchmarks.md")
+CHART: Final = Path("docs/benchmarks/comparison.svg")
+README: Final = Path("README.md")
+NOT_MEASURED: Final = "**Not measured.**"
+_BLOCK: Final = re.compile(r"<!-- bench: ([\w-]+) -->((?:(?!<!-- bench:).)*?)<!-- /bench -->", re.DOTALL)
+
+
+def read_blocks(path: Path) -> dict[str, str]:
+    return {name: text.strip() for name, text in _BLOCK.findall(path.read_text(encoding="utf-8"))}
+
+
+def write_blocks(root: Path, blocks: Mapping[str, str]) -> None:
+    """Replace these blocks of the page, and update the README."""
+    _replace(root / PAGE, blocks)
+    _replace(root / README, {"headline": headline(read_blocks(root / PAGE))})
+
+
+def _replace(path: Path, blocks: Mapping[str, str]) -> None:
+    if missing := blocks.keys() - read_blocks(path).keys():
+        raise OperatorError(f"{path} has no markers for: {', '.join(sorted(missing))}")
+
+    def block(old: re.Match[str]) -> str:
+        return f"<!-- bench: {old[1]} -->\n\n{blocks.get(old[1], old[2]).strip()}\n\n<!-- /bench -->"
+
+    path.write_text(_BLOCK.sub(block, path.read_text(encoding="utf-8")), encoding="utf-8")
+
+
+def headline(blocks: Mapping[str, str]) -> str:
+    """The README's table."""
+
+    def cell(section: str, labels: str, column: str) -> str:
+        """A figure without its range. `labels` and `column` are patterns."""
+        columns, *rows = cells_of(blocks.get(section, "")) or [[]]
+        for cells in rows:
+            for name, figure in zip(columns, cells, strict=True):
+                if re.match(f"{labels};", ";".join(cells)) and re.match(column, name):
+                    return figure.partition(" (")[0]
+        return NOT_MEASURED
+
+    lines = [header("Workload", "replog", "etcd", "openraft (Rust)")]
+    for name, labels in (
+        ("Puts/s through etcd's API, 1 in flight", "put;1"),
+        ("Puts/s, 1,024 in flight", "put;1,024"),
+        ("Linearizable reads/s, 1,024 in flight", "range;1,024"),
+    ):
+        lines.append(row(name, *(cell("etcd", labels, f"{each}.*requests/s") for each in ("replog", "etcd")), ""))
+    pauses = (cell("failover", f"{each}[^;]*;etcd client", "Median") for each in ("replog", "etcd"))
+    lines.append(row("Writes resume after the leader's process dies", *pauses, ""))
+    for name, section in (
+        ("Embedded writes/s, 1,024 in flight", "libraries"),
+        ("The same with 1 ms per round trip and per fsync", "delays"),
+    ):
+        ours, theirs = (cell(section, f"{re.escape(each)};1,024", "Operations/s") for each in (COMPARABLE, "openraft"))
+        lines.append(row(name, ours, "", theirs))
+    return "\n".join(lines)

@@ -1,0 +1,219 @@
+"""The published benchmarks, with their parameters. Each fills one block of the benchmarks page.
+
+`publish` runs this module once per section, with the arguments ``NAME DIRECTORY ETCD quick|full``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final, TypeVar
+
+from cluster.bench import beside_etcd, bytecodes, compare, delays, sql
+from cluster.bench.audit import audit
+from cluster.bench.backup import backup
+from cluster.bench.disk_engine import Workload, engines
+from cluster.bench.etcd_cluster import etcd_version
+from cluster.bench.fast_paths import fast_paths
+from cluster.bench.outages import failover
+from cluster.bench.pages import CHART
+from cluster.bench.peers import OPENRAFT, PEERS, Peer
+from cluster.bench.picture import picture
+from cluster.bench.rollback import LARGE_ITEMS, rollback
+from cluster.bench.rows import Comparison
+from cluster.bench.tables import Lines, header, progress, row
+from cluster.bench.watches import watches
+from cluster.bench.workloads import workloads
+from replog.cli.wal import bench as wal_bench
+from replog.config import MIB
+from replog.errors import OperatorError
+from replog.server.process import loop_factory
+
+_T = TypeVar("_T")
+Check = Callable[[str], object]
+"""Takes the path of etcd, and raises `OperatorError` if a tool is missing."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Run:
+    """The parameters that the sections share."""
+
+    directory: str
+    etcd: str
+    is_quick: bool
+
+    def pick(self, full: _T, quick: _T) -> _T:
+        return quick if self.is_quick else full
+
+    @property
+    def rounds(self) -> int:
+        return self.pick(3, 1)
+
+    @property
+    def seconds(self) -> float:
+        return self.pick(1.0, 0.2)
+
+    @property
+    def widths(self) -> list[int]:
+        return self.pick([1, 64, 1024], [1, 1024])
+
+    @property
+    def keys(self) -> int:
+        return self.pick(250_000, 5_000)
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """One block of the page."""
+
+    measure: Callable[[Run], Lines]
+    seconds: int
+    """The usual duration on two cores, which sets the section's share of the time limit."""
+    needs: Sequence[Check] = ()
+    draws_chart: bool = False
+
+
+# --- Tools
+
+
+def _recent_etcd(etcd: str) -> None:
+    version = etcd_version(etcd)
+    if [int(part) for part in version.split(".")[:2] if part.isdigit()] < [3, 5]:
+        raise OperatorError(f"{etcd} has version {version or 'unknown'}, so select etcd 3.5 or newer with --etcd")
+
+
+def _program(name: str, package: str) -> Check:
+    def check(_: str) -> None:
+        if shutil.which(name) is None:
+            raise OperatorError(f"{name} is not installed (Debian has it in {package})")
+
+    return check
+
+
+def _disk_engine(_: str) -> None:
+    if find_spec("rocksdict") is None:
+        raise OperatorError("rocksdict is not installed (replog's extra `disk` has it)")
+
+
+def _builds(peer: Peer) -> Check:
+    return lambda _: peer.command()
+
+
+_BUILDS: Final = {peer: _builds(peer) for peer in PEERS}
+
+# --- Sections
+
+
+async def _etcd(run: Run) -> Lines:
+    yield beside_etcd.compare_with_etcd(
+        run.etcd, rounds=run.rounds, seconds=run.pick(2, 1), say=progress, widths=run.widths, directory=run.directory
+    )
+
+
+async def _compare(run: Run, libraries: Sequence[Peer]) -> Comparison:
+    found = await compare.compare(
+        rounds=run.rounds,
+        seconds=1,  # PySyncObj may finish nothing in less
+        peers=None,
+        say=progress,
+        series=[compare.Series(name="embedded, counter", widths=tuple(run.widths))],
+        libraries=libraries,
+        widths=run.widths,
+        directory=run.directory,
+    )
+    if found.failures:
+        raise OperatorError(f"{'; '.join(found.failures)}\n{compare.table(found)}")
+    return found
+
+
+async def _libraries(run: Run) -> Lines:
+    found = await _compare(run, PEERS)
+    chart = picture(found, compare.CHART_TITLE)
+    await asyncio.to_thread(Path(run.directory, CHART.name).write_text, chart, encoding="utf-8")
+    yield compare.table(found)
+
+
+async def _delays(run: Run) -> Lines:
+    delays.preload(run.directory)
+    found = await _compare(run, [OPENRAFT])
+    delays.check_applied(found)
+    yield compare.table(found)
+
+
+async def _bytecodes(run: Run) -> Lines:
+    yield bytecodes.table(run.directory)
+
+
+def _engines(run: Run) -> Lines:
+    work = Workload(run.keys, 100, run.seconds, rounds=run.rounds, restarts=run.rounds, skipped=["catch-up"])
+    return engines(Path(run.directory), work, storages=("memory", "disk"), etcd=run.etcd)
+
+
+async def _sql(run: Run) -> Lines:
+    yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(128, 4))
+
+
+WAL_ROWS: Final = {
+    "write 100 B": "Bare `os.write`",
+    "append 100 B": "`append` with `NoSync`",
+    "append_many 100 B": "`append_many` with `NoSync`, per entry",
+    "read 100 B": "Sequential read, per entry",
+    "write + data sync": "Bare write and data sync",
+    "append grouped, lone": "`append` with group commit, one writer",
+    "grouped, 16 threads": "The same from 16 threads",
+    "grouped, 1024 awaited": "`append_async`, 1,024 in flight",
+    "write + sync, 1 MiB blocks": "Bare writes of 1 MiB, each synced",
+    "append_many 1 KiB, durable": "Batches of entries of 1 KiB, each synced",
+    "open and verify": "Open and verify, entries of 1 KiB",
+}
+"""The published rows of `replog wal bench`, and their labels."""
+
+
+async def _wal(run: Run) -> Lines:
+    found = await asyncio.to_thread(wal_bench.measure, run.directory, run.rounds, run.pick(256, 4) * MIB)
+    figures = {figure.row.name: figure for figure in found}
+    yield header("Workload", "Result", "Relative to the bare call")
+    for name, label in WAL_ROWS.items():
+        figure = figures[name]
+        unit = {"us": "µs", "/s": "entries/s"}.get(figure.row.unit, figure.row.unit)
+        ratio = "" if figure.ratio is None else f"{figure.ratio:.2f}"
+        yield row(label, f"{figure.value:,.{2 if figure.value < 100 else 0}f} {unit}", ratio)
+
+
+SECTIONS: Final = {
+    "etcd": Section(_etcd, 120, [_recent_etcd, _program("h2load", "nghttp2-client")]),
+    "libraries": Section(_libraries, 180, [*_BUILDS.values()], draws_chart=True),
+    "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _program("cc", "gcc")]),
+    "bytecodes": Section(_bytecodes, 15),
+    "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
+    "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
+    "sql": Section(_sql, 70),
+    "wal": Section(_wal, 25),
+    "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
+    "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
+    "backup": Section(lambda run: backup(run.directory, keys=run.keys, seconds=6 * run.seconds), 50),
+    "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 30),
+    "audit": Section(
+        lambda run: audit(
+            run.directory, seconds=run.seconds / 2, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds
+        ),
+        45,
+    ),
+    "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55),
+}
+
+
+async def _main(name: str, directory: str, etcd: str, scale: str) -> None:
+    async for line in SECTIONS[name].measure(Run(directory=directory, etcd=etcd, is_quick=scale == "quick")):
+        print(line, flush=True)
+        progress(line)
+
+
+if __name__ == "__main__":
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        runner.run(_main(*sys.argv[1:]))

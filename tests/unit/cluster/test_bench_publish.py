@@ -1,0 +1,130 @@
+"""`bench --publish` writes each section when it ends, and leaves no old figure behind."""
+
+import sys
+from functools import partial
+
+import pytest
+
+from cluster.bench import beside_etcd, compare
+from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, headline, read_blocks, write_blocks
+from cluster.bench.publish import publish
+from cluster.bench.rows import Comparison
+from cluster.bench.sections import SECTIONS, WAL_ROWS, Section
+from cluster.bench.tables import alternating, with_interval
+from replog.cli.wal.bench import ROWS
+from replog.errors import ConfigError, OperatorError
+
+_SECTION = """
+import pathlib, signal, sys
+page, name, directory, _, scale = sys.argv[1:]
+if name != "silent":
+    print(f"| new {name} | {scale} | after {pathlib.Path(page).read_text().count('| new')} |", flush=True)
+pathlib.Path(directory, "comparison.svg").write_text("new chart")
+if name == "hangs":
+    signal.pause()
+sys.exit(name == "fails")
+"""
+
+
+def prepare(root, *names):
+    """Write pages with old figures, and return `publish` for them. The first section draws."""
+    (root / CHART).parent.mkdir(parents=True)
+    (root / CHART).write_text("old chart")
+    block = "prose\n<!-- bench: {} -->\n| old |\n<!-- /bench -->\n".format
+    (root / PAGE).write_text("".join(map(block, ["machine", *names])))
+    (root / README).write_text(block("headline"))
+    sections = {name: Section(None, 1 if name == "hangs" else 10**6, draws_chart=name == names[0]) for name in names}
+    command = [sys.executable, "-Sc", _SECTION, str(root / PAGE)]
+    return partial(publish, etcd="", quick=False, seconds_max=3600, root=root, sections=sections, command=command)
+
+
+def contents(root):
+    return "".join((root / path).read_text() for path in (PAGE, README, CHART))
+
+
+def test_each_section_is_written_before_the_next_starts(tmp_path):
+    assert prepare(tmp_path, "a", "b")([]) == []
+
+    blocks = read_blocks(tmp_path / PAGE)
+    assert (blocks["a"], blocks["b"]) == ("| new a | full | after 0 |", "| new b | full | after 1 |")
+    assert "| Processor |" in blocks["machine"]
+    assert (tmp_path / CHART).read_text() == "new chart"
+    assert contents(tmp_path).count("prose\n") == 4
+
+
+@pytest.mark.parametrize("name", ["fails", "hangs", "silent"])
+def test_a_failed_section_loses_its_figures_and_the_next_one_runs(tmp_path, name):
+    assert prepare(tmp_path, name, "b")([]) == [name]
+
+    blocks = read_blocks(tmp_path / PAGE)
+    assert (blocks[name], blocks["b"]) == (NOT_MEASURED, "| new b | full | after 0 |")
+    assert "| old |" not in contents(tmp_path)
+    assert "Not measured" in (tmp_path / CHART).read_text()
+
+
+def test_one_section_is_repeated_only_on_the_same_machine(tmp_path):
+    run = prepare(tmp_path, "a", "b")
+    with pytest.raises(OperatorError, match="another machine"):
+        run(["a"])
+    run([])
+    before = read_blocks(tmp_path / PAGE)
+
+    run(["a"])
+
+    assert read_blocks(tmp_path / PAGE) == before | {"a": "| new a | full | after 1 |"}
+
+
+def test_a_quick_run_writes_to_a_copy(tmp_path):
+    run, before = prepare(tmp_path, "a"), contents(tmp_path)
+
+    run([], quick=True)
+
+    assert contents(tmp_path) == before
+    assert "| new a | quick |" in contents(tmp_path / "build" / "bench")
+
+
+def test_missing_tools_and_unknown_sections_are_named_before_anything_changes(tmp_path, monkeypatch):
+    run, before = prepare(tmp_path, *SECTIONS), contents(tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    with pytest.raises(OperatorError, match=r"etcd was not found.*h2load.*needs cargo.*golang-go.*cc is not"):
+        run([], etcd="etcd", sections=SECTIONS)
+    with pytest.raises(ConfigError, match="found 'speed'"):
+        run(["speed"])
+
+    assert contents(tmp_path) == before
+
+
+def test_a_block_without_its_end_does_not_swallow_the_next(tmp_path):
+    prepare(tmp_path, "a")
+    (tmp_path / PAGE).write_text((tmp_path / PAGE).read_text().replace("<!-- /bench -->", "", 1))
+
+    with pytest.raises(OperatorError, match="no markers for: machine"):
+        write_blocks(tmp_path, {"machine": "new"})
+
+
+def test_the_headline_takes_its_medians_from_the_tables():
+    ours, etcd, found = beside_etcd.System("replog", [], []), beside_etcd.System("etcd 3.5", [], []), Comparison()
+    ours.rates = ours.cpu_us = {("put", 1024): [7000], ("put", 1): [1, 2, 9]}
+    etcd.rates = etcd.cpu_us = {("put", 1024): [5000], ("put", 1): [3]}
+    for system, rate in ((compare.COMPARABLE, 11), ("openraft", 22)):
+        found.add({"system": system, "in_flight": 1024, "ops_per_second": rate, "durable": True})
+
+    table = headline({"etcd": beside_etcd.table(ours, etcd), "delays": compare.table(found)})
+
+    assert " 1 in flight | 2 | 3 |" in table
+    assert "Puts/s, 1,024 in flight | 7,000 | 5,000 |" in table
+    assert "fsync | 11 |  | 22 |" in table
+    assert f"dies | {NOT_MEASURED} | {NOT_MEASURED} |" in table
+
+
+def test_the_wal_benchmark_has_the_published_rows():
+    assert set(WAL_ROWS) <= {row.name for row in ROWS}
+
+
+def test_rounds_alternate_their_order():
+    assert "".join(alternating("abc", 3)) == "abccbaabc"
+
+
+def test_the_interval_of_a_median_excludes_outliers():
+    assert with_interval([1000, *range(100)], ".0f") == "50 (40–60)"
