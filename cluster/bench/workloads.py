@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from contextlib import AsyncExitStack
 from dataclasses import replace
+from itertools import product
 from statistics import median
 from typing import Final, NamedTuple
 
@@ -39,20 +39,17 @@ _WORKLOADS: Final = (
 
 async def workloads(where: str, *, rounds: int, seconds: float) -> Lines:
     found: dict[tuple[str, int], list[Row]] = defaultdict(list)
-    async with AsyncExitStack() as running:
-        clusters = {}
-        for key, work in {work.cluster: work for work in _WORKLOADS}.items():
-            local = bench_cluster(f"{where}/{key}", work.options.app, nodes=work.nodes, tls=work.tls)
-            clusters[key] = running.enter_context(local)
-            running.push_async_callback(local.disconnect)
+    # One cluster runs at a time, because this many idle nodes would take a share of the CPU.
+    for key, setup in {work.cluster: work for work in _WORKLOADS}.items():
+        sharing = [work for work in _WORKLOADS if work.cluster == key]
+        with bench_cluster(f"{where}/{key}", setup.options.app, nodes=setup.nodes, tls=setup.tls) as local:
             local.start_all()
             await local.wait_serving()
-        for width in (1, 1024):
-            for work in alternating(_WORKLOADS, rounds):
-                local, options = clusters[work.cluster], replace(work.options, in_flight=width, seconds=seconds)
-                leader = await local.wait_leader()
+            for width, work in product((1, 1024), alternating(sharing, rounds)):
+                leader, options = await local.wait_leader(), replace(work.options, in_flight=width, seconds=seconds)
                 run = embedded(local, leader, options) if options.via == "embedded" else via_client(local, options)
                 found[work.name, width].append(await run)
+            await local.disconnect()
     yield header("Workload", "1 in flight: p50, ms", "1,024 in flight: operations/s", "p99, ms")
     for work in _WORKLOADS:
         single, many = found[work.name, 1], found[work.name, 1024]
