@@ -30,6 +30,7 @@ from replog.sqlite.digest import BLOCK_ROWS, digest
 
 _SIZES: Final = (1_000, 30_000, 1_000_000)
 _ROUNDS: Final = 3
+_WARM_UP_SECONDS: Final = 0.5
 _SCHEMA: Final = "CREATE TABLE prices (name TEXT, price INTEGER)"
 
 
@@ -124,7 +125,7 @@ async def _rate(workload: str, where: str, callers: int, seconds: float, port: i
                     count += 1
 
             await call(node, machine)
-            await caller(time.monotonic() + seconds / 4)  # uses up the share that was saved
+            await caller(time.monotonic() + _WARM_UP_SECONDS)  # uses up the share that was saved
             count, began = 0, time.process_time()
             await asyncio.gather(*(caller(time.monotonic() + seconds) for _ in range(callers)))
             return count / (time.process_time() - began)

@@ -192,17 +192,15 @@ SECTIONS: Final = {
     "bytecodes": Section(_bytecodes, 15),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
-    "sql": Section(_sql, 90),
+    "sql": Section(_sql, 110),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
     "backup": Section(lambda run: backup(run.directory, keys=run.keys, seconds=6 * run.seconds), 50),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 30),
     "audit": Section(
-        lambda run: audit(
-            run.directory, seconds=run.seconds / 2, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds
-        ),
-        45,
+        lambda run: audit(run.directory, seconds=run.seconds, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds),
+        60,
     ),
     "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55),
 }
