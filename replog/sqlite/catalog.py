@@ -37,7 +37,7 @@ class Recursion(NamedTuple):
     """The sum of the largest values of the columns that it reads."""
 
 
-class Catalog:
+class SchemaInfo:
     """Valid until the schema changes, or a change of it is rolled back."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:

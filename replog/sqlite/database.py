@@ -29,7 +29,7 @@ from replog.sqlite.budget import (
     Budget,
     parameter_steps,
 )
-from replog.sqlite.catalog import Catalog, Recursion, opcodes
+from replog.sqlite.catalog import Recursion, SchemaInfo, opcodes
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
 from replog.sqlite.functions import (
@@ -175,7 +175,7 @@ class Database:
         """The setting of foreign keys that the last statement has requested."""
         self._index_tables: set[str] = set()
         """Up to date while a trigger is created."""
-        self._catalog: Catalog | None = None
+        self._catalog: SchemaInfo | None = None
         """From cluster version 8 on, it is up to date during a command's statement."""
         self._is_schema_changed = False
         """In this batch, so that a rollback outdates the catalog."""
@@ -441,7 +441,7 @@ class Database:
         self._sql, self._statement, self._refusal = sql, statement, ""
         self._may_recurse = False
         if self._cluster_version >= VERSION_8 and self._mode == "command":
-            catalog = self._catalog = self._catalog or self._internally(Catalog)
+            catalog = self._catalog = self._catalog or self._internally(SchemaInfo)
             if self._limits_recursion and not statement.is_pragma:  # that takes effect when it is compiled
                 self._may_recurse = statement.may_recurse or catalog.may_recurse
         if self._pragma is not None and has_keyword(sql, r"\w"):
@@ -489,7 +489,7 @@ class Database:
     def _check_definition(self) -> None:
         """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
         if (before := self._catalog) is not None:
-            self._catalog, self._is_schema_changed = self._internally(Catalog), True
+            self._catalog, self._is_schema_changed = self._internally(SchemaInfo), True
             for table, cause in self._catalog.hazards.items():
                 if table not in before.hazards:
                     self._abort(RefusedSQL(f"refused a schema in which {cause}"))

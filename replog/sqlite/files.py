@@ -25,7 +25,7 @@ from replog.sqlite.digest import count_rows, digest
 from replog.sqlite.failures import as_local_failure, first_fault, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.index_settings import reload_schema
-from replog.sqlite.space import Pages, is_full
+from replog.sqlite.space import PageUsage, is_full
 from replog.statemachine import Digest
 
 FILE_NAME: Final = "state.sqlite3"
@@ -45,7 +45,7 @@ class DatabaseFile:
     ) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
-        self.pages = Pages()
+        self.pages = PageUsage()
         """As last measured. Any thread may read it."""
         self._schema = schema
         self._limits_recursion = limits_recursion
@@ -121,7 +121,7 @@ class DatabaseFile:
         self._database._probe.attach()
         self._database._guard_rowids(connection)
         self._run("BEGIN IMMEDIATE")
-        self.pages = Pages.of(connection)
+        self.pages = PageUsage.of(connection)
         self._database._set_tick()
 
     def interrupt(self) -> None:
@@ -239,7 +239,7 @@ class DatabaseFile:
     def measure(self) -> None:
         if self._connection is not None:
             with as_local_failure(self.path):
-                self.pages = Pages.of(self._connection)
+                self.pages = PageUsage.of(self._connection)
 
     def commit(self, record: bytes) -> None:
         """Raises `DiskFull`, and changes nothing, if the new pages cannot fit."""
@@ -270,7 +270,7 @@ class DatabaseFile:
                 if not is_full(error):
                     raise
             self._truncate_wal()
-            self.pages = Pages.of(connection)
+            self.pages = PageUsage.of(connection)
             if self.pages == before:  # no space, or a file from an earlier release
                 return
 
@@ -361,7 +361,7 @@ class Copy:
         """Return the copy's first fault. Other errors, such as a full disk, are retried later."""
         try:
             with closing(self._view), closing(sqlite3.connect(path)) as copy:
-                Pages.of(self._view).check_copy(self._path)
+                PageUsage.of(self._view).check_copy(self._path)
                 copy.execute("PRAGMA synchronous = OFF")
                 self._view.backup(copy)
                 if fault := first_fault(copy):

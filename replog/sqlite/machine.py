@@ -18,7 +18,7 @@ from replog.errors import LocalFailure, QueryFailed
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.shortage import NoSpace, free_bytes_in
-from replog.sqlite.transaction import Transaction
+from replog.sqlite.transaction import OpenTransaction
 from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
 from replog.text.loggers import named_logger
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
@@ -33,7 +33,7 @@ _RETRY_SECONDS_MAX: Final = 30.0
 logger = named_logger("replog.node")
 
 
-class _Batch(NamedTuple):
+class _PendingBatch(NamedTuple):
     """Commands that the thread has been given, and whose results the node has not taken yet."""
 
     entries: list[Entry]
@@ -69,9 +69,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     _queries_on_loop = False
     _cluster_version = VERSION_2
     _file: DatabaseFile
-    __open_transaction: Transaction
+    __open_transaction: OpenTransaction
     _thread: ThreadPoolExecutor | None = None
-    _batch: _Batch | None = None
+    _batch: _PendingBatch | None = None
     __measuring: Future[None] | None = None
     _failure: LocalFailure | None = None
     __stall: _Stall | None = None
@@ -180,9 +180,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         results, self.__stall = batch.results.result(), None
         return results
 
-    def _begin(self, entries: list[Entry]) -> _Batch:
+    def _begin(self, entries: list[Entry]) -> _PendingBatch:
         self.__submitted_bytes += sum([len(entry.payload) for entry in entries])
-        self._batch = _Batch(
+        self._batch = _PendingBatch(
             entries, self._submit(partial(self.__open_transaction.apply, entries, self._cluster_version))
         )
         return self._batch
@@ -271,7 +271,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
         self._file = DatabaseFile(directory, self.schema, self._is_cancelled, limits_recursion=self.limits_recursion)
-        self.__open_transaction = Transaction(self._file, self._execute)
+        self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
@@ -311,7 +311,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         wait([self._last])
         self._batch = self._failure = self.__stall = None
         self._is_committed = False
-        self.__open_transaction = Transaction(self._file, self._execute)
+        self.__open_transaction = OpenTransaction(self._file, self._execute)
         self._submit(partial(self._file.replace, source)).result()
 
     def close(self) -> None:

@@ -47,7 +47,7 @@ class Hello(Struct, array_like=True, tag=0):
     """Changes nothing. The leader also logs it in place of a write that must wait for the lock."""
 
 
-class Write(Struct, array_like=True, tag=1):
+class RunStatements(Struct, array_like=True, tag=1):
     """Atomically runs the `parts` of `upload`, and then `statements`."""
 
     statements: list[Statement]
@@ -73,7 +73,7 @@ class Discard(Struct, array_like=True, tag=3):
 # -- queries --
 
 
-class Action(IntEnum):
+class StepKind(IntEnum):
     READ = 0
     WRITE = 1
     SAVEPOINT = 2
@@ -81,10 +81,10 @@ class Action(IntEnum):
     ROLLBACK_TO = 4
 
 
-class Step(Struct, array_like=True):
+class SQLStep(Struct, array_like=True):
     """One call in a transaction."""
 
-    action: Action
+    kind: StepKind
     statement: Statement | None = None
     depth: int = 0
     """Of a savepoint."""
@@ -100,13 +100,13 @@ class Query(Struct, array_like=True):
 
 
 class Read(Query, tag=0):
-    steps: list[Step]
+    steps: list[SQLStep]
 
 
 class Speculate(Query, tag=1):
     """Takes the write lock, and runs steps whose changes only this connection sees."""
 
-    steps: list[Step]
+    steps: list[SQLStep]
     after: tuple[int, str] | None
     """The serial of the preceding steps and the version that they ran on. None begins anew."""
 
@@ -119,7 +119,7 @@ class Unlock(Query, tag=3):
     pass
 
 
-class Export(Query, tag=4):
+class ExportFile(Query, tag=4):
     """Its rows are the pieces of a database file."""
 
 
@@ -143,7 +143,7 @@ class Status(IntEnum):
     """Propose `Hello`, and repeat the query."""
 
 
-class Reply(Struct, array_like=True):
+class SQLReply(Struct, array_like=True):
     """To a command or a query. It has the result of the last statement."""
 
     status: Status = Status.DONE
@@ -158,11 +158,11 @@ class Reply(Struct, array_like=True):
     """The spool and offset of further rows."""
 
 
-Command = Hello | Write | Stage | Discard
+Command = Hello | RunStatements | Stage | Discard
 COMMANDS: Final = msgpack.Decoder(Command)
-QUERIES: Final = msgpack.Decoder(Read | Speculate | Share | Unlock | Export | Fetch)
+QUERIES: Final = msgpack.Decoder(Read | Speculate | Share | Unlock | ExportFile | Fetch)
 STATEMENTS: Final = msgpack.Decoder(list[Statement])
-REPLIES: Final = msgpack.Decoder(Reply)
+REPLIES: Final = msgpack.Decoder(SQLReply)
 
 
 def pack(connection: bytes, message: Command | Query) -> bytes:
@@ -188,7 +188,7 @@ def is_hello(data: bytes) -> bool:
 
 def is_write(data: bytes) -> bool:
     """By the tag alone, which is too little to decide a result."""
-    return len(data) > 18 and data[18] == Write.__struct_config__.tag
+    return len(data) > 18 and data[18] == RunStatements.__struct_config__.tag
 
 
 def public_name(secret: bytes) -> bytes:

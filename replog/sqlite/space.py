@@ -16,7 +16,7 @@ from replog.errors import DiskFull
 _MARGIN_BYTES_MAX: Final = 128 << 20
 
 
-class Pages(NamedTuple):
+class PageUsage(NamedTuple):
     """The size of a database, with its open transaction."""
 
     total_bytes: int = 0
@@ -33,7 +33,7 @@ class Pages(NamedTuple):
         return self.free_bytes > max(1 << 20, self.total_bytes // 4)
 
     @classmethod
-    def of(cls, connection: sqlite3.Connection) -> Pages:
+    def of(cls, connection: sqlite3.Connection) -> PageUsage:
         names = ("page_size", "page_count", "freelist_count")
         size, total, free = (connection.execute(f"PRAGMA {name}").fetchall()[0][0] for name in names)
         return cls(total * size, free * size, size)

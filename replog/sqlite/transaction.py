@@ -46,19 +46,19 @@ _VERIFY_PAUSE: Final = 20
 """After a query has caused a verification, the next waits for this many times its duration."""
 
 
-class _Batch(NamedTuple):
+class _AppliedBatch(NamedTuple):
     cluster_version: int
     succeeded: list[tuple[Entry, int]]
     """With the checksums of their results."""
 
 
-class Transaction:
+class OpenTransaction:
     """All methods raise `LocalFailure`, and run in the state machine's thread."""
 
     def __init__(self, file: DatabaseFile, execute: Callable[[Entry, Database], bytes]) -> None:
         self._file = file
         self._execute = execute
-        self._batches: list[_Batch] = []
+        self._batches: list[_AppliedBatch] = []
         self._kept_bytes = 0
         self._is_redone = False
         """For a query, which may be repeated. After a checkpoint there is nothing to redo."""
@@ -92,7 +92,7 @@ class Transaction:
         self._file.begin_batch(cluster_version)
         if self._batches and not self._batches[-1].succeeded:
             self._batches.pop()
-        self._batches.append(batch := _Batch(cluster_version, []))
+        self._batches.append(batch := _AppliedBatch(cluster_version, []))
         allowed = STEPS_MAX if cluster_version >= VERSION_6 else math.inf
         results: list[bytes | CommandError] = []
         for entry in entries:

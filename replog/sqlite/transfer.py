@@ -19,7 +19,7 @@ from typing import Final
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
-from replog.sqlite.protocol import OWN_TABLES, Export, Statement
+from replog.sqlite.protocol import OWN_TABLES, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
 from replog.sqlite.statements import split, tokens
 
@@ -54,7 +54,7 @@ def import_file(connection: Connection, path: Path) -> int:
             raise sqlite3.DatabaseError(f"the database is corrupt: {finding}")
         if violation := source.execute("PRAGMA foreign_key_check").fetchone():
             raise sqlite3.IntegrityError(f"a row of {violation[0]} references a missing row of {violation[2]}")
-        plan = _Plan(source)
+        plan = _ImportPlan(source)
         connection.execute("BEGIN")
         try:  # a name that is taken, or refused SQL, should not wait for the upload
             for sql in plan.before + plan.after:
@@ -94,7 +94,7 @@ def _storage_of_virtual_tables(source: sqlite3.Connection, kinds: dict[str, str]
     return {name for name, kind in kinds.items() if kind == "shadow" and name.lower() not in external}
 
 
-class _Plan:
+class _ImportPlan:
     """The statements that rebuild a database. Triggers come last, so that they do not fire."""
 
     def __init__(self, source: sqlite3.Connection) -> None:
@@ -169,7 +169,7 @@ def export_file(connection: Connection, path: Path) -> None:
         partial = Path(directory, "partial")
         partial.touch(mode=0o600)
         with partial.open("wb") as file:
-            file.writelines(piece for (piece,) in channel.rows(channel.query(Export(channel.serial()))))
+            file.writelines(piece for (piece,) in channel.rows(channel.query(ExportFile(channel.serial()))))
             file.flush()
             os.fsync(file.fileno())
         partial.rename(path)

@@ -18,7 +18,7 @@ from replog.blocking.client import ReplogClient
 from replog.blocking.node import Node
 from replog.client.requests import Consistency
 from replog.sqlite import protocol
-from replog.sqlite.protocol import PART_BYTES, Reply, Statement, Status, encode, error_of
+from replog.sqlite.protocol import PART_BYTES, SQLReply, Statement, Status, encode, error_of
 
 _T = TypeVar("_T")
 _CLEANUP_SECONDS: Final = 1.0
@@ -65,7 +65,7 @@ def _translated(error: Exception, *, may_commit: bool = False) -> sqlite3.Error:
     return sqlite3.OperationalError(str(error))
 
 
-def _call(request: Callable[[], bytes]) -> Reply:
+def _call(request: Callable[[], bytes]) -> SQLReply:
     if asyncio._get_running_loop() is None:
         data = request()
     else:  # the client refuses to block a loop, but programs and notebooks use `sqlite3` there
@@ -77,7 +77,7 @@ def _call(request: Callable[[], bytes]) -> Reply:
         raise sqlite3.InterfaceError(_NOT_SQL) from None
 
 
-class Channel:
+class SQLChannel:
     """All methods raise only `sqlite3.Error`."""
 
     def __init__(self, client: ReplogClient | Node, timeout: float) -> None:
@@ -97,7 +97,7 @@ class Channel:
                 raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from error.__cause__
             raise
 
-    def _query(self, query: protocol.Query, consistency: Consistency, timeout: float) -> Reply:
+    def _query(self, query: protocol.Query, consistency: Consistency, timeout: float) -> SQLReply:
         request = protocol.pack(self._secret, query)
         # The client batches queries that have equal timeouts, and a batch waits for its slowest.
         timeout += int.from_bytes(self._name[:4]) * 1e-12
@@ -106,12 +106,12 @@ class Channel:
         except (errors.ReplogError, protocol.SQLFailed, OSError) as error:
             raise _translated(error) from error
 
-    def _propose(self, command: protocol.Command, seconds: float = 0) -> Reply:
+    def _propose(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         payload = protocol.pack(self._name, command)
         try:
             return _call(partial(self._client.propose, payload, timeout=self._timeout + seconds))
         except errors.ReplogError as error:
-            raise _translated(error, may_commit=isinstance(command, protocol.Write)) from error
+            raise _translated(error, may_commit=isinstance(command, protocol.RunStatements)) from error
 
     def deadline(self) -> float:
         return time.monotonic() + self._timeout
@@ -121,7 +121,7 @@ class Channel:
             self.unlock()
             raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY database is locked")
 
-    def query(self, query: protocol.Query, consistency: Consistency = "linearizable") -> Reply:
+    def query(self, query: protocol.Query, consistency: Consistency = "linearizable") -> SQLReply:
         """Wait for the lock until the timeout, and for a statement as long as it runs."""
         self.delete_spools()
         deadline = self.deadline()
@@ -135,7 +135,7 @@ class Channel:
                 self._propose(protocol.Hello())
                 consistency = "linearizable"
 
-    def _command(self, command: protocol.Command, seconds: float = 0) -> Reply:
+    def _command(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         deadline = self.deadline()
         while (reply := self._propose(command, seconds)).status is Status.LOCKED:
             self.check(deadline)
@@ -148,10 +148,10 @@ class Channel:
         version: str = "",
         seconds: float = 0,
         sequences: dict[str, int] | None = None,
-    ) -> Reply:
+    ) -> SQLReply:
         """Commit any number of statements atomically. `seconds` extends the timeout."""
         parts = in_parts(statements)
-        write, reply = protocol.Write(next(parts), version, sequences=sequences or {}), None
+        write, reply = protocol.RunStatements(next(parts), version, sequences=sequences or {}), None
         try:
             for part in parts:
                 write.upload = write.upload or os.urandom(16)
@@ -164,10 +164,10 @@ class Channel:
                 with suppress(sqlite3.Error):  # it also expires
                     self._command(protocol.Discard(write.upload))
 
-    def rows(self, reply: Reply) -> Generator[tuple[Any, ...], None, None]:
+    def rows(self, reply: SQLReply) -> Generator[tuple[Any, ...], None, None]:
         """All rows of a result. Closing the generator frees them on the node."""
 
-        def pages(page: Reply) -> Generator[tuple[Any, ...], None, None]:
+        def pages(page: SQLReply) -> Generator[tuple[Any, ...], None, None]:
             more = page.more
             try:
                 yield ()

@@ -16,11 +16,11 @@ from replog.blocking.node import Node
 from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
 from replog.sqlite.database import Parameters
-from replog.sqlite.dbapi.channel import Channel, in_parts, statement_of
+from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.parsing import bindings_of, classify
-from replog.sqlite.dbapi.transaction import Transaction
+from replog.sqlite.dbapi.transaction import ClientTransaction
 from replog.sqlite.foreign_keys import BOOLEANS
-from replog.sqlite.protocol import Action, Bindings, Read, Reply, Statement, Step, error_of
+from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import split
 from replog.validation import parsing
@@ -67,7 +67,7 @@ def connect(
         key = os.getpid(), *needs_tls, cluster_id, files
         cluster = _clients.get(key) or _SharedClient([*needs_tls], cluster_id=cluster_id, tls=files or "")
         _clients[key] = cluster
-    connection = Connection(Channel(cluster, timeout))
+    connection = Connection(SQLChannel(cluster, timeout))
     connection.isolation_level = isolation_level
     connection._open().greet()
     return connection
@@ -82,9 +82,9 @@ class Connection:
     row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
     """Converts the rows of new cursors, as in `sqlite3`. It may be `sqlite3.Row`."""
 
-    def __init__(self, _channel: Channel, /) -> None:
-        self._channel: Channel | None = _channel
-        self._transaction: Transaction | None = None
+    def __init__(self, _channel: SQLChannel, /) -> None:
+        self._channel: SQLChannel | None = _channel
+        self._transaction: ClientTransaction | None = None
         self._level: str | None = None
         self._keys_off = False
         self._ends_at_release = False
@@ -163,29 +163,29 @@ class Connection:
         finally:
             self.rollback()
 
-    def _open(self) -> Channel:
+    def _open(self) -> SQLChannel:
         if self._channel is None:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
         return self._channel
 
-    def _begin(self, level: str | None) -> Transaction:
+    def _begin(self, level: str | None) -> ClientTransaction:
         if self._transaction is None:
-            self._transaction = Transaction(self._open(), locks=level in ("IMMEDIATE", "EXCLUSIVE"))
+            self._transaction = ClientTransaction(self._open(), locks=level in ("IMMEDIATE", "EXCLUSIVE"))
             self._ends_at_release = level is None
         return self._transaction
 
-    def _execute(self, sql: str, bindings: Bindings) -> Reply:
+    def _execute(self, sql: str, bindings: Bindings) -> SQLReply:
         kind, argument = classify(sql)
         if kind not in ("read", "write", "drop_table"):
             return self._control(kind, argument)
         # With foreign keys on, DROP TABLE would delete the child rows of a table that is rebuilt.
         statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
         if self._transaction is not None or self._level is not None:
-            return self._begin(self._level).execute(Action.READ if kind == "read" else Action.WRITE, statement)
+            return self._begin(self._level).execute(StepKind.READ if kind == "read" else StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
             return channel.write([statement])
-        reply = channel.query(Read(channel.serial(), [Step(Action.READ, statement)]))
+        reply = channel.query(Read(channel.serial(), [SQLStep(StepKind.READ, statement)]))
         if reply.error:
             raise error_of(reply.error)
         return reply
@@ -195,17 +195,17 @@ class Connection:
             return self._open().write(statements).rowcount
         transaction, first = self._begin(self._level), [*islice(statements, 2)]
         if len(first) == 1:
-            return transaction.execute(Action.WRITE, first[0]).rowcount
-        transaction.savepoint(Action.SAVEPOINT, "\0")
+            return transaction.execute(StepKind.WRITE, first[0]).rowcount
+        transaction.savepoint(StepKind.SAVEPOINT, "\0")
         try:
-            count = sum(transaction.execute(Action.WRITE, each).rowcount for each in chain(first, statements))
-            transaction.savepoint(Action.RELEASE, "\0")
+            count = sum(transaction.execute(StepKind.WRITE, each).rowcount for each in chain(first, statements))
+            transaction.savepoint(StepKind.RELEASE, "\0")
         except BaseException:
-            transaction.savepoint(Action.ROLLBACK_TO, "\0")
+            transaction.savepoint(StepKind.ROLLBACK_TO, "\0")
             raise
         return count
 
-    def _control(self, kind: str, argument: str) -> Reply:
+    def _control(self, kind: str, argument: str) -> SQLReply:
         match kind:
             case "begin":
                 if self._transaction is not None and self._level is not None and self._transaction.has_only_read:
@@ -227,14 +227,14 @@ class Connection:
                 if self._transaction is None and kind != "savepoint":
                     raise sqlite3.OperationalError(f"no such savepoint: {argument}")
                 transaction = self._begin(self._level)
-                transaction.savepoint(Action[kind.upper()], argument)
+                transaction.savepoint(StepKind[kind.upper()], argument)
                 if self._ends_at_release and not transaction.depth:
                     self.commit()
             case "foreign_keys":
                 if not argument:
-                    return Reply(columns=(kind,), rows=[(int(not self._keys_off),)])
+                    return SQLReply(columns=(kind,), rows=[(int(not self._keys_off),)])
                 self._keys_off = not BOOLEANS[argument.lower()]
-        return Reply()
+        return SQLReply()
 
 
 class Cursor:

@@ -6,8 +6,8 @@ import sqlite3
 import time
 from typing import Final, NoReturn
 
-from replog.sqlite.dbapi.channel import Channel, CommitUnknown, in_parts
-from replog.sqlite.protocol import Action, Read, Reply, Speculate, Statement, Status, Step, error_of
+from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts
+from replog.sqlite.protocol import Read, Speculate, SQLReply, SQLStep, Statement, Status, StepKind, error_of
 
 READS_MAX: Final = 10_000
 """Before the first write. More are forgotten, since a connection may never commit."""
@@ -23,12 +23,12 @@ class SerializationError(sqlite3.OperationalError):
     sqlite_errorname = "SQLITE_BUSY_SNAPSHOT"
 
 
-class Transaction:
-    def __init__(self, channel: Channel, *, locks: bool) -> None:
+class ClientTransaction:
+    def __init__(self, channel: SQLChannel, *, locks: bool) -> None:
         self._channel = channel
         self._locks = locks
         """From the first write on, all steps run under the write lock."""
-        self._steps: list[Step] = []
+        self._steps: list[SQLStep] = []
         """All that the application has seen, including errors and what it has rolled back."""
         self._writes: list[Statement] = []
         self._savepoints: list[tuple[str, int]] = []
@@ -47,46 +47,46 @@ class Transaction:
     def has_only_read(self) -> bool:
         return not (self._writes or self._savepoints or self._failure)
 
-    def execute(self, action: Action, statement: Statement) -> Reply:
-        is_first_write = action is Action.WRITE and not self._locks
+    def execute(self, kind: StepKind, statement: Statement) -> SQLReply:
+        is_first_write = kind is StepKind.WRITE and not self._locks
         self._locks |= is_first_write
         try:
-            reply = self._run(Step(action, statement))
+            reply = self._run(SQLStep(kind, statement))
         except BaseException:
             if is_first_write:
                 self.unlock()
             raise
         if reply.error:
             raise error_of(reply.error)
-        if action is Action.WRITE:
+        if kind is StepKind.WRITE:
             self._writes.append(statement)
         return reply
 
-    def savepoint(self, action: Action, name: str) -> None:
-        if action is Action.SAVEPOINT:
-            self._run(Step(action, depth=self.depth))
+    def savepoint(self, kind: StepKind, name: str) -> None:
+        if kind is StepKind.SAVEPOINT:
+            self._run(SQLStep(kind, depth=self.depth))
             self._savepoints.append((name.lower(), len(self._writes)))
             return
         depth = next((at for at in reversed(range(self.depth)) if self._savepoints[at][0] == name.lower()), None)
         if depth is None:
             raise sqlite3.OperationalError(f"no such savepoint: {name}")
-        if action is Action.ROLLBACK_TO:
+        if kind is StepKind.ROLLBACK_TO:
             try:
-                self._run(Step(action, depth=depth))
+                self._run(SQLStep(kind, depth=depth))
             except BaseException:
                 self._failure = self._failure or SerializationError  # a commit would include the unwanted writes
                 raise
             del self._writes[self._savepoints[depth][1] :], self._savepoints[depth + 1 :]
         else:
-            self._run(Step(action, depth=depth))
+            self._run(SQLStep(kind, depth=depth))
             del self._savepoints[depth:]
 
-    def _run(self, step: Step) -> Reply:
+    def _run(self, step: SQLStep) -> SQLReply:
         self._check_usable()
-        reply = Reply()
+        reply = SQLReply()
         if self._locks:
             reply = self.speculate([step])
-        elif step.action is Action.READ:
+        elif step.kind is StepKind.READ:
             reply = self._channel.query(Read(self._channel.serial(), [step]))
             if len(self._steps) >= READS_MAX:
                 self._forget_reads(step)
@@ -94,14 +94,14 @@ class Transaction:
         self._steps.append(step)
         return reply
 
-    def _forget_reads(self, example: Step) -> None:
+    def _forget_reads(self, example: SQLStep) -> None:
         """Replace them by one that conflicts with any write since the first."""
-        version = next((step.version for step in self._steps if step.action is Action.READ), None)
-        self._steps = [Step(Action.SAVEPOINT, depth=depth) for depth in range(self.depth)]
+        version = next((step.version for step in self._steps if step.kind is StepKind.READ), None)
+        self._steps = [SQLStep(StepKind.SAVEPOINT, depth=depth) for depth in range(self.depth)]
         if version is not None:
-            self._steps.append(Step(Action.READ, example.statement, digest=b"forgotten", version=version))
+            self._steps.append(SQLStep(StepKind.READ, example.statement, digest=b"forgotten", version=version))
 
-    def speculate(self, steps: list[Step]) -> Reply:
+    def speculate(self, steps: list[SQLStep]) -> SQLReply:
         """Run `steps` after the earlier ones, which are sent again if the node has dropped them."""
         after, self._after = self._after, None
         began, deadline = time.monotonic(), None
@@ -152,7 +152,7 @@ class Transaction:
         if self._after or len({step.version for step in self._steps if step.version}) < 2:
             return
         reads = [step for step in self._steps if step.statement]
-        if any(step.action is Action.WRITE for step in reads):
+        if any(step.kind is StepKind.WRITE for step in reads):
             self.speculate([])
         elif self._channel.query(Read(self._channel.serial(), reads)).status is Status.CONFLICT:
             self._fail()

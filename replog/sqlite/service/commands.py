@@ -9,7 +9,7 @@ from zlib import crc32
 
 from replog.sqlite import protocol
 from replog.sqlite.database import Database, RefusedSQL
-from replog.sqlite.protocol import Discard, Reply, Stage, Statement, Status, Write, encode
+from replog.sqlite.protocol import Discard, RunStatements, SQLReply, Stage, Statement, Status, encode
 from replog.sqlite.rowids import ROWID_MAX, TOO_LARGE
 from replog.sqlite.rows import Rows
 from replog.types import Entry
@@ -20,7 +20,7 @@ SCHEMA: Final = """
     CREATE TABLE _replog_sql_parts (id INTEGER PRIMARY KEY, upload BLOB NOT NULL, time INTEGER, statements BLOB);
     CREATE INDEX _replog_sql_uploads ON _replog_sql_parts (upload, time);
 """
-HELLO_RESULT: Final = encode(Reply(Status.LOCKED))
+HELLO_RESULT: Final = encode(SQLReply(Status.LOCKED))
 _RESERVED: Final = "_replog_sql"
 _RESULT_BYTES_MAX: Final = 8 << 20
 """Sessions keep the results of commands in memory."""
@@ -43,7 +43,7 @@ def version_of(db: Database) -> str:
 def apply(db: Database, entry: Entry) -> bytes:
     command = protocol.unpack(protocol.COMMANDS, entry.payload)
     match command:
-        case Write():
+        case RunStatements():
             result = encode(_write(db, command, entry))
             if len(result) > _RESULT_BYTES_MAX:
                 raise sqlite3.DataError("the statement returns more than 8 MiB; run it in a transaction")
@@ -56,7 +56,7 @@ def apply(db: Database, entry: Entry) -> bytes:
             _discard(db, command.upload, entry)
         case _:
             return HELLO_RESULT
-    return encode(Reply())
+    return encode(SQLReply())
 
 
 def _discard(db: Database, upload: bytes | None, entry: Entry) -> None:
@@ -64,11 +64,11 @@ def _discard(db: Database, upload: bytes | None, entry: Entry) -> None:
     db.execute(_DISCARD, [upload, entry.time - _UPLOAD_IDLE_MS_MAX])
 
 
-def _write(db: Database, write: Write, entry: Entry) -> Reply:
+def _write(db: Database, write: RunStatements, entry: Entry) -> SQLReply:
     if write.parts:
         db.allow_steps(_STEPS_PER_PART * (write.parts + 1))
     if write.version and write.version != version_of(db):
-        return Reply(Status.STALE)
+        return SQLReply(Status.STALE)
     rows, changed = Rows(), -1
     for statement in _with_parts(db, write) if write.parts else write.statements:
         rows = run(db, statement)
@@ -80,10 +80,10 @@ def _write(db: Database, write: Write, entry: Entry) -> Reply:
         _discard(db, None, entry)
     db.execute("UPDATE _replog_sql_version SET version = ?", [f"{entry.index}-{crc32(entry.payload):x}"])
     db._check_command()  # here, a violated deferred key is reported like other errors
-    return Reply() if write.version else Reply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
+    return SQLReply() if write.version else SQLReply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
 
 
-def _with_parts(db: Database, write: Write) -> Iterator[Statement]:
+def _with_parts(db: Database, write: RunStatements) -> Iterator[Statement]:
     parts = db.execute("SELECT id FROM _replog_sql_parts WHERE upload = ? ORDER BY id", [write.upload])
     if len(parts) != write.parts:
         raise sqlite3.OperationalError("the upload has expired after ten idle minutes; nothing was changed")

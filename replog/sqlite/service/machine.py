@@ -26,10 +26,10 @@ from replog.errors import LocalFailure, QueryFailed
 from replog.sqlite import protocol
 from replog.sqlite.database import Database
 from replog.sqlite.machine import SQLiteStateMachine
-from replog.sqlite.protocol import Reply, Status, connection_of, describe, encode
+from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, results
 from replog.sqlite.service.lock import WriteLock
-from replog.sqlite.service.readers import WAL_BYTES_MAX, Reader, export
+from replog.sqlite.service.readers import WAL_BYTES_MAX, SlowRead, export
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.statements import has_keyword
 from replog.statemachine import Checkpoint, Digest, _answer_each
@@ -51,7 +51,7 @@ class _Job:
 
     work: Future[bytes | None] | None
     """Without it, or without a result, the job waits for `reader` to start."""
-    reader: Reader | None = None
+    reader: SlowRead | None = None
     changes: int = 0
     """The reader needs a checkpoint with this many."""
     polled_at: float = 0.0
@@ -73,10 +73,10 @@ class _Job:
 
 def _resolve(reply: Future[bytes], status: Status) -> None:
     with suppress(InvalidStateError):
-        reply.set_result(encode(Reply(status)))
+        reply.set_result(encode(SQLReply(status)))
 
 
-def _encoded(work: Callable[..., Reply | None], *arguments: Any) -> bytes | None:
+def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | None:
     try:
         reply = work(*arguments)
     except sqlite3.Error as error:
@@ -113,7 +113,7 @@ class SQLService(SQLiteStateMachine):
             raise protocol.SQLFailed(describe(error)) from None
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        """Turn away the writes that would overtake a transaction."""
+        """Defer the writes that would overtake a transaction."""
         lock = self._lock
         if payloads and not lock.is_contended:  # the next transaction waits until these are applied
             lock.acquire(connection_of(payloads[-1]), is_exclusive=False)
@@ -129,7 +129,7 @@ class SQLService(SQLiteStateMachine):
         """`DELETE` and `DROP` are accepted while the disks are nearly full."""
         with suppress(sqlite3.Error):
             match protocol.unpack(protocol.COMMANDS, command):
-                case protocol.Write(statements, parts=0):
+                case protocol.RunStatements(statements, parts=0):
                     return all(has_keyword(each.sql, r"^[\s;]*(?:DELETE|DROP)\b") for each in statements)
                 case protocol.Hello() | protocol.Discard():
                     return True
@@ -170,19 +170,19 @@ class SQLService(SQLiteStateMachine):
             return Digest({})
         return (yield from super()._replog_digest(sweep))
 
-    def _submit_query(self, work: Callable[..., Reply | None], *arguments: Any) -> Future[bytes | None]:
+    def _submit_query(self, work: Callable[..., SQLReply | None], *arguments: Any) -> Future[bytes | None]:
         return super()._submit(partial(_encoded, work, *arguments))
 
     # -- queries --
 
     def query(self, request: bytes) -> bytes:  # noqa: ARG002
         """Refused, because it would block the node. Use the driver."""
-        raise sqlite3.NotSupportedError("the SQL service answers only the queries of replog.sqlite.dbapi")
+        raise sqlite3.NotSupportedError("the SQL service accepts only the queries of replog.sqlite.dbapi")
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
-        return _answer_each(self._answer, requests)
+        return _answer_each(self._respond, requests)
 
-    def _answer(self, request: bytes) -> bytes | Future[bytes]:
+    def _respond(self, request: bytes) -> bytes | Future[bytes]:
         query = protocol.unpack(protocol.QUERIES, request)
         connection, reply = protocol.public_name(connection_of(request)), Future[bytes]()
         self._lock.touch(connection)
@@ -190,17 +190,17 @@ class SQLService(SQLiteStateMachine):
             if self._lock.is_held_by(connection) and self._speculation is not None:
                 self._submit_query(self._speculation.end, connection)
             self._lock.release(connection)
-            return encode(Reply())
+            return encode(SQLReply())
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
             if not self._lock.is_writer(connection):
-                return encode(Reply(Status.UNKNOWN_WRITER))
+                return encode(SQLReply(Status.UNKNOWN_WRITER))
             is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
             if not self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake):
                 self._lock_waiters.append((clock.monotonic(), reply))
                 return reply
             if not is_exclusive:
-                return encode(Reply())
+                return encode(SQLReply())
         job = self._jobs[connection, query.serial] = job or self._start(connection, query)
         _resolve(job.reply, Status.RUNNING)
         job.reply, job.polled_at = reply, clock.monotonic()
@@ -218,17 +218,17 @@ class SQLService(SQLiteStateMachine):
         if isinstance(query, protocol.Read):
             work = partial(results.read, self._spools, query.steps)
             quick = self._submit_query(self._read_quickly, query, clock.monotonic() + QUICK_SECONDS)
-            return _Job(quick, Reader(self._file.path, work), self._changes)
-        return _Job(None, Reader(self._file.path, partial(export, self._spools)), self._changes)
+            return _Job(quick, SlowRead(self._file.path, work), self._changes)
+        return _Job(None, SlowRead(self._file.path, partial(export, self._spools)), self._changes)
 
-    def _fetch(self, query: protocol.Fetch) -> Reply:
+    def _fetch(self, query: protocol.Fetch) -> SQLReply:
         if query.offset is not None:
             return self._spools.fetch(query.spool, query.offset)
         self._spools.delete(query.spool)
-        return Reply()
+        return SQLReply()
 
-    def _read_quickly(self, query: protocol.Read, deadline: float) -> Reply | None:
-        """None leaves it to a `Reader`."""
+    def _read_quickly(self, query: protocol.Read, deadline: float) -> SQLReply | None:
+        """None leaves it to a `SlowRead`."""
         assert self._speculation is not None
         if self._speculation.is_costly or clock.monotonic() >= deadline:
             return None
@@ -239,7 +239,7 @@ class SQLService(SQLiteStateMachine):
         except (QueryFailed, results.NotQuick, MemoryError):
             return None
 
-    def _speculate(self, connection: bytes, query: protocol.Speculate, cluster_version: int) -> Reply:
+    def _speculate(self, connection: bytes, query: protocol.Speculate, cluster_version: int) -> SQLReply:
         assert self._speculation is not None
         try:
             return self._replog_contain(partial(self._speculation.run, connection, query, cluster_version))
@@ -248,7 +248,7 @@ class SQLService(SQLiteStateMachine):
         except Exception:
             self._speculation.end()
             if self._speculation.retry_exactly():
-                return Reply(Status.STALE)
+                return SQLReply(Status.STALE)
             raise
 
     def _run_background_step(self) -> None:
@@ -269,7 +269,7 @@ class SQLService(SQLiteStateMachine):
             elif job.reader:
                 self._advance(job, job.reader)
 
-    def _advance(self, job: _Job, reader: Reader) -> None:
+    def _advance(self, job: _Job, reader: SlowRead) -> None:
         reader.poll(self._file._wal_bytes)
         if job.work is None:
             if self._file._wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it

@@ -18,7 +18,7 @@ from typing import Final
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
-from replog.sqlite.protocol import OWN_TABLES, PART_BYTES, Reply
+from replog.sqlite.protocol import OWN_TABLES, PART_BYTES, SQLReply
 from replog.sqlite.service.commands import version_of
 from replog.sqlite.service.results import Spools
 
@@ -27,10 +27,10 @@ WAL_BYTES_MAX: Final = 256 << 20
 """SQLite cannot truncate its WAL during a read."""
 
 
-class Reader:
+class SlowRead:
     """One read. `cancel` and `poll` may be called from another thread."""
 
-    def __init__(self, path: Path, work: Callable[[Database], Reply]) -> None:
+    def __init__(self, path: Path, work: Callable[[Database], SQLReply]) -> None:
         self._path, self._work = path, work
         self._deadline = time.monotonic() + _SECONDS_MAX
         self._cause = ""
@@ -42,7 +42,7 @@ class Reader:
         """`run` then raises."""
         return bool(self._cause)
 
-    def run(self) -> Reply:
+    def run(self) -> SQLReply:
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
         db = Database(connection, str(self._path), lambda: self.is_cancelled)
         try:
@@ -73,7 +73,7 @@ class Reader:
             self.cancel("256 MiB were written during long reads")
 
 
-def export(spools: Spools, db: Database) -> Reply:
+def export(spools: Spools, db: Database) -> SQLReply:
     """A copy of the database without replog's tables."""
 
     def check(_status: int, remaining: int, total: int) -> None:

@@ -18,7 +18,7 @@ from threading import RLock
 from typing import IO, Any, Final
 
 from replog.sqlite.database import Database
-from replog.sqlite.protocol import PART_BYTES, REPLIES, Action, Bindings, Reply, Status, Step, describe, encode
+from replog.sqlite.protocol import PART_BYTES, REPLIES, Bindings, SQLReply, SQLStep, Status, StepKind, describe, encode
 from replog.sqlite.rows import Rows
 from replog.sqlite.service.commands import prepare, version_of
 
@@ -52,9 +52,9 @@ class Spools:
         self._spools: dict[bytes, _Spool] = {}
         self._lock = RLock()
 
-    def collect(self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True) -> Reply:
+    def collect(self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True) -> SQLReply:
         """The digest of all rows, and their first page unless only the digest is wanted."""
-        first = page = Reply()
+        first = page = SQLReply()
         digest, size, name = sha256(), 0, b""
         try:
             for row in rows:
@@ -64,7 +64,7 @@ class Spools:
                 if size >= PART_BYTES:
                     if name:
                         self._append(name, page)
-                    name, page, size = name or self._create(), Reply(), 0
+                    name, page, size = name or self._create(), SQLReply(), 0
                 if keeps:
                     page.rows.append(row)
                     size += len(encoded) + _ROW_BYTES
@@ -97,14 +97,14 @@ class Spools:
         if 4 * (used + added_bytes) > used + disk_usage(tempfile.gettempdir()).free:
             raise OSError("results would take over a quarter of the free space in the node's temporary directory")
 
-    def _append(self, name: bytes, page: Reply) -> None:
+    def _append(self, name: bytes, page: SQLReply) -> None:
         data = encode(page)
         with self._lock:
             self.check_space(len(data))
             spool = self._use(name)
             spool.size += spool.file.write(len(data).to_bytes(4) + data)
 
-    def fetch(self, name: bytes, offset: int) -> Reply:
+    def fetch(self, name: bytes, offset: int) -> SQLReply:
         with self._lock:
             spool = self._use(name)
             spool.file.seek(offset)
@@ -123,9 +123,9 @@ class Spools:
         return [name for name, spool in self._spools.copy().items() if time.monotonic() - spool.used_at >= seconds]
 
 
-def select(spools: Spools, step: Step, db: Database, bytes_max: int = _VALUE_BYTES_MAX) -> Reply:
+def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_BYTES_MAX) -> SQLReply:
     """Run a step on a read-only `db`, without holding all of its rows."""
-    statement, reply = step.statement, Reply()
+    statement, reply = step.statement, SQLReply()
     assert statement is not None
 
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
@@ -142,33 +142,33 @@ def select(spools: Spools, step: Step, db: Database, bytes_max: int = _VALUE_BYT
             raise
         if bytes_max < _VALUE_BYTES_MAX:  # the limit causes errors of several kinds
             raise NotQuick from None
-        return Reply(error=describe(error))
+        return SQLReply(error=describe(error))
     finally:
         db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
     reply.columns = columns
     return reply
 
 
-def run_steps(steps: Sequence[Step], version: str, run: Callable[[Step], Reply]) -> Reply:
+def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], SQLReply]) -> SQLReply:
     """Return the last result, unless one differs from what the application has seen."""
-    reply = Reply()
+    reply = SQLReply()
     for step in steps:
-        if step.action is Action.READ and step.version == version:
+        if step.kind is StepKind.READ and step.version == version:
             continue
         reply = run(step)
         seen = reply.digest, reply.error, reply.columns, reply.rowcount, reply.lastrowid
         reply.digest = sha256(encode(seen)).digest()[:16]
         if step.digest and step.digest != reply.digest:
-            return Reply(Status.CONFLICT)
+            return SQLReply(Status.CONFLICT)
     reply.version = version
     return reply
 
 
-def read(spools: Spools, steps: Sequence[Step], db: Database) -> Reply:
+def read(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLReply:
     return run_steps(steps, version_of(db), lambda step: select(spools, step, db))
 
 
-def read_quickly(spools: Spools, steps: Sequence[Step], db: Database) -> Reply:
+def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLReply:
     """Like `read`, but only on short values. Raises `NotQuick`."""
     texts = [step.statement.sql for step in steps if step.statement]
     if sum(map(len, texts)) > _QUICK_BYTES_MAX // 4 or any(map(_PRINTF.search, texts)):

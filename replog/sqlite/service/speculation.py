@@ -15,7 +15,7 @@ from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
-from replog.sqlite.protocol import Action, Reply, Speculate, Status, Step, describe
+from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, describe
 from replog.sqlite.service import commands
 from replog.sqlite.service.results import Spools, run_steps, select
 
@@ -26,7 +26,7 @@ class Speculation:
     """All methods run in the state machine's thread."""
 
     def __init__(
-        self, file: DatabaseFile, spools: Spools, read: Callable[[Callable[[Database], Reply]], Reply]
+        self, file: DatabaseFile, spools: Spools, read: Callable[[Callable[[Database], SQLReply]], SQLReply]
     ) -> None:
         self._file, self._spools, self._read = file, spools, read
         self._db: Database | None = None
@@ -51,7 +51,7 @@ class Speculation:
             self._db._reset()
             self._db = None
 
-    def run(self, owner: bytes, request: Speculate, cluster_version: int) -> Reply:
+    def run(self, owner: bytes, request: Speculate, cluster_version: int) -> SQLReply:
         """After an exception, call `end`."""
         file, began, self._budget = self._file, time.thread_time(), None
         if request.after is None:
@@ -64,7 +64,7 @@ class Speculation:
             if self._version in self._counted:
                 self._db._catalog = None  # only an exact run measures the tables of a recursion
         elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
-            return Reply(Status.STALE)
+            return SQLReply(Status.STALE)
         self._serial = request.serial
         reply = run_steps(request.steps, self._version, self._step)
         self._seconds += time.thread_time() - began
@@ -85,19 +85,19 @@ class Speculation:
         self._counted = {self._version: rows}
         return not budget.is_exact
 
-    def _step(self, step: Step) -> Reply:
-        match step.action:
-            case Action.READ:
+    def _step(self, step: SQLStep) -> SQLReply:
+        match step.kind:
+            case StepKind.READ:
                 return self._read(partial(select, self._spools, step))
-            case Action.WRITE:
+            case StepKind.WRITE:
                 return self._write(step)
-            case Action.ROLLBACK_TO:
+            case StepKind.ROLLBACK_TO:
                 self._roll_back(f"level_{step.depth}")
             case _:
-                self._file._control(f"{step.action.name} level_{step.depth}")
-        return Reply()
+                self._file._control(f"{step.kind.name} level_{step.depth}")
+        return SQLReply()
 
-    def _write(self, step: Step) -> Reply:
+    def _write(self, step: SQLStep) -> SQLReply:
         """A failed statement leaves nothing, even with `OR FAIL`, so the commit can omit it."""
         assert step.statement is not None
         self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
@@ -106,7 +106,7 @@ class Speculation:
             rows = self._file.call("command", partial(commands.run, statement=step.statement), self._budget)
         except sqlite3.Error as error:
             self._roll_back("step")
-            reply = Reply(error=describe(error))
+            reply = SQLReply(error=describe(error))
         else:
             reply = self._spools.collect(rows, keeps=not step.digest)
             reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid

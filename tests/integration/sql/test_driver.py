@@ -20,7 +20,7 @@ from replog.security.identity import Role
 from replog.sqlite import RefusedSQL, dbapi, protocol
 from replog.sqlite.dbapi import SerializationError, transaction
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.protocol import Action, Status, Step
+from replog.sqlite.protocol import SQLStep, Status, StepKind
 from replog.sqlite.service import commands, lock, machine, readers, results, speculation
 from replog.statemachine import finish
 from tests.certificates import Authority
@@ -241,8 +241,8 @@ def test_results_do_not_fill_the_disk(auto, monkeypatch):
 
 
 def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
-    started, running, run = threading.Event(), [], readers.Reader.run
-    monkeypatch.setattr(readers.Reader, "run", lambda self: running.append(self) or started.set() or run(self))
+    started, running, run = threading.Event(), [], readers.SlowRead.run
+    monkeypatch.setattr(readers.SlowRead, "run", lambda self: running.append(self) or started.set() or run(self))
     with ThreadPoolExecutor() as pool:
         endless = pool.submit(column, connect(), COUNT.format(-1) + "SELECT count(*) FROM n")
         started.wait()
@@ -255,8 +255,8 @@ def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
 
 def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
     monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
-    moved, run = [], readers.Reader.run
-    monkeypatch.setattr(readers.Reader, "run", lambda self: moved.append(1) or run(self))
+    moved, run = [], readers.SlowRead.run
+    monkeypatch.setattr(readers.SlowRead, "run", lambda self: moved.append(1) or run(self))
     auto.execute(INSERT, ["x" * 50_000])
     assert (column(auto, "SELECT id FROM t NOT INDEXED"), moved) == ([1], [])
     for value in ("v", "randomblob(50000)", "hex(zeroblob(25000))", "printf('%50000d', 1)", ":v"):
@@ -345,7 +345,7 @@ def test_a_reader_can_neither_write_nor_take_the_lock(tmp_path):
             with pytest.raises(sqlite3.OperationalError, match="reader"):
                 reader.executescript(script)
         assert column(reader) == []
-        channel, steps = reader._channel, [Step(Action.WRITE, statement_of("DROP TABLE t", [[]]))]
+        channel, steps = reader._channel, [SQLStep(StepKind.WRITE, statement_of("DROP TABLE t", [[]]))]
         assert "a write in a query" in channel.query(protocol.Read(100, steps)).error
         channel._secret = writer._channel._name  # which is in the log
         for query in (protocol.Speculate(101, steps, None), protocol.Share(102)):
@@ -394,10 +394,10 @@ def test_long_statements_do_not_pile_up_in_caches(tmp_path):
         replica.open(str(tmp_path))
         replica.set_cluster_version(8)
         statements = [statement_of(f"SELECT {number} WHERE '{'x' * 2**20}'", [[]]) for number in range(12)]
-        command = protocol.pack(bytes(16), protocol.Write(statements))
+        command = protocol.pack(bytes(16), protocol.RunStatements(statements))
         tracemalloc.start()
         try:
-            assert replica.apply_batch(1, 1, 0, [command]) == [protocol.encode(protocol.Reply(columns=("11",)))]
+            assert replica.apply_batch(1, 1, 0, [command]) == [protocol.encode(protocol.SQLReply(columns=("11",)))]
             assert tracemalloc.get_traced_memory()[0] < 8 << 20
         finally:
             tracemalloc.stop()

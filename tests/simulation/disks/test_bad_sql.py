@@ -49,6 +49,6 @@ def test_bad_requests_fail_alone(monkeypatch):
 
 def test_the_scenario_finds_a_redo_that_drops_commands(monkeypatch):
     shrink_limits(monkeypatch)
-    edit = Edit("replog.sqlite.transaction", "Transaction._redo", "in self._batches:", "in self._batches[:1]:")
+    edit = Edit("replog.sqlite.transaction", "OpenTransaction._redo", "in self._batches:", "in self._batches[:1]:")
     with edited(edit), pytest.raises(AssertionError):
         run(bad_requests_fail_alone(), seed=1)

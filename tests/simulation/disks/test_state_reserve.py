@@ -38,7 +38,7 @@ def test_writes_are_refused_while_a_snapshot_still_fits():
     "edit",
     [
         Edit("replog.replica.disk_space", "SpaceGuard._snapshot_bytes_max", "self._files_bytes -", "0 -"),
-        Edit("replog.sqlite.space", "Pages.needed_bytes", "2 * self.used_bytes", "self.used_bytes"),
+        Edit("replog.sqlite.space", "PageUsage.needed_bytes", "2 * self.used_bytes", "self.used_bytes"),
     ],
     ids=["no copy", "one copy"],
 )
