@@ -10,9 +10,9 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from replog.sqlite.failures import depends_on_machine, suggests_corruption
-from replog.sqlite.reentry import Definition, find_hazards
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import may_recurse, without_prefix
+from replog.sqlite.virtual_tables import Definition, find_hazards
 
 _DEFINITIONS: Final = """
     SELECT iif(type = 'table' AND NOT rootpage, 'virtual', type), name, tbl_name, sql

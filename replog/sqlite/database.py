@@ -43,12 +43,12 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
-from replog.sqlite.index_settings import IndexSettings, index_tables, reload_schema
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
 from replog.sqlite.statements import calls, has_keyword, keywords, may_have_keyword, may_recurse, split, write_verb
+from replog.sqlite.virtual_tables import IndexSettings, index_tables, reload_schema
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"

@@ -24,8 +24,8 @@ from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.digest import count_rows, digest
 from replog.sqlite.failures import as_local_failure, first_fault, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
-from replog.sqlite.index_settings import reload_schema
 from replog.sqlite.space import PageUsage, is_full
+from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
 
 FILE_NAME: Final = "state.sqlite3"

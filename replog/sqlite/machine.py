@@ -16,8 +16,8 @@ from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
 from replog.sqlite.database import RECORD_TABLE, Database
+from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
-from replog.sqlite.shortage import NoSpace, free_bytes_in
 from replog.sqlite.transaction import OpenTransaction
 from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
 from replog.text.loggers import named_logger

@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 
 from replog.sqlite.budget import STEPS_PER_ROW, Budget
 from replog.sqlite.catalog import Recursion, ends_transaction
-from replog.sqlite.shortage import has_spare_memory
+from replog.sqlite.failures import has_spare_memory
 
 VALUE_BYTES: Final = 512
 """With values up to this size, a statement may take all steps of its command."""

@@ -7,7 +7,7 @@ database is reopened, and the commands that had succeeded run again. So the requ
 the statement                       in a query                  in a command
 ==================================  ==========================  ====================================
 meets a fault that `verify` finds   the node stops              the node stops
-lacks disk space (`shortage`)       the query fails             the node waits: peers may succeed
+lacks disk space (`failures`)       the query fails             the node waits: peers may succeed
 lacks memory                        the query fails             the node stops: peers may succeed
 exceeds its `budget`                the query fails             the command fails
 aborts for another reason           the query fails             the command fails, at its second try
@@ -30,9 +30,15 @@ from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import ApplicationOutdated, DiskFull, LocalFailure, QueryFailed
 from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
-from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
+from replog.sqlite.failures import (
+    Aborted,
+    DiskWatch,
+    NoSpace,
+    depends_on_machine,
+    has_spare_memory,
+    suggests_corruption,
+)
 from replog.sqlite.files import DatabaseFile
-from replog.sqlite.shortage import DiskWatch, NoSpace, has_spare_memory
 from replog.sqlite.space import is_full
 from replog.types import CommandError, Entry
 

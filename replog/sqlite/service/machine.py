@@ -27,9 +27,9 @@ from replog.sqlite import protocol
 from replog.sqlite.database import Database
 from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
-from replog.sqlite.service import commands, results
+from replog.sqlite.service import commands, reads
 from replog.sqlite.service.lock import WriteLock
-from replog.sqlite.service.readers import WAL_BYTES_MAX, SlowRead, export
+from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.statements import has_keyword
 from replog.statemachine import Checkpoint, Digest, _answer_each
@@ -216,10 +216,10 @@ class SQLService(SQLiteStateMachine):
         if isinstance(query, protocol.Fetch):
             return _Job(self._fetcher.submit(_encoded, self._fetch, query))
         if isinstance(query, protocol.Read):
-            work = partial(results.read, self._spools, query.steps)
+            work = partial(reads.read, self._spools, query.steps)
             quick = self._submit_query(self._read_quickly, query, clock.monotonic() + QUICK_SECONDS)
             return _Job(quick, SlowRead(self._file.path, work), self._changes)
-        return _Job(None, SlowRead(self._file.path, partial(export, self._spools)), self._changes)
+        return _Job(None, SlowRead(self._file.path, partial(reads.export, self._spools)), self._changes)
 
     def _fetch(self, query: protocol.Fetch) -> SQLReply:
         if query.offset is not None:
@@ -233,10 +233,10 @@ class SQLService(SQLiteStateMachine):
         if self._speculation.is_costly or clock.monotonic() >= deadline:
             return None
         self._speculation.end()
-        work = partial(results.read_quickly, self._spools, query.steps)
+        work = partial(reads.read_quickly, self._spools, query.steps)
         try:
             return self._replog_contain(partial(self._replog_read, work, deadline - clock.monotonic()))
-        except (QueryFailed, results.NotQuick, MemoryError):
+        except (QueryFailed, reads.NotQuick, MemoryError):
             return None
 
     def _speculate(self, connection: bytes, query: protocol.Speculate, cluster_version: int) -> SQLReply:
@@ -284,7 +284,7 @@ class SQLService(SQLiteStateMachine):
     def open(self, directory: str) -> bytes | None:
         """Open or create the database in `directory`."""
         self._speculation: Speculation | None = None
-        self._lock, self._spools = WriteLock(), results.Spools()
+        self._lock, self._spools = WriteLock(), reads.Spools()
         self._lock_waiters: deque[tuple[float, Future[bytes]]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")

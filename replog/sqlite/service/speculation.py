@@ -17,7 +17,7 @@ from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, describe
 from replog.sqlite.service import commands
-from replog.sqlite.service.results import Spools, run_steps, select
+from replog.sqlite.service.reads import Spools, run_steps, select
 
 _CHEAP_SECONDS: Final = 0.005
 

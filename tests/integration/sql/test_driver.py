@@ -21,7 +21,7 @@ from replog.sqlite import RefusedSQL, dbapi, protocol
 from replog.sqlite.dbapi import SerializationError, transaction
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
-from replog.sqlite.service import commands, lock, machine, readers, results, speculation
+from replog.sqlite.service import commands, lock, machine, reads, speculation
 from replog.statemachine import finish
 from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
@@ -226,7 +226,7 @@ def test_a_large_result_comes_in_pages_from_one_state(level, quick_seconds, node
 
 
 def test_a_lost_result_never_seems_complete(auto, monkeypatch):
-    monkeypatch.setattr(results, "_SPOOLS_MAX", 1)
+    monkeypatch.setattr(reads, "_SPOOLS_MAX", 1)
     first, second = auto.execute(LARGE), auto.execute(LARGE)
     for message in ("run the query again", "closed cursor"):
         with pytest.raises(sqlite3.Error, match=message):
@@ -235,14 +235,14 @@ def test_a_lost_result_never_seems_complete(auto, monkeypatch):
 
 
 def test_results_do_not_fill_the_disk(auto, monkeypatch):
-    monkeypatch.setattr(results, "disk_usage", lambda _: SimpleNamespace(free=4 << 20))
+    monkeypatch.setattr(reads, "disk_usage", lambda _: SimpleNamespace(free=4 << 20))
     with pytest.raises(sqlite3.OperationalError, match="free space"):
         auto.execute(LARGE)
 
 
 def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
-    started, running, run = threading.Event(), [], readers.SlowRead.run
-    monkeypatch.setattr(readers.SlowRead, "run", lambda self: running.append(self) or started.set() or run(self))
+    started, running, run = threading.Event(), [], reads.SlowRead.run
+    monkeypatch.setattr(reads.SlowRead, "run", lambda self: running.append(self) or started.set() or run(self))
     with ThreadPoolExecutor() as pool:
         endless = pool.submit(column, connect(), COUNT.format(-1) + "SELECT count(*) FROM n")
         started.wait()
@@ -255,8 +255,8 @@ def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
 
 def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
     monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
-    moved, run = [], readers.SlowRead.run
-    monkeypatch.setattr(readers.SlowRead, "run", lambda self: moved.append(1) or run(self))
+    moved, run = [], reads.SlowRead.run
+    monkeypatch.setattr(reads.SlowRead, "run", lambda self: moved.append(1) or run(self))
     auto.execute(INSERT, ["x" * 50_000])
     assert (column(auto, "SELECT id FROM t NOT INDEXED"), moved) == ([1], [])
     for value in ("v", "randomblob(50000)", "hex(zeroblob(25000))", "printf('%50000d', 1)", ":v"):

@@ -13,7 +13,7 @@ import pytest
 from replog import DiskFull, Entry, LocalFailure, StateCorrupt
 from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import QueryFailed
-from replog.sqlite import SQLiteStateMachine, budget, database, files, shortage, transaction
+from replog.sqlite import SQLiteStateMachine, budget, database, failures, files, transaction
 from replog.statemachine import finish
 from tests.unit.sqlite.test_sqlite_machine import LAST, checkpoint, rows, run
 
@@ -53,7 +53,7 @@ def shrink_limits(monkeypatch):
     monkeypatch.setattr(database, "TICK_STEPS", 500)
     monkeypatch.setattr(budget, "_ERROR_MAX", 6_000)
     monkeypatch.setattr(database, "RESULT_BYTES_MAX", 1 << 20)
-    monkeypatch.setattr(shortage, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
+    monkeypatch.setattr(failures, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
 
 
 def opened(directory, version=VERSION_6):

@@ -8,7 +8,7 @@ import pytest
 
 from replog import Entry, LocalFailure
 from replog.cluster_version import VERSION_5, VERSION_6
-from replog.sqlite import RefusedSQL, files, shortage, transaction
+from replog.sqlite import RefusedSQL, failures, files, transaction
 from replog.sqlite import machine as machine_module
 from tests.unit.sqlite.test_containment import BASES, ENDLESS, count_to, fail_next_statement, opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
@@ -18,7 +18,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    monkeypatch.setattr(shortage, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
+    monkeypatch.setattr(failures, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
     monkeypatch.setattr(machine_module, "_RETRY_SECONDS", 0)
     with opened(tmp_path) as machine:
         run(machine, "CREATE TABLE big (a)")
@@ -42,7 +42,7 @@ def fill(mib):
 def test_a_loop_of_large_inserts_ends_at_the_step_limit_before_the_disk_is_full(machine, monkeypatch, loop):
     shrink_limits(monkeypatch)
     machine._submit(partial(machine._file._run, "PRAGMA max_page_count = 500")).result()
-    monkeypatch.setattr(shortage, "free_bytes_in", lambda _: 0)
+    monkeypatch.setattr(failures, "free_bytes_in", lambda _: 0)
     machine.calls = 0
     with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
         run(machine, f"python:{loop}")
@@ -60,7 +60,7 @@ def test_a_full_text_index_without_free_segments_fails_only_its_command(machine)
 
 @pytest.mark.parametrize("version", [VERSION_5, VERSION_6])
 def test_a_batch_waits_for_disk_space_and_is_applied_once(machine, monkeypatch, version):
-    monkeypatch.setattr(shortage, "free_bytes_in", lambda _: 0)
+    monkeypatch.setattr(failures, "free_bytes_in", lambda _: 0)
     monkeypatch.setattr(machine_module, "free_bytes_in", lambda _: 100 * MIB)
     machine.set_cluster_version(version)
     run(machine, "INSERT INTO t VALUES (1)")
@@ -80,7 +80,7 @@ def test_a_batch_waits_for_disk_space_and_is_applied_once(machine, monkeypatch, 
 
 def test_a_command_that_retries_on_a_full_disk_waits_instead_of_exceeding_its_steps(machine, monkeypatch):
     shrink_limits(monkeypatch)
-    monkeypatch.setattr(shortage, "free_bytes_in", lambda _: 0)
+    monkeypatch.setattr(failures, "free_bytes_in", lambda _: 0)
     machine.disk = lambda: fail_next_statement(machine, sqlite3.SQLITE_FULL)
     retry = b"python:self.disk()\nwhile True:\n with suppress(Exception): db.execute('INSERT INTO t VALUES (1)'); break"
     assert machine._apply_some(2, 1, 0, [retry], bool) == []
@@ -102,7 +102,7 @@ def test_a_memory_error_is_a_result_only_if_it_repeats_with_memory_to_spare(mach
     run(machine, f"python:if self.calls == {machine.calls + 1}: raise MemoryError")
     with pytest.raises(MemoryError):
         run(machine, "python:bytes(2**60)")
-    monkeypatch.setattr(shortage, "_SPARE_MEMORY_BYTES", 2**60)
+    monkeypatch.setattr(failures, "_SPARE_MEMORY_BYTES", 2**60)
     with pytest.raises(LocalFailure, match="MemoryError"):
         run(machine, "python:raise MemoryError")
 
