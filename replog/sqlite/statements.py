@@ -20,7 +20,8 @@ _TOKENS: Final = re.compile(
 
 def keywords(sql: str) -> str:
     """The statement without its strings, quoted names and comments."""
-    return _NOT_KEYWORDS.sub(" ", sql)
+    head, bracket, tail = sql.rpartition("]")  # each unclosed bracket would be a scan to the end
+    return _NOT_KEYWORDS.sub(" ", head + bracket + tail.replace("[", "?"))
 
 
 def has_keyword(sql: str, pattern: str) -> bool:

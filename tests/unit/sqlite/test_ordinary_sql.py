@@ -194,3 +194,9 @@ def test_only_a_command_sets_the_user_version(machine):
         rows(machine, "PRAGMA user_version = ''")
     BASES["restored"](machine)
     assert rows(machine, "PRAGMA user_version") == "[(7,)]"
+
+
+def test_unclosed_brackets_do_not_stall_a_node(machine):
+    """In quadratic time this would take hours."""
+    with pytest.raises(sqlite3.OperationalError, match="unrecognized token"):
+        run(machine, "python:db.execute('SELECT ' + '[' * 4_000_000)")
