@@ -1,9 +1,20 @@
 """The SQL service on several nodes."""
 
-from contextlib import closing
+import sqlite3
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
 
+import pytest
+
+from replog import ClusterConfig, NodeConfig
+from replog.blocking import Node
+from replog.restore import plan_restore, restore_node
+from replog.security.identity import Role
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLService, dbapi
+from replog.transport.transport import PeerTransport
+from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
 
 SHORT_LOG = {"snapshots_retained": 1, "trailing_entries": 0, "segment_bytes_max": 4096}
@@ -31,3 +42,68 @@ def test_a_new_cluster_works_without_a_member_which_later_installs_a_snapshot(tm
             assert restored
             db.commit()
             assert column(local, SLOW) == ["committed", "open"]
+
+
+@pytest.mark.parametrize("conflicts", [False, True])
+def test_a_partitioned_leader_serves_no_stale_read_and_loses_no_update(conflicts, tmp_path, monkeypatch):
+    members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
+    isolated, send = set(), PeerTransport.send
+
+    def send_within_partition(self, messages):
+        send(self, [each for each in messages if isolated.isdisjoint([each.target, self.identity.node_id])])
+
+    monkeypatch.setattr(PeerTransport, "send", send_within_partition)
+    with ExitStack() as stack:
+        nodes = {
+            name: stack.enter_context(sql_node(tmp_path / name, members=members, bind_address=address))
+            for name, address in members.items()
+        }
+        dbapi.connect(nodes["n1"]).executescript("CREATE TABLE t (id, v); INSERT INTO t VALUES (1, 0), (2, 0)")
+        while not (leaders := [name for name, node in nodes.items() if node.is_leader]):
+            time.sleep(0.01)
+        writer, reader = dbapi.connect(nodes[leaders[0]]), dbapi.connect(nodes[leaders[0]], isolation_level=None)
+        assert column(writer, "UPDATE t SET v = v + 1 WHERE id = 1 RETURNING v") == [1]
+
+        isolated.add(leaders[0])
+        with dbapi.connect(nodes[min(nodes.keys() - isolated)]) as majority:
+            majority.execute("UPDATE t SET v = v + 10 WHERE id = ?", [1 if conflicts else 2])
+        reader._channel._timeout = 0.3
+        for sql in ("SELECT v FROM t", SLOW, "BEGIN IMMEDIATE"):
+            with pytest.raises(sqlite3.OperationalError):
+                reader.execute(sql)
+        isolated.clear()
+
+        with pytest.raises(dbapi.SerializationError) if conflicts else ExitStack():
+            writer.commit()
+        for node in nodes.values():
+            assert column(dbapi.connect(node)) == ([10, 0] if conflicts else [1, 10])
+
+
+def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_path):
+    ca, backup = Authority(tmp_path), tmp_path / "sql.rbk"
+    with (
+        sql_node(tmp_path / "n1", certificates=str(Path(ca.node("n1").certificate).parent)) as node,
+        closing(dbapi.connect(node.bound_address, tls=ca.client("ann", Role.WRITER))) as db,
+    ):
+        db.executescript(
+            "CREATE TABLE t (id, v DEFAULT (random() || CURRENT_TIMESTAMP)); INSERT INTO t (id) VALUES (1)"
+        )
+        before = column(db)
+        db.executemany("INSERT INTO t (id) VALUES (length(?))", [[bytes(700_000)]] * 3)  # in three entries
+        node.take_snapshot()
+        db.commit()
+        after, (version,) = column(db), column(db, "SELECT * FROM _replog_sql_version")
+        db.executescript("DELETE FROM t; BEGIN; INSERT INTO t VALUES (0, 'open')")
+        node.create_backup(backup)
+
+    commit = int(version.partition("-")[0])
+    for index, values in ((commit - 1, before), (commit, after), (None, [])):
+        cluster = ClusterConfig(cluster_id="new", initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
+        config = NodeConfig(
+            node_id="n1", data_dir=str(tmp_path / f"at-{index}"), bind_address="127.0.0.1:0", preallocate=False
+        )
+        restore_node(plan_restore(backup, to_index=index), cluster, config)
+        with Node(cluster, config, SQLService()) as node:
+            with dbapi.connect(node) as db:
+                db.execute("INSERT INTO t VALUES (0, 'new')")
+            assert column(db, SLOW) == [*values, "new"]
