@@ -129,7 +129,7 @@ class DiskWatch:
     """Samples the free space during a command, since SQLite deletes temporary files at an error."""
 
     def __init__(self, directory: Path) -> None:
-        self._directories = directory, _temporary_directory()
+        self._directories = directory, temporary_directory()
         self._never_filled = False
 
     @contextmanager
@@ -177,7 +177,7 @@ def free_bytes_in(directory: Path) -> int:
         return 0
 
 
-def _temporary_directory() -> Path:
+def temporary_directory() -> Path:
     """The one that SQLite chooses."""
     names = ("TMP", "TEMP") if os.name == "nt" else ("SQLITE_TMPDIR", "TMPDIR")
     choices = [*(os.environ.get(name, "") for name in names), "/var/tmp", "/usr/tmp", "/tmp"]  # noqa: S108

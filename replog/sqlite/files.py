@@ -230,6 +230,9 @@ class DatabaseFile:
         except sqlite3.Error as error:
             self._database._abort(error)
 
+    def count_pages(self) -> int:
+        return int(self._run("PRAGMA page_count")[0][0])
+
     def count_rows(self) -> int:
         with as_local_failure(self.path):
             return count_rows(self._database._connection)

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
 from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
+from replog.sqlite.budget import Budget
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
@@ -211,17 +212,18 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         def work(db: Database) -> bytes:
             return _as_bytes("read", self.read(db, request))
 
-        return self._replog_contain(partial(self._replog_read, work, self.query_seconds_max))
+        return self._replog_contain(partial(self._replog_call, work, self.query_seconds_max))
 
     def _replog_contain(self, work: Callable[[], _T]) -> _T:
         """Run `work`, which keeps no change. If it aborts the open transaction, that is redone."""
         return self.__open_transaction.read(work)
 
-    def _replog_read(self, work: Callable[[Database], _T], seconds: float) -> _T:
+    def _replog_call(self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None) -> _T:
+        """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
         self._deadline = clock.monotonic() + seconds
         self._file._database._query_bytes_max = self.query_bytes_max
         try:
-            return self._file.call("query", work)
+            return self._file.call("command" if budget else "query", work, budget)
         except LocalFailure:
             raise
         except BaseException as error:
@@ -236,6 +238,12 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
                 self._file.end_interrupt(_timeout(seconds))
+
+    def _replog_interrupt(self) -> None:
+        """Make a `_replog_call` in flight overdue."""
+        with self.__interrupting:
+            if self._deadline != math.inf:
+                self._deadline = -math.inf
 
     def _run_background_step(self) -> None:
         """End an overdue query whose steps are so slow that SQLite rarely polls the deadline."""

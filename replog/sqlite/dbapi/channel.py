@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from typing import Any, Final, TypeVar
 
 from replog import errors
@@ -18,7 +18,8 @@ from replog.blocking.client import ReplogClient
 from replog.blocking.node import Node
 from replog.client.requests import Consistency
 from replog.sqlite import protocol
-from replog.sqlite.protocol import PART_BYTES, SQLReply, Statement, Status, encode, error_of
+from replog.sqlite.dbapi.parsing import needs_dry_run
+from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
 
 _T = TypeVar("_T")
 _CLEANUP_SECONDS: Final = 1.0
@@ -121,8 +122,10 @@ class SQLChannel:
             self.unlock()
             raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY database is locked")
 
-    def query(self, query: protocol.Query, consistency: Consistency = "linearizable") -> SQLReply:
-        """Wait for the lock until the timeout, and for a statement as long as it runs."""
+    def query(
+        self, query: protocol.Query, consistency: Consistency = "linearizable", *, is_timed: bool = False
+    ) -> SQLReply:
+        """Wait for the lock until the timeout, and with `is_timed` for the statement too."""
         self.delete_spools()
         deadline = self.deadline()
         while True:
@@ -131,6 +134,11 @@ class SQLChannel:
                 self.check(deadline)
             elif reply.status is not Status.RUNNING:
                 return reply
+            elif is_timed and time.monotonic() > deadline:
+                raise sqlite3.OperationalError(
+                    f"the statement timed out after {self._timeout:g} s, and nothing was changed;"
+                    " raise the timeout, or run it in a transaction"
+                )
             if reply.status is Status.UNKNOWN_WRITER:
                 self._propose(protocol.Hello())
                 consistency = "linearizable"
@@ -141,6 +149,28 @@ class SQLChannel:
             self.check(deadline)
             self.query(protocol.Share(self.serial()))
         return reply
+
+    def autocommit(self, first: Statement, rest: Iterable[Statement] = ()) -> SQLReply:
+        """Commit outside of a transaction.
+
+        All nodes must finish a logged write, whatever it costs. So a costly one first has a *dry
+        run* on the leader, where it can be interrupted.
+        """
+        if not needs_dry_run(first):
+            return self.write(chain([first], rest)) if rest else self._command(protocol.RunStatements([first]))
+        steps, began = [SQLStep(StepKind.WRITE, first)], time.monotonic()
+        try:
+            reply = SQLReply(Status.STALE)
+            while reply.status is Status.STALE:
+                self.check(began + 2 * self._timeout)
+                reply = self.query(protocol.Speculate(self.serial(), steps, None), is_timed=True)
+            self.rows(reply).close()
+            if reply.error:
+                raise error_of(reply.error)  # noqa: TRY301
+            return self.write(chain([first], rest), seconds=int(2 * (time.monotonic() - began)))
+        except BaseException:
+            self.unlock()
+            raise
 
     def write(
         self,

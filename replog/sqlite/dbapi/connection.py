@@ -184,7 +184,7 @@ class Connection:
             return self._begin(self._level).execute(StepKind.READ if kind == "read" else StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
-            return channel.write([statement])
+            return channel.autocommit(statement)
         reply = channel.query(Read(channel.serial(), [SQLStep(StepKind.READ, statement)]))
         if reply.error:
             raise error_of(reply.error)
@@ -192,7 +192,7 @@ class Connection:
 
     def _execute_many(self, statements: Iterator[Statement]) -> int:
         if self._transaction is None and self._level is None:
-            return self._open().write(statements).rowcount
+            return self._open().autocommit(next(statements), statements).rowcount
         transaction, first = self._begin(self._level), [*islice(statements, 2)]
         if len(first) == 1:
             return transaction.execute(StepKind.WRITE, first[0]).rowcount

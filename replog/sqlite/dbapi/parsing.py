@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from replog.sqlite.database import Parameters
 from replog.sqlite.foreign_keys import BOOLEANS
-from replog.sqlite.protocol import Bindings
+from replog.sqlite.protocol import Bindings, Statement, encode
 from replog.sqlite.statements import keywords, write_verb
 
 _COMMENTS: Final = re.compile(r"""('[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\])|--[^\n]*|/\*.*?(?:\*/|\Z)|\ufeff""", re.DOTALL)
@@ -30,6 +30,12 @@ _CONTROL: Final = {
 _WRITES: Final = (
     r"(?:CREATE|ALTER|DROP|REINDEX|ANALYZE|VACUUM)\b|PRAGMA\b.*\b(?:user_version|defer_foreign_keys)\s*[=(]"
 )
+_UNBOUNDED: Final = re.compile(
+    r"(?<!DELETE )(?<!DISTINCT )\bFROM\b|\bIN\b(?! ?\()|^UPDATE\b(?!.*\bWHERE\b)"
+    r"|\b(?:ZEROBLOB|RANDOMBLOB|PRINTF|FORMAT|REPLACE|INSTR) ?\((?!\d{1,4}\))"
+)
+"""It reads tables or views, updates all rows, or calls a function that is not linear."""
+_SMALL_BYTES: Final = 16 << 10
 
 
 @lru_cache(maxsize=256)
@@ -46,6 +52,22 @@ def classify(sql: str) -> tuple[str, str]:
         if found := re.fullmatch(pattern, text, re.IGNORECASE):
             return kind, "".join(found.groups("")).strip("\"'`[]")
     return "read", ""
+
+
+def needs_dry_run(statement: Statement) -> bool:
+    """Whether a write may take much more time or space than its size and its table suggest."""
+    bytes_max = _safe_bytes(statement.sql)
+    return bytes_max is not None and any(
+        len(statement.sql) + len(encode(each)) > bytes_max for each in statement.bindings
+    )
+
+
+@lru_cache(maxsize=256)
+def _safe_bytes(sql: str) -> int | None:
+    words = " ".join(keywords(sql).upper().split())
+    if _UNBOUNDED.search(words) or "'rebuild'" in sql:  # a full-text index then reads its content
+        return 0
+    return _SMALL_BYTES if write_verb(words) == "UPDATE" else None  # each row gets a copy of the values
 
 
 def bindings_of(parameters: Parameters) -> Bindings:

@@ -22,15 +22,17 @@ from functools import partial
 from typing import Any, BinaryIO, Final, TypeVar, final
 
 from replog.cluster_version import VERSION_8
-from replog.errors import LocalFailure, QueryFailed
+from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol
 from replog.sqlite.database import Database
+from replog.sqlite.failures import free_bytes_in, temporary_directory
 from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, reads
 from replog.sqlite.service.lock import WriteLock
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
+from replog.sqlite.space import is_full
 from replog.sqlite.statements import has_keyword
 from replog.statemachine import Checkpoint, Digest, _answer_each
 from replog.types import CommandError, Entry, Index, Term, Time
@@ -41,6 +43,9 @@ QUICK_SECONDS: Final = 0.025
 _HOLD_SECONDS: Final = 0.5
 """Every query gets a reply this soon, or its client would try another node."""
 _ABANDONED_SECONDS: Final = 5.0
+_ABANDONED_WRITE_SECONDS: Final = 30.0
+"""Longer, since its client's polls may wait for a command that waits for this write."""
+_NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's disk, and had no effect"
 _READERS: Final = 4
 _READS_MAX: Final = 1024
 
@@ -57,6 +62,11 @@ class _Job:
     polled_at: float = 0.0
     is_delivered: bool = False
     reply: Future[bytes] = field(default_factory=Future)
+    is_speculation: bool = False
+    free_bytes: list[int] = field(default_factory=list)
+    """In the data and temporary directories, when the speculation was first seen to run."""
+    cancellation: str = ""
+    """Why the speculation is interrupted."""
 
     def deliver(self, work: Future[bytes | None]) -> None:
         with suppress(InvalidStateError):
@@ -190,6 +200,9 @@ class SQLService(SQLiteStateMachine):
             if self._lock.is_held_by(connection) and self._speculation is not None:
                 self._submit_query(self._speculation.end, connection)
             self._lock.release(connection)
+            for (owner, _), each in self._jobs.items():
+                if owner == connection:
+                    each.cancellation = "interrupted"
             return encode(SQLReply())
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
@@ -210,7 +223,9 @@ class SQLService(SQLiteStateMachine):
 
     def _start(self, connection: bytes, query: protocol.Query) -> _Job:
         if isinstance(query, protocol.Speculate):
-            return _Job(self._submit_query(self._speculate, connection, query, self._cluster_version))
+            job = _Job(None, is_speculation=True)
+            job.work = self._submit_query(self._speculate, job, connection, query, self._cluster_version)
+            return job
         if len(self._jobs) >= _READS_MAX:
             raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
         if isinstance(query, protocol.Fetch):
@@ -235,18 +250,20 @@ class SQLService(SQLiteStateMachine):
         self._speculation.end()
         work = partial(reads.read_quickly, self._spools, query.steps)
         try:
-            return self._replog_contain(partial(self._replog_read, work, deadline - clock.monotonic()))
+            return self._replog_contain(partial(self._replog_call, work, deadline - clock.monotonic()))
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
 
-    def _speculate(self, connection: bytes, query: protocol.Speculate, cluster_version: int) -> SQLReply:
+    def _speculate(self, job: _Job, connection: bytes, query: protocol.Speculate, cluster_version: int) -> SQLReply:
         assert self._speculation is not None
         try:
             return self._replog_contain(partial(self._speculation.run, connection, query, cluster_version))
         except LocalFailure:
             raise
-        except Exception:
+        except Exception as error:
             self._speculation.end()
+            if job.cancellation or is_full(error) or isinstance(error, DiskFull):
+                raise sqlite3.OperationalError(job.cancellation or _NO_SPACE) from None
             if self._speculation.retry_exactly():
                 return SQLReply(Status.STALE)
             raise
@@ -262,12 +279,26 @@ class SQLService(SQLiteStateMachine):
         for key, job in [*self._jobs.items()]:
             if now - job.polled_at > _HOLD_SECONDS:
                 _resolve(job.reply, Status.RUNNING)
-            if job.is_delivered or now - job.polled_at > _ABANDONED_SECONDS:
+            if job.is_speculation and job.work and not job.work.done():
+                if job.work.running():
+                    self._supervise(job, now)
+            elif job.is_delivered or now - job.polled_at > _ABANDONED_SECONDS:
                 del self._jobs[key]
                 if job.reader:
                     job.reader.cancel("its client has gone")
             elif job.reader:
                 self._advance(job, job.reader)
+
+    def _supervise(self, job: _Job, now: float) -> None:
+        """Interrupt a speculation whose client has gone, or before it leaves the log no space."""
+        free_bytes = [free_bytes_in(self._file.path.parent), free_bytes_in(temporary_directory())]
+        job.free_bytes = job.free_bytes or free_bytes
+        if any(left < before // 8 for left, before in zip(free_bytes, job.free_bytes, strict=True)):
+            job.cancellation = _NO_SPACE
+        elif now - job.polled_at > _ABANDONED_WRITE_SECONDS:
+            job.cancellation = "interrupted"
+        if job.cancellation:
+            self._replog_interrupt()
 
     def _advance(self, job: _Job, reader: SlowRead) -> None:
         reader.poll(self._file._wal_bytes)
@@ -296,7 +327,7 @@ class SQLService(SQLiteStateMachine):
         return record
 
     def _new_speculation(self) -> Speculation:
-        return Speculation(self._file, self._spools, partial(self._replog_read, seconds=self.query_seconds_max))
+        return Speculation(self._file, self._spools, self._replog_call, self.query_seconds_max)
 
     def needs_checkpoint(self) -> bool:
         """Also when a slow read waits for one."""
@@ -346,6 +377,8 @@ class SQLService(SQLiteStateMachine):
         jobs, self._jobs = self._jobs, {}
         for job in [*jobs.values()]:
             _resolve(job.reply, Status.RUNNING)
+            job.cancellation = cause
             if job.reader:
                 job.reader.cancel(cause)
+        self._replog_interrupt()
         self._readers.shutdown()

@@ -9,7 +9,7 @@ import sqlite3
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final, cast
 
 from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
@@ -18,21 +18,25 @@ from replog.sqlite.files import DatabaseFile
 from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, describe
 from replog.sqlite.service import commands
 from replog.sqlite.service.reads import Spools, run_steps, select
+from replog.sqlite.space import PageUsage
 
 _CHEAP_SECONDS: Final = 0.005
+_WRITE_SECONDS: Final = 1e9
+"""A write runs for as long as its client waits."""
+_UNCHECKED_PAGES: Final = 256
 
 
 class Speculation:
     """All methods run in the state machine's thread."""
 
-    def __init__(
-        self, file: DatabaseFile, spools: Spools, read: Callable[[Callable[[Database], SQLReply]], SQLReply]
-    ) -> None:
-        self._file, self._spools, self._read = file, spools, read
+    def __init__(self, file: DatabaseFile, spools: Spools, call: Callable[..., Any], read_seconds: float) -> None:
+        """`call` is `SQLiteStateMachine._replog_call`."""
+        self._file, self._spools, self._call, self._read_seconds = file, spools, call, read_seconds
         self._db: Database | None = None
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
         self._seconds = 0.0
+        self._checked_pages = 0
         self._counted: dict[str, int] = {}
         """The rows in the last version on which a write aborted. Its writes then run exactly."""
         self._budget: Budget | None = None
@@ -61,6 +65,7 @@ class Speculation:
             file._control("SAVEPOINT speculation")
             self._db, self._owner, self._seconds = file._database, owner, 0.0
             self._version = file.call("query", commands.version_of)
+            self._checked_pages = file.count_pages()
             if self._version in self._counted:
                 self._db._catalog = None  # only an exact run measures the tables of a recursion
         elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
@@ -88,7 +93,7 @@ class Speculation:
     def _step(self, step: SQLStep) -> SQLReply:
         match step.kind:
             case StepKind.READ:
-                return self._read(partial(select, self._spools, step))
+                return cast("SQLReply", self._call(partial(select, self._spools, step), self._read_seconds))
             case StepKind.WRITE:
                 return self._write(step)
             case StepKind.ROLLBACK_TO:
@@ -103,7 +108,7 @@ class Speculation:
         self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
         self._file._control("SAVEPOINT step")
         try:
-            rows = self._file.call("command", partial(commands.run, statement=step.statement), self._budget)
+            rows = self._call(partial(commands.run, statement=step.statement), _WRITE_SECONDS, self._budget)
         except sqlite3.Error as error:
             self._roll_back("step")
             reply = SQLReply(error=describe(error))
@@ -112,6 +117,9 @@ class Speculation:
             reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid
         self._file._control("RELEASE step")
         self._file._database._pragma = self._budget = None
+        if (pages := self._file.count_pages()) > self._checked_pages + _UNCHECKED_PAGES:
+            self._checked_pages = pages
+            PageUsage.of(self._file._database._connection).check_commit(self._file.path)
         return reply
 
     def _roll_back(self, savepoint: str) -> None:
