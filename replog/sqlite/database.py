@@ -55,6 +55,7 @@ RECORD_TABLE: Final = "_replog_checkpoint"
 Parameters = Sequence[Any] | Mapping[str, Any]
 _T = TypeVar("_T")
 
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _BLOB_BYTES_MAX: Final = 10**9
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
@@ -187,7 +188,7 @@ class Database:
         self._columns: set[tuple[str, str | None]] | None = None
         """While a statement is examined, the authorizer adds the columns that it reads."""
         self._is_schema = False
-        self._now = ""
+        self._now: datetime | None = None
         self._random: RandomStream | Entry | bytes | None = None
         """A seed, until it is first used."""
         self._probe = Probe(connection)
@@ -220,7 +221,7 @@ class Database:
     def _execute_one(self, cursor: sqlite3.Cursor, sql: str, parameters: Parameters) -> Rows:
         if self._may_recurse and (recursion := self._recursion(sql, parameters)):
             return self._run_recursion(recursion, partial(self._fetch, cursor, parameters), sql, parameters)
-        return self._fetch(cursor, parameters, sql)
+        return self._rows(cursor.execute(sql, parameters))
 
     def _fetch(self, cursor: sqlite3.Cursor, parameters: Parameters, sql: str) -> Rows:
         return self._rows(cursor.execute(sql, parameters))
@@ -368,8 +369,7 @@ class Database:
     def set_clock(self, unix_seconds: float) -> None:
         """Set `CURRENT_TIMESTAMP` and `'now'` to a time from the command, until it ends."""
         self._require_version_6("set_clock")
-        now = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=unix_seconds)
-        self._now = now.isoformat(timespec="milliseconds").removesuffix("+00:00")
+        self._now = _EPOCH + timedelta(0, unix_seconds)
 
     def set_seed(self, seed: bytes) -> None:
         """Restart `random()` and `randomblob()` from `seed`, for the rest of this call.
@@ -509,7 +509,7 @@ class Database:
         self._distinct.clear()
         if is_fine:
             self._set_tick()
-        self._now, self._random, self._pragma = "", None, None
+        self._now, self._random, self._pragma = None, None, None
         if self._keys.is_deferred and self._failure is None:
             self._internally(self._keys.reset)
 

@@ -142,7 +142,7 @@ class DatabaseFile:
     def _run(self, sql: str, *parameters: object) -> list[tuple[bytes, ...]]:
         if self._connection is None:
             raise LocalFailure(f"{self.path}: the database is closed")
-        return self._connection.execute(sql, parameters).fetchall()
+        return self._cursor.execute(sql, parameters).fetchall()
 
     def _remove(self) -> None:
         for suffix in ("", "-wal", "-shm"):  # the database first: without its WAL it may be torn
@@ -191,13 +191,14 @@ class DatabaseFile:
         finally:
             self._database._reset()
         # Full-text indexes write their buffers at a savepoint. An error in that is this command's.
-        self._control("SAVEPOINT flush", "RELEASE command")
+        if (catalog := self._database._catalog) is None or catalog.has_virtual_tables:
+            self._control("SAVEPOINT flush")
+        self._control("RELEASE command")
         return result
 
-    def _control(self, *statements: str) -> None:
+    def _control(self, sql: str) -> None:
         try:
-            for sql in statements:
-                self._cursor.execute(sql)
+            self._cursor.execute(sql)
         except (sqlite3.Error, MemoryError) as error:
             self._database._abort(error)
 

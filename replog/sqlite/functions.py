@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from datetime import datetime
 from hashlib import sha256, shake_256
 from typing import Final
 
@@ -37,14 +38,14 @@ def reads_clock(name: str, arguments: Sequence[object]) -> bool:
     return not words or not _LOCAL_TIMES.isdisjoint(words) or any(word in _PRECISE_NOW for word in times)
 
 
-def at_time(now: str, name: str, arguments: Sequence[object]) -> list[object]:
+def at_time(now: datetime, name: str, arguments: Sequence[object]) -> list[object]:
     """The arguments of a date function, with `now` wherever they mean the current time."""
     first, values = int(name == "strftime"), [*arguments]
     if len(values) == first:
-        values.append(now)
+        values.append("now")
     for position, word in enumerate(map(_word, values[first : first + 1 + (name == "timediff")]), first):
         if word == "now" or word in _PRECISE_NOW:
-            values[position] = now
+            values[position] = now.isoformat(timespec="milliseconds").removesuffix("+00:00")
         if word in _PRECISE_NOW and name != "timediff":
             values.append(word)
     return values

@@ -174,7 +174,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         if batch is None:
             numbered = enumerate(payloads, first_index)
             batch = self._begin([Entry(index, term, EntryKind.COMMAND, payload, time) for index, payload in numbered])
-        while not wait([batch.results], _WAIT_SECONDS).done:
+        while not _is_done_soon(batch.results):
             if is_over():
                 return []
         self._batch, self._is_committed = None, False
@@ -233,7 +233,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            self._file._database._now, self._file._database._random = "", None
+            self._file._database._now, self._file._database._random = None, None
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
@@ -254,7 +254,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         work = partial(self._file.digest, sweep, self._step_clock, self._cluster_version)
         future = self._submit_at_applied(partial(self.__open_transaction.read, work))
-        while self._may_use_threads and not wait([future], _WAIT_SECONDS).done:
+        while self._may_use_threads and not _is_done_soon(future):
             yield
         return Digest({}) if isinstance(future.exception(), sqlite3.Error | MemoryError) else future.result()
 
@@ -338,6 +338,15 @@ class _Pinned:
 
     def write(self, sink: BinaryIO) -> None:
         self._copy.result().write(sink)
+
+
+def _is_done_soon(future: Future[Any]) -> bool:
+    """Several times cheaper than `wait`."""
+    try:
+        future.exception(_WAIT_SECONDS)
+    except TimeoutError:
+        return False
+    return True
 
 
 def _timeout(seconds: float) -> QueryFailed:

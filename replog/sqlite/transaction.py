@@ -20,7 +20,6 @@ import math
 import sqlite3
 import time
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from functools import partial
 from traceback import clear_frames
 from typing import Final, NamedTuple, TypeVar
@@ -46,7 +45,6 @@ _T = TypeVar("_T")
 _BYTES_MAX: Final = 32 << 20
 """A checkpoint is due when SQLite's WAL, or the commands kept for a redo, are this large."""
 _NO_CAPACITY: Final = "the command exceeded a capacity of SQLite, such as the segments of a full-text index"
-_UNWATCHED: Final = nullcontext()
 _ENTRY_BYTES: Final = 250
 _VERIFY_PAUSE: Final = 20
 """After a query has caused a verification, the next waits for this many times its duration."""
@@ -124,12 +122,14 @@ class OpenTransaction:
         self._is_undone = True
 
     def _command(self, entry: Entry, allowed: float) -> bytes:
-        budget, is_verified = Budget(allowed), False
+        work, budget, is_verified = partial(self._execute, entry), Budget(allowed), False
         while not (self._aborted and entry in self._aborted):
             watch = DiskWatch(self._file.path.parent) if budget.is_exact else None
             try:
-                with watch.sampling() if watch else _UNWATCHED:
-                    return self._file.command(partial(self._execute, entry), budget)
+                if watch is None:
+                    return self._file.command(work, budget)
+                with watch.sampling():
+                    return self._file.command(work, budget)
             except Aborted as aborted:
                 error, is_local = aborted.error, depends_on_machine(aborted.error) and not is_full(aborted.error)
             except MemoryError as raised:  # by the application's own code
