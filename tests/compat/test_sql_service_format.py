@@ -1,6 +1,6 @@
 """Logged commands of the SQL service keep their results and effects.
 
-Never change the fixture. Each line has a cluster time, a command and its result, in Latin-1.
+Never change a fixture. Each line has a cluster time, a command and its result, in Latin-1.
 """
 
 import json
@@ -12,7 +12,7 @@ from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.sqlite import SQLService
 from tests import ROOT
 
-FIXTURE = ROOT / "tests/data/compat/sql-service-1.jsonl"
+FIXTURES = ROOT / "tests/data/compat"
 
 
 def result_of(service, index, time, command):
@@ -20,10 +20,17 @@ def result_of(service, index, time, command):
     return result.decode("latin-1") if isinstance(result, bytes) else [result.kind, result.message]
 
 
-@pytest.mark.parametrize("version", range(VERSION_2, NEWEST_VERSION + 1))
-def test_format_1(version, tmp_path):
+@pytest.mark.parametrize(
+    ("fixture", "version"),
+    [
+        *(("sql-service-1.jsonl", version) for version in range(VERSION_2, NEWEST_VERSION + 1)),
+        ("sql-service-rules-8.jsonl", NEWEST_VERSION),
+    ],
+)
+def test_format_1(fixture, version, tmp_path):
+    lines = (FIXTURES / fixture).read_text().splitlines()
     with closing(SQLService()) as service:
         service.open(str(tmp_path))
         service.set_cluster_version(version)
-        for index, (time, command, result) in enumerate(map(json.loads, FIXTURE.read_text().splitlines()), 1):
+        for index, (time, command, result) in enumerate(map(json.loads, lines), 1):
             assert result_of(service, index, time, command) == result, command
