@@ -52,7 +52,7 @@ def connect(
 
     - `cluster`: the `host:port` of some nodes, as a list or separated by commas. Or a client or
       node of `replog.blocking`, which stays open after the connection.
-    - `timeout`: how many seconds a call waits for a leader, the write lock or a commit.
+    - `timeout`: how many seconds a call waits for a leader, the write lock, a dry run or a commit.
     - `isolation_level`: see `Connection.isolation_level`.
     - `cluster_id`, `tls`: as for `replog.ReplogClient`. They apply only to addresses.
     """
