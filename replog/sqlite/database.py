@@ -361,6 +361,14 @@ class Database:
             budget.drift += trials.tick
         return None
 
+    def _update_own(self, sql: str, parameters: Parameters) -> None:
+        """Update one of replog's rows. Its few steps matter only to an exact run."""
+        if self._budget.is_exact:
+            self.execute(sql, parameters)
+        else:
+            self._pragma = None
+            self._internally(lambda connection: connection.execute(sql, parameters))
+
     def executescript(self, script: str) -> None:
         """Run several statements that are separated by semicolons."""
         for statement in split(script):

@@ -78,7 +78,7 @@ def _write(db: Database, write: RunStatements, entry: Entry) -> SQLReply:
         _set_sequence(db, table, value)
     if write.version or not entry.index % 64:  # rarely for single statements, which it would slow down
         _discard(db, None, entry)
-    db.execute("UPDATE _replog_sql_version SET version = ?", [f"{entry.index}-{crc32(entry.payload):x}"])
+    db._update_own("UPDATE _replog_sql_version SET version = ?", [f"{entry.index}-{crc32(entry.payload):x}"])
     db._check_command()  # here, a violated deferred key is reported like other errors
     return SQLReply() if write.version else SQLReply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
 
