@@ -22,6 +22,7 @@ from replog.sqlite.dbapi.parsing import needs_dry_run
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
 
 _T = TypeVar("_T")
+_RETRY_SECONDS: Final = 0.05
 _CLEANUP_SECONDS: Final = 1.0
 _SECONDS_PER_PART: Final = 2.0
 """Added to the timeout of a write for each of its parts."""
@@ -98,19 +99,31 @@ class SQLChannel:
                 raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from error.__cause__
             raise
 
+    def _request(self, timeout: float, method: Callable[..., bytes], *arguments: object) -> SQLReply:
+        """A client waits for a leader by itself, but an embedded node does not."""
+        deadline = time.monotonic() + timeout
+        while True:
+            try:
+                return _call(partial(method, *arguments, timeout=timeout))
+            except (errors.Unavailable, errors.Busy):  # nothing was appended
+                timeout = deadline - time.monotonic() - _RETRY_SECONDS
+                if timeout < _RETRY_SECONDS or not isinstance(self._client, Node):
+                    raise
+            time.sleep(_RETRY_SECONDS)
+
     def _query(self, query: protocol.Query, consistency: Consistency, timeout: float) -> SQLReply:
         request = protocol.pack(self._secret, query)
         # The client batches queries that have equal timeouts, and a batch waits for its slowest.
         timeout += int.from_bytes(self._name[:4]) * 1e-12
         try:
-            return _call(partial(self._client.query, request, consistency, timeout=timeout))
+            return self._request(timeout, self._client.query, request, consistency)
         except (errors.ReplogError, protocol.SQLFailed, OSError) as error:
             raise _translated(error) from error
 
     def _propose(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         payload = protocol.pack(self._name, command)
         try:
-            return _call(partial(self._client.propose, payload, timeout=self._timeout + seconds))
+            return self._request(self._timeout + seconds, self._client.propose, payload)
         except errors.ReplogError as error:
             raise _translated(error, may_commit=isinstance(command, protocol.RunStatements)) from error
 

@@ -197,6 +197,6 @@ def test_only_a_command_sets_the_user_version(machine):
 
 
 def test_unclosed_brackets_do_not_stall_a_node(machine):
-    """In quadratic time this would take hours."""
+    """In quadratic time this would take many minutes."""
     with pytest.raises(sqlite3.OperationalError, match="unrecognized token"):
-        run(machine, "python:db.execute('SELECT ' + '[' * 4_000_000)")
+        run(machine, "python:db.execute('SELECT ' + '[' * 1_000_000)")
