@@ -16,11 +16,10 @@ links and their faults::
 
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import Host
-from replog.testing.shell.loop import VirtualLoop
+from replog.testing.shell.loop import Deadlock, Livelock, TimeOver, VirtualLoop
 from replog.testing.shell.network import Connection, VirtualNetwork
 from replog.testing.shell.pipe import Link
 from replog.testing.shell.running import LeftBehind, network, run
-from replog.testing.shell.scheduler import Deadlock, Livelock, TimeOver
 
 __all__ = [
     "Connection",

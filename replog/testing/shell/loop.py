@@ -2,154 +2,195 @@
 
 Production code runs on it unchanged. Sleeping takes no real time, and a callback takes almost no
 virtual time. Connections use `VirtualNetwork`. Executor jobs run on the loop's own thread, after a
-random delay.
+random delay. The clock all but stands still while anything is ready, then jumps to the next timer.
+
+Of asyncio's private parts, this uses `_run`, `_callback`, `_cancelled` and `_context` of a handle,
+`_run_once`, and the attributes that `VirtualLoop` declares.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+import threading
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextvars import Context
+from heapq import heapify, heappop, heappush
 from random import Random
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.shell.network import VirtualNetwork
-from replog.testing.shell.scheduler import Scheduler
-from replog.testing.shell.tasks import VirtualFuture, VirtualTask, is_step
+from replog.testing.shell.tasks import VirtualExecutors, VirtualFuture, VirtualTask, describe, is_step, owner_of
 from replog.testing.shell.transport import Factory, VirtualServer, VirtualTransport, no_sockets
 
 _T = TypeVar("_T")
-DELAY_SECONDS_MAX: Final = 0.0005
-"""The longest delay before a job starts, and again before its result is delivered."""
+_Ts = TypeVarTuple("_Ts")
+START_SECONDS: Final = 1000.0
+"""What the clock shows first. Not 0, because no real clock does."""
+CALLBACKS_MAX: Final = 200_000
+"""More of them without a moment in which nothing is ready are a livelock."""
+_CALLBACKS_BETWEEN_COLLECTIONS: Final = 500_000
+_STEPS_PER_SECOND: Final = 1_000_000
+"""Each loop iteration advances the clock by one step, and timers fire late by up to one.
+
+Real clocks behave like this. With a stopped clock, code that rearms a timer that fired early
+because of rounding would loop forever.
+"""
+_SAMPLED: Final = 1000
+_CANCELLED_TIMERS_MIN: Final = 1000
 
 
-class VirtualExecutors:
-    """Replaces all executors of a loop, and runs their jobs on the loop's own thread.
+class Deadlock(RuntimeError):
+    """The program has not finished, but no callback is ready and no timer is set.
 
-    A job runs atomically, at a random time. So races between jobs and the loop are found, but not
-    those inside a job.
+    The message names the waiting tasks.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, random: Random) -> None:
-        self.delay_seconds_max = DELAY_SECONDS_MAX
-        self._loop, self._random = loop, random
-        self._last_start: dict[Executor | None, float] = {}
-        """Functions of one executor start in the order in which they were given to it."""
 
-    def submit(
-        self, executor: Executor | None, function: Callable[..., _T], arguments: tuple[Any, ...]
-    ) -> asyncio.Future[_T]:
-        """The future of the result.
+class Livelock(RuntimeError):
+    """The loop ran a very large number of callbacks without becoming idle.
 
-        Raises `RuntimeError` if the executor was shut down.
-        """
-        if getattr(executor, "_shutdown", False):
-            raise RuntimeError("cannot schedule new futures after shutdown")
-        future: asyncio.Future[_T] = self._loop.create_future()
-        host = HOST.get()
-        if host is not None and host.job_seconds is not None:
-            start = self._loop.time() + host.job_seconds(executor)
-        else:
-            earliest = max(self._loop.time(), self._last_start.get(executor, 0.0))
-            start = self._last_start[executor] = earliest + self._delay()
-        self._loop.call_at(start, self._run, future, function, arguments)
-        return future
-
-    def _delay(self) -> float:
-        return self._random.random() * self.delay_seconds_max
-
-    def _run(self, future: asyncio.Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-        if future.cancelled():
-            return
-        result, error = None, None
-        try:
-            result = self._as_thread(HOST.get(), function, arguments)
-        except KeyboardInterrupt:
-            raise
-        except BaseException as raised:  # noqa: BLE001 - the future passes it to the caller
-            error = raised
-        self._loop.call_later(self._delay(), _settle, future, result, error)
-
-    def _as_thread(self, host: Host | None, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-        """In a thread there is no running loop, and no context of the caller."""
-        context = Context()
-        context.run(HOST.set, host)
-        loop = self._loop
-        methods = vars(loop)
-        methods["call_soon"] = methods["call_at"] = _refuse
-        asyncio._set_running_loop(None)
-        try:
-            return context.run(function, *arguments)
-        finally:
-            asyncio._set_running_loop(loop)
-            del methods["call_soon"], methods["call_at"]
+    The message names the most frequent ones.
+    """
 
 
-def _refuse(*_: Any, **__: Any) -> NoReturn:
-    """Found by every caller before the loop's own method, while a function runs."""
-    raise RuntimeError("a thread may call only call_soon_threadsafe of the event loop")
+class TimeOver(RuntimeError):
+    """The program exceeded its limit of virtual time.
+
+    The message names the waiting tasks.
+    """
 
 
-def _settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
-    if future.cancelled():
-        return
-    if isinstance(error, StopIteration):
-        error = RuntimeError(f"a function in a thread raised {error!r}")
-    if error is not None:
-        future.set_exception(error)
-    else:
-        future.set_result(result)
-
-
-_Work = Coroutine[Any, Any, _T] | Generator[Any, None, _T]
-_Handler = Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object]
-
-
-class VirtualLoop(Scheduler):
+class VirtualLoop(asyncio.BaseEventLoop):
     """A deterministic event loop with virtual time and a virtual network."""
+
+    _ready: deque[asyncio.Handle]
+    _stopping: bool
+    _thread_id: int | None
+    _check_closed: Callable[[], None]
 
     def __init__(self, seed: int | str = 0) -> None:
         super().__init__()
+        self.set_debug(False)  # whatever the environment says
         self.seed = seed
         self.unhandled: list[dict[str, Any]] = []
         """The contexts that reached the default exception handler, oldest first."""
         self.network = VirtualNetwork(self, Random(f"network {seed}"))
         self._executors = VirtualExecutors(self, Random(f"executors {seed}"))
-        self._handler: _Handler | None = None
-        self._task_factory: Any = None
-        self._debug = False
         self._numbers = 0
         """Tasks and futures made so far."""
         self._crashed_tasks: list[asyncio.Task[Any]] = []
-        """Tasks of hosts that crashed. Kept, because a task that is forgotten cleans up."""
+        """Tasks of hosts that crashed. Kept, because a task that is collected cleans up."""
+        self.callbacks_max = CALLBACKS_MAX
+        """More callbacks than this without an idle moment raise `Livelock`."""
+        self.time_max = float("inf")
+        """A run that gets there fails with `TimeOver`."""
+        self.callbacks = 0
+        """Callbacks that ran so far."""
+        self._step = int(START_SECONDS * _STEPS_PER_SECOND)
+        self._now = START_SECONDS
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._timers_set = self._cancelled_timers = 0
+        self._next_collection = _CALLBACKS_BETWEEN_COLLECTIONS
+        """Garbage is collected at fixed points of a run: the objects in it may run code."""
+        self._foreign_thread: str | None = None
+        """A thread that called the loop from outside."""
+        self._suspended: dict[Host, list[asyncio.Handle]] = {}
+        """Crashed, paused and blocked hosts, with their deferred callbacks."""
+        self._blocking: Host | None = None
+        """The host whose current callback has called `block`."""
 
-    def run_until_complete(self, future: _Work[_T] | Awaitable[_T]) -> _T:
+    # -- running ----------------------------------------------------------------------------------
+
+    def _run_once(self) -> None:
+        """`run_forever` calls it. It returns only once the loop is stopped."""
+        ready, timers = self._ready, self._timers
+        idle_since = self.callbacks
+        while True:
+            self._step += 1
+            self._now = self._step / _STEPS_PER_SECOND
+            if timers:
+                if not ready and self._advance():
+                    idle_since = self.callbacks
+                while timers and timers[0][0] <= self._now:
+                    ready.append(heappop(timers)[2])
+            if not ready and not self._stopping:
+                raise Deadlock(f"deadlock: {self._describe_waiting()}{_other_threads()}")
+            for _ in range(len(ready)):
+                handle = ready.popleft()
+                if handle._cancelled or (self._suspended and self._defer_if_suspended(handle)):
+                    continue
+                self.callbacks += 1
+                handle._run()
+                if self._blocking is not None:
+                    self._rewind()
+            if self._foreign_thread is not None:
+                thread, self._foreign_thread = self._foreign_thread, None
+                raise RuntimeError(f"the thread {thread} called the virtual loop, so the run is not reproducible")
+            if self._stopping:
+                return
+            if self.callbacks >= self._next_collection:
+                self._next_collection += _CALLBACKS_BETWEEN_COLLECTIONS
+                gc.collect()
+            if self.callbacks - idle_since > self.callbacks_max:
+                self._raise_livelock()
+
+    def _advance(self) -> bool:
+        """Nothing is ready: move the clock to the next timer. False if that is due already."""
+        timers = self._timers
+        while timers and timers[0][2]._cancelled:
+            heappop(timers)
+            self._cancelled_timers -= 1
+        if not timers or timers[0][0] <= self._now:
+            return False
+        if timers[0][0] > self.time_max:
+            raise TimeOver(f"not done after {self.time_max - START_SECONDS:g} s: {self._describe_waiting()}")
+        self._step = int(timers[0][0] * _STEPS_PER_SECOND) + 1
+        self._now = self._step / _STEPS_PER_SECOND
+        return True
+
+    def close(self) -> None:
+        super().close()
+        self._timers.clear()
+        self._suspended.clear()
+
+    def __del__(self) -> None:
+        """It holds no descriptor, so it need not be closed."""
+
+    # -- the clock --------------------------------------------------------------------------------
+
+    def time(self) -> float:
+        return self._now
+
+    def call_soon_threadsafe(
+        self, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        """For the loop's thread and what its executors run; any other thread ends the run."""
+        if self._thread_id not in (None, threading.get_ident()):
+            self._foreign_thread = threading.current_thread().name
+        return super().call_soon(callback, *args, context=context)
+
+    def call_at(
+        self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
+    ) -> asyncio.TimerHandle:
         self._check_closed()
-        work: asyncio.Future[_T] = asyncio.ensure_future(future, loop=self)  # type: ignore[arg-type]
-        work.add_done_callback(self._done)
-        try:
-            self.run_forever()
-        finally:
-            work.remove_done_callback(self._done)
-        if not work.done():
-            raise RuntimeError("Event loop stopped before Future completed.")
-        return work.result()
+        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        self._timers_set += 1
+        heappush(self._timers, (when, self._timers_set, handle))
+        return handle
 
-    def _done(self, _: asyncio.Future[Any]) -> None:
-        self._stopping = True
-
-    async def shutdown_asyncgens(self) -> None:
-        generators = list(self._generators)
-        self._generators.clear()
-        for result in await asyncio.gather(*(each.aclose() for each in generators), return_exceptions=True):
-            if isinstance(result, Exception):
-                self.call_exception_handler({"message": "an asynchronous generator failed", "exception": result})
-
-    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """There is none: nothing runs in threads."""
+    def _timer_handle_cancelled(self, _: asyncio.TimerHandle) -> None:
+        """Drop cancelled timers once they are the majority."""
+        self._cancelled_timers += 1
+        timers = self._timers
+        if self._cancelled_timers > max(_CANCELLED_TIMERS_MIN, len(timers) // 2):
+            timers[:] = [timer for timer in timers if not timer[2]._cancelled]
+            heapify(timers)
+            self._cancelled_timers = 0
 
     # -- tasks and futures ------------------------------------------------------------------------
 
@@ -158,21 +199,16 @@ class VirtualLoop(Scheduler):
         return VirtualFuture(self, self._numbers)
 
     def create_task(  # type: ignore[override]
-        self, coro: _Work[_T], *, name: str | None = None, context: Context | None = None, **options: Any
+        self, coro: Coroutine[Any, Any, _T], *, name: str | None = None, context: Context | None = None, **options: Any
     ) -> asyncio.Task[_T]:
         self._check_closed()
         self._numbers += 1
-        if self._task_factory is None:
+        factory: Any = self.get_task_factory()
+        if factory is None:
             return VirtualTask(coro, self, self._numbers, name=name, context=context, **options)
-        task: asyncio.Task[_T] = self._task_factory(self, coro, context=context, **options)
+        task: asyncio.Task[_T] = factory(self, coro, context=context, **options)
         task.set_name(name or f"task {self._numbers}")
         return task
-
-    def set_task_factory(self, factory: Any) -> None:
-        self._task_factory = factory
-
-    def get_task_factory(self) -> Any:
-        return self._task_factory
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Executor | None, func: Callable[..., _T], *args: Any
@@ -181,28 +217,20 @@ class VirtualLoop(Scheduler):
         self._check_closed()
         return self._executors.submit(executor, func, args)
 
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        """There is none: nothing runs in threads."""
+
     def set_default_executor(self, executor: Any) -> None:
         """Nothing to set: every executor is the loop itself."""
 
     # -- errors -----------------------------------------------------------------------------------
 
-    def get_debug(self) -> bool:
-        return self._debug
-
-    def set_debug(self, enabled: bool) -> None:
-        self._debug = enabled
-
-    def set_exception_handler(self, handler: _Handler | None) -> None:
-        self._handler = handler
-
-    def get_exception_handler(self) -> _Handler | None:
-        return self._handler
-
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if self._handler is None:
+        """Unlike asyncio, do not swallow what the handler raises."""
+        if (handler := self.get_exception_handler()) is None:
             self.default_exception_handler(context)
         else:
-            self._handler(self, context)
+            handler(self, context)
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         """Keep `context` in `unhandled`."""
@@ -239,6 +267,12 @@ class VirtualLoop(Scheduler):
         found = self.network.addresses(host or "localhost")
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (each, int(port or 0))) for each in found]
 
+    async def getnameinfo(self, *_: Any, **__: Any) -> NoReturn:
+        raise NotImplementedError("the virtual network has no reverse lookup")
+
+    async def create_datagram_endpoint(self, *_: Any, **__: Any) -> NoReturn:
+        raise NotImplementedError("the virtual network has no UDP")
+
     # -- processes --------------------------------------------------------------------------------
 
     def crash(self, name: str, *, power: bool = False) -> None:
@@ -264,6 +298,73 @@ class VirtualLoop(Scheduler):
         host.paused = False
         self._release(host)
 
+    def block(self, seconds: float) -> None:
+        """Simulate a blocking call of `seconds` in the current host. Other hosts keep running.
+
+        Raises `RuntimeError` outside a host.
+        """
+        host = HOST.get()
+        if host is None:
+            raise RuntimeError("only code running on a host can block it")
+        self._now += seconds  # so the rest of this callback sees the time that has gone by
+        self._blocking = host
+
+    def _rewind(self) -> None:
+        """The callback is over. For all other hosts it is still the time at which it began."""
+        host, until = self._blocking, self._now
+        assert host is not None
+        self._blocking, self._now = None, self._step / _STEPS_PER_SECOND
+        host.blocked = True
+        self._suspended.setdefault(host, [])
+        self.call_at(until, self._unblock, host, context=Context())
+
+    def _unblock(self, host: Host) -> None:
+        host.blocked = False
+        self._release(host)
+
+    def _release(self, host: Host) -> None:
+        """Everything that became due meanwhile happens now, unless there is another reason."""
+        if not (host.crashed or host.paused or host.blocked):
+            self._ready.extend(self._suspended.pop(host, ()))
+
+    def _defer_if_suspended(self, handle: asyncio.Handle) -> bool:
+        """Defer `handle` if its host is suspended, and return whether it was.
+
+        For a crashed one that is the end of the run. A task that was about to take a step could not
+        even be cancelled without it.
+        """
+        host = handle._context.get(HOST)  # type: ignore[attr-defined]
+        if host is None or not (host.crashed or host.paused or host.blocked):
+            return False
+        self._suspended[host].append(handle)
+        return True
+
+    # -- diagnostics ------------------------------------------------------------------------------
+
+    def _describe_waiting(self) -> str:
+        """The tasks of the test; those of the nodes are only counted, as they always wait."""
+        tasks = asyncio.all_tasks(self)
+        own = [task for task in tasks if getattr(task, "host", None) is None and "replog-" not in task.get_name()]
+        others = f"; and {len(tasks) - len(own)} of the nodes" if len(tasks) > len(own) else ""
+        return f"{len(own)} tasks wait: {'; '.join(sorted(map(describe, own)))}{others}"
+
+    def _raise_livelock(self) -> None:
+        """Let some more callbacks run, and raise `Livelock` with the names of the most frequent."""
+        seen: Counter[str] = Counter()
+        for _ in range(_SAMPLED):
+            while self._timers and self._timers[0][0] <= self._now:
+                self._ready.append(heappop(self._timers)[2])
+            if not self._ready:
+                break
+            handle = self._ready.popleft()
+            if not handle._cancelled:
+                seen[owner_of(handle._callback)] += 1  # type: ignore[attr-defined]
+                handle._run()
+        if self._stopping:
+            return  # it came to its end after all
+        names = "; ".join(name for name, _ in seen.most_common(3))
+        raise Livelock(f"livelock: {self.callbacks_max} callbacks without a pause, most often {names}")
+
     # -- the end of a run -------------------------------------------------------------------------
 
     def tasks_left(self) -> list[asyncio.Task[Any]]:
@@ -285,3 +386,9 @@ class VirtualLoop(Scheduler):
         for task in tasks:
             task.cancel()
         return tasks
+
+
+def _other_threads() -> str:
+    """A run that uses threads looks like a deadlock: the loop does not wait for them."""
+    names = [thread.name for thread in threading.enumerate() if thread is not threading.current_thread()]
+    return f"; threads beside the loop: {', '.join(names)}" if names else ""

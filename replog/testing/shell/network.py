@@ -142,7 +142,7 @@ class VirtualNetwork:
                 if end.host is host:
                     if power:
                         connection.change(cut=True)
-                    end.vanish(told=not power)
+                    end.vanish(notify=not power)
         for key in [key for key in self._servers if key[0] == host.name]:
             del self._servers[key]
 
@@ -197,9 +197,7 @@ class VirtualNetwork:
 
     # -- connecting -------------------------------------------------------------------------------
 
-    async def connect(
-        self, factory: Callable[[], asyncio.BaseProtocol], address: str, port: int
-    ) -> tuple[VirtualTransport, asyncio.BaseProtocol]:
+    async def connect(self, factory: Factory, address: str, port: int) -> tuple[VirtualTransport, asyncio.BaseProtocol]:
         """Connect from the calling host.
 
         Raises `ConnectionRefusedError`, `TimeoutError` (no response) or `socket.gaierror` (unknown
@@ -224,7 +222,7 @@ class VirtualNetwork:
         if server is None or not server.is_serving() or there.refuse:
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"{machine} refuses connections to {address}:{port}")
         local = (address if address in _LOOPBACK_NAMES else host.address, self._free_port(host))
-        client = self._open(factory(), server, there, back, local, (address, port))
+        client = self._open(factory, server, there, back, local, (address, port))
         connected = self._loop.create_future()
         client.start(connected)
         try:
@@ -235,31 +233,17 @@ class VirtualNetwork:
         return client, client.get_protocol()
 
     def _open(
-        self,
-        protocol: asyncio.BaseProtocol,
-        server: VirtualServer,
-        there: Link,
-        back: Link,
-        local: Address,
-        remote: Address,
+        self, factory: Factory, server: VirtualServer, there: Link, back: Link, local: Address, remote: Address
     ) -> VirtualTransport:
-        loop = self._loop
+        loop, protocol, sock = self._loop, factory(), VirtualSocket(local, remote)
         sent = Pipe(loop, self._kernel, there, self.window_bytes)
-        answered = Pipe(loop, self._kernel, back, self.window_bytes)
-        sent.back, answered.back = answered, sent
-        client = VirtualTransport(
-            loop,
-            protocol,
-            sent,
-            answered,
-            context=copy_context(),
-            sock=VirtualSocket(local, remote),
-            on_closed=self._closed,
-        )
-        accepted = server.accept(answered, sent, VirtualSocket(remote, local), self._closed)
-        sent.sender = answered.receiver = client
-        sent.receiver = answered.sender = accepted
-        self._connections[client] = self._connections[accepted] = Connection(client, accepted, sent, answered)
+        received = Pipe(loop, self._kernel, back, self.window_bytes)
+        sent.back, received.back = received, sent
+        client = VirtualTransport(loop, protocol, sent, received, copy_context(), sock, self._closed)
+        accepted = server.accept(received, sent, VirtualSocket(remote, local), self._closed)
+        sent.sender = received.receiver = client
+        sent.receiver = received.sender = accepted
+        self._connections[client] = self._connections[accepted] = Connection(client, accepted, sent, received)
         self._notify("open", client)
         self._loop.call_soon(server.take, accepted, context=self._kernel)
         return client

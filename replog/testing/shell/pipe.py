@@ -16,15 +16,7 @@ from contextvars import Context
 from random import Random
 from typing import Any, Final, Literal, Protocol
 
-_FIELDS: Final = (
-    "latency_seconds",
-    "jitter_seconds",
-    "bytes_per_second",
-    "piece_bytes_max",
-    "cut",
-    "refuse",
-    "unread",
-)
+_FIELDS = ("latency_seconds", "jitter_seconds", "bytes_per_second", "piece_bytes_max", "cut", "refuse", "unread")
 
 
 class Link:
@@ -115,27 +107,8 @@ class Endpoint(Protocol):
 
 
 class Pipe:
-    """From `sender` to `receiver`.
+    """From `sender` to `receiver`. `back` is the other direction, for the acknowledgements."""
 
-    `back` is the other direction, which carries the acknowledgements.
-    """
-
-    __slots__ = (
-        "_flight",
-        "_kernel",
-        "_loop",
-        "_lost_since",
-        "_open_ends",
-        "_read_bytes",
-        "_sent_at",
-        "_timeout",
-        "back",
-        "link",
-        "receiver",
-        "sender",
-        "unacknowledged_bytes",
-        "window_bytes",
-    )
     back: Pipe
     sender: Endpoint
     receiver: Endpoint

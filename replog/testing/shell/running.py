@@ -9,9 +9,8 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
-from replog.testing.shell.loop import VirtualLoop
+from replog.testing.shell.loop import Deadlock, Livelock, VirtualLoop
 from replog.testing.shell.network import VirtualNetwork
-from replog.testing.shell.scheduler import Deadlock, Livelock
 from replog.testing.shell.tasks import describe
 
 _T = TypeVar("_T")
@@ -83,7 +82,7 @@ class Steps:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
-        self._chance = random.Random(f"random {loop.seed}").getstate()
+        self._random_state = random.Random(f"random {loop.seed}").getstate()
 
     def run(self, work: Coroutine[Any, Any, _T], seconds_max: float) -> _T:
         """Run `work` to its end. Raises what it raises, and as the function `run`."""
@@ -107,13 +106,13 @@ class Steps:
     def _repeatable(self) -> Iterator[None]:
         """Seed the module `random`, so that its users are deterministic too."""
         outside, collects = random.getstate(), gc.isenabled()
-        random.setstate(self._chance)
+        random.setstate(self._random_state)
         # Collecting garbage runs code of the program, at moments that no seed controls.
         gc.disable()
         try:
             yield
         finally:
-            self._chance = random.getstate()
+            self._random_state = random.getstate()
             random.setstate(outside)
             if collects:
                 gc.enable()
@@ -129,7 +128,7 @@ def _clean_up(loop: VirtualLoop) -> LeftBehind:
     names = [describe(task) for task in tasks]
     gc.collect(0)
     errors = [f"{each.get('message')}: {each.get('exception')!r}" for each in loop.unhandled]
-    loop.set_exception_handler(_ignore)  # from here on it is this function's fault
+    loop.set_exception_handler(lambda *_: None)  # from here on it is this function's fault
     ending = loop.cancel_all()
     if ending:
         with suppress(Livelock):
@@ -139,10 +138,6 @@ def _clean_up(loop: VirtualLoop) -> LeftBehind:
     with suppress(Deadlock, Livelock):
         loop.run_until_complete(loop.shutdown_asyncgens())
     return LeftBehind(names, connections, servers, errors)
-
-
-def _ignore(_: asyncio.AbstractEventLoop, __: dict[str, Any]) -> None:
-    pass
 
 
 def _run_for(loop: VirtualLoop, seconds: float) -> None:

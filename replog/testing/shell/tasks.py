@@ -1,16 +1,19 @@
-"""Tasks and futures whose order in a set is the same in every run.
+"""Deterministic tasks, futures and executors.
 
 A set of tasks is ordered by their hashes, and those of asyncio are addresses in memory. So which of
-several tasks is cancelled first would depend on chance that no seed controls.
+several tasks is cancelled first would depend on chance that no seed controls. These hash by their
+serial number.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
+from concurrent.futures import Executor
 from contextvars import Context
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from random import Random
+from typing import Any, Final, NoReturn, TypeVar
 
 import replog
 from replog.testing.shell.hosts import HOST, Host
@@ -20,8 +23,6 @@ _LIBRARIES: Final = (str(Path(asyncio.__file__).parent), str(Path(replog.__file_
 
 
 class VirtualFuture(asyncio.Future[_T]):
-    """A future with a number."""
-
     __slots__ = ("number",)
 
     def __init__(self, loop: asyncio.AbstractEventLoop, number: int) -> None:
@@ -33,8 +34,6 @@ class VirtualFuture(asyncio.Future[_T]):
 
 
 class VirtualTask(asyncio.Task[_T]):
-    """A task with a number, and with the host that started it."""
-
     __slots__ = ("host", "number")
 
     def __init__(
@@ -57,24 +56,24 @@ class VirtualTask(asyncio.Task[_T]):
 
 def describe(task: asyncio.Task[Any]) -> str:
     """Its name, where it waits, and which line outside of libraries has brought it there."""
-    place: Any = task.get_coro()
+    awaited: Any = task.get_coro()
     frame = own = None
-    while place is not None:
-        frame = getattr(place, "cr_frame", None) or getattr(place, "gi_frame", None) or frame
+    while awaited is not None:
+        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None) or frame
         if frame is not None and not frame.f_code.co_filename.startswith(_LIBRARIES):
             own = frame
-        place = getattr(place, "cr_await", None) or getattr(place, "gi_yieldfrom", None)
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
     if frame is None:
         return task.get_name()
-    return f"{task.get_name()} in {_place(frame)}" + (f", from {_place(own)}" if own not in (None, frame) else "")
+    return f"{task.get_name()} in {_location(frame)}" + (f", from {_location(own)}" if own not in (None, frame) else "")
 
 
-def _place(frame: Any) -> str:
+def _location(frame: Any) -> str:
     return f"{frame.f_code.co_qualname} ({frame.f_code.co_filename}:{frame.f_lineno})"
 
 
 def is_step(handle: asyncio.Handle) -> bool:
-    """Whether a task will continue it."""
+    """Whether it continues a task."""
     return isinstance(getattr(handle._callback, "__self__", None), asyncio.Task)  # type: ignore[attr-defined]
 
 
@@ -84,3 +83,81 @@ def owner_of(callback: Any) -> str:
     if isinstance(owner, asyncio.Task):
         return describe(owner)
     return getattr(callback, "__qualname__", None) or repr(callback)
+
+
+DELAY_SECONDS_MAX: Final = 0.0005
+"""The longest delay before a job starts, and again before its result is delivered."""
+
+
+class VirtualExecutors:
+    """Replaces all executors of a loop, and runs their jobs on the loop's own thread.
+
+    A job runs atomically, at a random time. So races between jobs and the loop are found, but not
+    those inside a job.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, random: Random) -> None:
+        self._loop, self._random = loop, random
+        self._last_start: dict[Executor | None, float] = {}
+        """Functions of one executor start in the order in which they were given to it."""
+
+    def submit(
+        self, executor: Executor | None, function: Callable[..., _T], arguments: tuple[Any, ...]
+    ) -> asyncio.Future[_T]:
+        """Raises `RuntimeError` if the executor was shut down."""
+        if getattr(executor, "_shutdown", False):
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        future: asyncio.Future[_T] = self._loop.create_future()
+        host = HOST.get()
+        if host is not None and host.job_seconds is not None:
+            start = self._loop.time() + host.job_seconds(executor)
+        else:
+            earliest = max(self._loop.time(), self._last_start.get(executor, 0.0))
+            start = self._last_start[executor] = earliest + self._delay()
+        self._loop.call_at(start, self._run, future, function, arguments)
+        return future
+
+    def _delay(self) -> float:
+        return self._random.random() * DELAY_SECONDS_MAX
+
+    def _run(self, future: asyncio.Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+        if future.cancelled():
+            return
+        result, error = None, None
+        try:
+            result = self._as_thread(HOST.get(), function, arguments)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as raised:  # noqa: BLE001 - the future passes it to the caller
+            error = raised
+        self._loop.call_later(self._delay(), _settle, future, result, error)
+
+    def _as_thread(self, host: Host | None, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+        """In a thread there is no running loop, and no context of the caller."""
+        context = Context()
+        context.run(HOST.set, host)
+        loop = self._loop
+        methods = vars(loop)
+        methods["call_soon"] = methods["call_at"] = _refuse
+        asyncio._set_running_loop(None)
+        try:
+            return context.run(function, *arguments)
+        finally:
+            asyncio._set_running_loop(loop)
+            del methods["call_soon"], methods["call_at"]
+
+
+def _refuse(*_: Any, **__: Any) -> NoReturn:
+    """Shadows a method of the loop while a job runs."""
+    raise RuntimeError("a thread may call only call_soon_threadsafe of the event loop")
+
+
+def _settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
+    if future.cancelled():
+        return
+    if isinstance(error, StopIteration):
+        error = RuntimeError(f"a function in a thread raised {error!r}")
+    if error is not None:
+        future.set_exception(error)
+    else:
+        future.set_result(result)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Final
 
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.pipe import UNACKNOWLEDGED_SECONDS_MAX, End, Pipe
 from replog.text.loggers import named_logger
+
+logger = named_logger("replog.testing")
 
 Address = tuple[str, int]
 """An IPv4 address and a port."""
@@ -57,8 +59,6 @@ class VirtualSocket:
         return f"<VirtualSocket {self._name} {'open' if self._open else 'closed'}>"
 
 
-logger = named_logger("replog.testing")
-
 READ_BYTES_MAX: Final = 256 * 1024
 """The limit of one read, as in asyncio."""
 HIGH_WATER_BYTES: Final = 64 * 1024
@@ -75,7 +75,6 @@ class VirtualTransport(asyncio.Transport):
         protocol: asyncio.BaseProtocol,
         sent: Pipe,
         received: Pipe,
-        *,
         context: Context,
         sock: VirtualSocket,
         on_closed: Callable[[VirtualTransport], None],
@@ -183,9 +182,6 @@ class VirtualTransport(asyncio.Transport):
         self._buffer += data[space:]
         self._maybe_pause_writing()
 
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
-        self.write(b"".join(list_of_data))
-
     def can_write_eof(self) -> bool:
         return True
 
@@ -271,11 +267,11 @@ class VirtualTransport(asyncio.Transport):
         self._peer_gone = True
         self._fail(error)
 
-    def vanish(self, *, told: bool) -> None:
-        """The process is gone: its protocol is not called again. `told`: the peer is notified."""
+    def vanish(self, *, notify: bool) -> None:
+        """The process is gone: its protocol is not called again. `notify`: tell the peer."""
         self._lost = self._closing = True
         self._reading = False
-        self._close_socket(told=told)
+        self._close_socket(notify=notify)
 
     def _as_owner(self, step: Callable[[], None]) -> None:
         """Do `step` as the process to which the connection belongs; later if that is paused."""
@@ -308,7 +304,7 @@ class VirtualTransport(asyncio.Transport):
                 self.broke(_reset())
             else:
                 self._reading = False
-                if not self._call(getattr(self._protocol, "eof_received", _nothing)):
+                if not self._call(getattr(self._protocol, "eof_received", lambda: None)):
                     self.close()
 
     def _deliver(self, count: int) -> None:
@@ -376,15 +372,15 @@ class VirtualTransport(asyncio.Transport):
         try:
             self._protocol.connection_lost(error)
         finally:
-            self._close_socket(told=not self._peer_gone)
+            self._close_socket(notify=not self._peer_gone)
 
-    def _close_socket(self, *, told: bool) -> None:
+    def _close_socket(self, *, notify: bool) -> None:
         if self.closed:
             return
         self.closed = True
         if self._counted and self.host is not None:
             self.host.connections -= 1
-        if told:
+        if notify:
             if self._unread:
                 self._sent.end("reset")  # as the system does when data was not read
             elif not self._eof_written or self._buffer:
@@ -399,10 +395,6 @@ class VirtualTransport(asyncio.Transport):
 
 def _reset() -> ConnectionResetError:
     return ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")
-
-
-def _nothing() -> None:
-    return None
 
 
 RETRY_SECONDS: Final = 1.0
@@ -491,7 +483,7 @@ class VirtualServer(asyncio.AbstractServer):
 
         context = self._context.copy()
         protocol = asyncio.Protocol()  # a placeholder until it is accepted
-        transport = VirtualTransport(self._loop, protocol, sent, received, context=context, sock=sock, on_closed=closed)
+        transport = VirtualTransport(self._loop, protocol, sent, received, context, sock, closed)
         self._clients[transport] = None
         return transport
 
@@ -500,7 +492,7 @@ class VirtualServer(asyncio.AbstractServer):
         if transport.closed:
             return
         if self._closed:
-            transport.vanish(told=True)
+            transport.vanish(notify=True)
         elif transport.host is not None and transport.host.is_full:
             self._loop.call_later(RETRY_SECONDS, self.take, transport, context=self._context)
         else:

@@ -15,8 +15,7 @@ from threading import get_ident
 from typing import Any, Final, TypeVarTuple, cast
 
 from replog.testing.disks.virtual import PowerCut
-from replog.testing.shell.loop import VirtualLoop
-from replog.testing.shell.scheduler import START_SECONDS
+from replog.testing.shell.loop import START_SECONDS, VirtualLoop
 from replog.text.loggers import named_logger
 
 MILLISECOND: Final = 1_000
