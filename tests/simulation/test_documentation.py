@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from replog.testing.mutants import ALL
 from replog.testing.properties.safety import SAFETY
 from replog.testing.simulator.profiles import ALL_PROFILES
@@ -11,10 +13,7 @@ TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
 
 
 def test_every_property_stands_in_the_table_with_its_source() -> None:
-    rows = [f"| {one.name} | {one.title} | {one.source} |" for one in SAFETY]
-
-    missing = [row for row in rows if row not in TEXT]
-    assert not missing, "\n".join(rows)
+    assert re.findall(r"(?m)^\| (S\d+) \| .+ \| .+ \|$", TEXT) == [one.name for one in SAFETY]
 
 
 def test_the_number_of_mutants_is_current() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import NodeRecord
-from replog.testing.properties.monitor import Monitor
+from replog.testing.properties.safety import Monitor
 from replog.testing.simulator.clock import MILLISECOND, SECOND
 from replog.testing.simulator.faults import SimulatorFaults
 from replog.testing.simulator.simulator import Plan, Simulator

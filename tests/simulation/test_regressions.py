@@ -155,7 +155,7 @@ REGRESSIONS = {
         one_node_is_lost_and_another_has_a_torn_write,
     ),
     "S3 remembers the lost term of a single voter": (
-        Edit("replog.testing.properties.monitor", "Monitor.write", "if replica.core.is_leader", "if False"),
+        Edit("replog.testing.properties.safety", "Monitor.write", "if replica.core.is_leader", "if False"),
         single_voter_loses_its_first_write,
     ),
 }

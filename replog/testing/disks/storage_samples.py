@@ -110,8 +110,6 @@ class StoragePlace(Protocol):
 
     def open(self, cluster: ClusterConfig, node: NodeConfig) -> Storage:
         """Begin a process run."""
-        ...
 
     def abandon(self, storage: Storage) -> None:
         """End a process run as a kill does: nothing is closed, but the lock is free."""
-        ...

@@ -22,39 +22,33 @@ class Model(Protocol):
 
     def initial(self) -> Hashable:
         """The state of a key before its first operation."""
-        ...
 
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
         """Apply `operation` to `state`, and return (whether its response matches, the new state).
 
         If the outcome is unknown, any response matches.
         """
-        ...
 
     def is_pure(self, operation: Operation) -> bool:
         """Whether the response of `operation` implies that it changed nothing.
 
         False is always safe, but slower.
         """
-        ...
 
     def is_blind(self, operation: Operation) -> bool:
         """Whether the response and new state are independent of the old state, as for a put.
 
         False is always safe, but slower.
         """
-        ...
 
     def show(self, state: Any) -> str:
         """A human-readable form of the state."""
-        ...
 
     def without_influence(self, operations: Sequence[Operation]) -> frozenset[int]:
         """Positions of operations of unknown outcome that cannot explain any response.
 
         The search leaves them out. An empty set is always safe, but slower.
         """
-        ...
 
 
 class RegisterModel:

@@ -1,5 +1,1 @@
-"""What a simulated run must satisfy.
-
-`safety` has the properties, `ledger` the ground truth that they compare the nodes with, and
-`monitor` calls them.
-"""
+"""What a simulated run must satisfy (`safety`), and the ground truth for that (`ledger`)."""

@@ -31,9 +31,9 @@ class PropertyBroken(AssertionError):
         super().__init__(f"{name}: {text}")
 
 
-def chain(before: int, term: Term, kind: int, payload: bytes) -> int:
-    """The chain hash of an entry. `before` is the chain hash of the entry before it."""
-    return crc32(payload, (before * 31 + term * 7 + kind) & 0xFFFFFFFF)
+def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:
+    positions = (position for position, kind in enumerate(frames.kinds) if kind == _MEMBERSHIP)
+    return [(frames.first_index + position, decode_membership(frames.payloads[position])) for position in positions]
 
 
 class LogMirror:
@@ -42,8 +42,6 @@ class LogMirror:
     Entry `index` is at ``[index - base - 1]`` of the lists. Invariant: durable_last <= last_index.
     It is below `base` only while a snapshot is being installed.
     """
-
-    __slots__ = ("base", "base_chain", "base_term", "chains", "durable_last", "memberships", "replaced", "terms")
 
     def __init__(self, base: Index = 0, base_term: Term = 0, base_chain: int = 0) -> None:
         self.base, self.base_term, self.base_chain = base, base_term, base_chain
@@ -80,21 +78,13 @@ class LogMirror:
 
     def append(self, frames: EntryFrames) -> None:
         before = self.chains[-1] if self.chains else self.base_chain
-        runs, position, kinds, terms, chains = frames.terms, 0, frames.kinds, self.terms, self.chains
-        for run, (first, term) in enumerate(runs):
-            end = runs[run + 1][0] - frames.first_index if run + 1 < len(runs) else len(kinds)
-            position = first - frames.first_index
-            while position < end:
-                before = chain(before, term, kinds[position], frames.payloads[position])
-                terms.append(term)
-                chains.append(before)
-                position += 1
-        if _MEMBERSHIP in kinds:
-            self.memberships += [
-                (frames.first_index + place, decode_membership(frames.payloads[place]))
-                for place, kind in enumerate(kinds)
-                if kind == _MEMBERSHIP
-            ]
+        starts, term = dict(frames.terms), 0
+        for index, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), frames.first_index):
+            term = starts.get(index, term)
+            before = crc32(payload, (before * 31 + term * 7 + kind) & 0xFFFFFFFF)
+            self.terms.append(term)
+            self.chains.append(before)
+        self.memberships += memberships_in(frames)
 
     def settle(self) -> None:
         """The write in flight has become durable."""
@@ -184,7 +174,6 @@ class Ledger:
 
     def begin_write(self, record: NodeRecord, write: Write) -> None:
         """The node's log in memory has changed. Its disk follows when the write ends."""
-        log = record.log
         if write.hard_state is not None:
             record.writing_state = write.hard_state
         if write.install is not None:

@@ -1,11 +1,13 @@
 """The safety properties S1 to S19, which are checked at every step of a simulated run.
 
+``docs/testing.md`` cites the source of each, mostly a section of the Raft paper or thesis.
 The liveness properties L1 to L3 are in `replog.testing.simulator.liveness`.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Sequence
 from itertools import combinations
 from typing import ClassVar, NoReturn
 
@@ -31,9 +33,6 @@ class Property:
     """
 
     name: ClassVar[str]
-    title: ClassVar[str]
-    source: ClassVar[str]
-    """Where the rule is stated: a section of the Raft paper or thesis, or the argument for it."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -109,8 +108,6 @@ class OneLeader(Property):
     """At most one leader can be elected in a term."""
 
     name = "S1"
-    title = "one leader per term"
-    source = "paper 5.2, figure 3: Election Safety"
 
     def on_leader(self, record: NodeRecord, replica: Replica) -> None:
         other = self.ledger.leaders.setdefault(replica.core.term, record.node)
@@ -118,15 +115,17 @@ class OneLeader(Property):
             self.broken(f"{record.node} leads term {replica.core.term}, and so does {other}")
 
 
+def _still_leads(record: NodeRecord, replica: Replica) -> bool:
+    return record.is_leader and replica.core.is_leader and replica.core.term == record.term
+
+
 class LeaderAppendOnly(Property):
     """A leader never overwrites or deletes entries in its log. It only appends."""
 
     name = "S2"
-    title = "a leader never changes its own entries"
-    source = "paper 5.3, figure 3: Leader Append-Only"
 
     def on_write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
-        if not (record.is_leader and replica.core.is_leader and replica.core.term == record.term):
+        if not _still_leads(record, replica):
             return
         if write.install is not None:
             self.broken(f"{record.node} leads term {record.term} and installs a snapshot at {write.install.index}")
@@ -141,8 +140,6 @@ class LogMatching(Property):
     """
 
     name = "S3"
-    title = "log matching"
-    source = "paper 5.3, figure 3: Log Matching"
 
     def on_undurable_term(self, term: Term) -> None:
         self.ledger.entry_chains = {key: chain for key, chain in self.ledger.entry_chains.items() if key[0] != term}
@@ -162,8 +159,6 @@ class LeaderCompleteness(Property):
     """An entry that was committed in a term is in the logs of the leaders of all higher terms."""
 
     name = "S4"
-    title = "a new leader has every committed entry"
-    source = "paper 5.4, figure 3: Leader Completeness"
 
     def on_leader(self, record: NodeRecord, replica: Replica) -> None:
         commitments, term = self.ledger.commitments, replica.core.term
@@ -188,8 +183,6 @@ class CommittedOnce(Property):
     """
 
     name = "S5"
-    title = "a committed index never changes, and every node agrees"
-    source = "paper 5.4.3, figure 3: State Machine Safety"
 
     def on_commit(self, record: NodeRecord, replica: Replica, before: Index, after: Index) -> None:
         log, commitments = record.log, self.ledger.commitments
@@ -211,7 +204,7 @@ class CommittedOnce(Property):
             self.broken(f"{record.node} commits up to {after}, known committed is {len(commitments) - 1}")
 
 
-class NeverBack(Property):
+class MonotonicState(Property):
     """Commit index, applied index, term and vote never go back.
 
     Term and vote may not go back over a restart either. Within a process run this order always
@@ -219,8 +212,6 @@ class NeverBack(Property):
     """
 
     name = "S6"
-    title = "commit, applied, term and vote never go back"
-    source = "paper figure 2 (state is updated on stable storage before responding); 5.3"
 
     def on_term(self, record: NodeRecord, replica: Replica) -> None:
         if replica.core.term < record.term:
@@ -261,11 +252,6 @@ class SyncedQuorum(Property):
     """
 
     name = "S7"
-    title = "a committed entry is on the synced disks of a quorum"
-    source = (
-        "paper 5.3, figure 2 (replicated on a majority; stable storage); thesis 10.2.1 (the leader's own write"
-        " counts once durable)"
-    )
 
     def on_commit(self, record: NodeRecord, replica: Replica, before: Index, after: Index) -> None:
         if not replica.core.is_leader or after <= before:
@@ -284,10 +270,7 @@ class SyncedQuorum(Property):
             self.broken(f"{record.node} commits {after} before it has synced that itself")
 
     def _lacking(self, membership: Membership, after: Index, wanted: int | None) -> str:
-        """The half of `membership` without a majority that holds the entry.
-
-        Empty: both have one.
-        """
+        """The half of `membership` in which no majority holds the entry; otherwise empty."""
         for half in (membership.voters, membership.voters_outgoing):
             holders = [node for node in half if self._holds(node, after, wanted)]
             if half and 2 * len(holders) <= len(half):
@@ -320,8 +303,6 @@ class PromiseIsSynced(Property):
     """
 
     name = "S8"
-    title = "a message promises only what is synced"
-    source = "paper figure 2: persistent state, updated on stable storage before responding to RPCs"
 
     def on_send(self, record: NodeRecord, replica: Replica, message: Message) -> None:  # noqa: ARG002
         kind = type(message)
@@ -330,27 +311,14 @@ class PromiseIsSynced(Property):
         state = record.durable_state
         if state.term < message.term:
             self.broken(f"{record.node} sends {kind.__name__} of term {message.term}, its disk knows term {state.term}")
-        if kind is AppendEntriesReply:
-            assert isinstance(message, AppendEntriesReply)
-            if message.rejected_prev_index is None and message.match_index > max(
-                record.log.durable_last, record.snapshot_index
-            ):
-                self.broken(
-                    f"{record.node} acknowledges {message.match_index}, its disk has synced up to"
-                    f" {record.log.durable_last}"
-                )
-        elif kind is VoteReply:
-            assert isinstance(message, VoteReply)
-            if message.granted and state.term == message.term and state.vote != message.target:
-                self.broken(
-                    f"{record.node} votes for {message.target} in term {message.term}, its disk has {state.vote} in"
-                    f" term {state.term}"
-                )
-        elif kind is VoteRequest and state.term == message.term and state.vote != record.node:
-            self.broken(
-                f"{record.node} campaigns in term {message.term}, its disk has a vote for {state.vote} in term"
-                f" {state.term}"
-            )
+        if isinstance(message, AppendEntriesReply) and message.rejected_prev_index is None:
+            synced = max(record.log.durable_last, record.snapshot_index)
+            if message.match_index > synced:
+                self.broken(f"{record.node} acknowledges {message.match_index}, its disk has synced up to {synced}")
+        elif kind is VoteRequest or (isinstance(message, VoteReply) and message.granted):
+            vote = record.node if kind is VoteRequest else message.target
+            if state.term == message.term and state.vote != vote:
+                self.broken(f"{record.node} votes for {vote} in term {state.term}, its disk has {state.vote}")
 
 
 class MatchIndex(Property):
@@ -363,8 +331,6 @@ class MatchIndex(Property):
     """
 
     name = "S9"
-    title = "match_index is monotonic and true"
-    source = "paper figure 2: matchIndex increases monotonically; 5.3"
 
     def on_acknowledged(self, record: NodeRecord, replica: Replica, reply: AppendEntriesReply) -> None:
         progress = replica.core._s.peers.get(reply.source)
@@ -377,46 +343,27 @@ class MatchIndex(Property):
         starts_over = rejected is not None and rejected >= before and rejected > reply.last_index
         if starts_over:
             before = 0
+        what = f"{record.node} has match index {match} of {reply.source}"
         if match < before:
-            self.broken(
-                f"{record.node} takes the match index of {reply.source} back from {before} to {match} in term"
-                f" {record.term}"
-            )
+            self.broken(f"{what}, back from {before} in term {record.term}")
         record.match_seen[reply.source] = 0 if starts_over else match  # it does so when it takes this reply
         if following <= match:
-            self.broken(
-                f"{record.node} has next index {following} of {reply.source}, not above its match index {match}"
-            )
+            self.broken(f"{what}, and next index {following}, which is not above it")
         peer = self.ledger.records.get(reply.source)
         if peer is None or (peer.writing_state or peer.durable_state).term > record.term:
             return  # a later leader may have truncated what it acknowledged to this one
         if match > max(peer.snapshot_index, *(log.durable_last for log in (peer.log, *peer.split_logs))):
-            self.broken(
-                f"{record.node} has match index {match} of {reply.source}, which has synced only up to"
-                f" {peer.log.durable_last}"
-            )
+            self.broken(f"{what}, which has synced only up to {peer.log.durable_last}")
 
 
 class CommitOwnTerm(Property):
     """A leader commits only up to an entry of its own term. Older ones are committed with it."""
 
     name = "S10"
-    title = "a leader commits by counting only in its own term"
-    source = "paper 5.4.2, figure 8"
 
     def on_commit(self, record: NodeRecord, replica: Replica, before: Index, after: Index) -> None:
-        core = replica.core
-        if (
-            core.is_leader
-            and after > before
-            and record.is_leader
-            and record.term == core.term
-            and record.log.term_at(after) != core.term
-        ):
-            self.broken(
-                f"{record.node} leads term {core.term} and commits up to {after}, an entry of term"
-                f" {record.log.term_at(after)}"
-            )
+        if _still_leads(record, replica) and after > before and (term := record.log.term_at(after)) != record.term:
+            self.broken(f"{record.node} leads term {record.term} and commits up to {after}, an entry of term {term}")
 
 
 class OneChange(Property):
@@ -426,8 +373,6 @@ class OneChange(Property):
     """
 
     name = "S11"
-    title = "one membership change at a time, with intersecting quorums"
-    source = "paper 6; thesis 4.1; Ongaro's mail of 2015-07-10 on raft-dev (a bug in single-server membership changes)"
 
     def on_written(self, record: NodeRecord, replica: Replica, first: Index) -> None:
         log, core = record.log, replica.core
@@ -437,20 +382,13 @@ class OneChange(Property):
             if index < first or log.term_at(index) != core.term:
                 continue
             before = log.memberships[position - 1] if position else None
+            what = f"{record.node} changes the membership at {index}"
             if before is not None and before[0] > core.committed_index:
-                self.broken(
-                    f"{record.node} changes the membership at {index} while the change at {before[0]} is not committed"
-                )
+                self.broken(f"{what} while the change at {before[0]} is not committed")
             if self._term_of(record, core.committed_index) != core.term:
-                self.broken(
-                    f"{record.node} changes the membership at {index} before it has committed an entry of its term"
-                    f" {core.term}"
-                )
-            if before is not None and not quorums_intersect(before[1], membership):
-                self.broken(
-                    f"{record.node} changes the membership at {index} so that a quorum before and one after share no"
-                    f" node: from {_short(before[1])} at {before[0]} to {_short(membership)}"
-                )
+                self.broken(f"{what} before it has committed an entry of its term {core.term}")
+            if before is not None and not all(a & b for a in _quorums(before[1]) for b in _quorums(membership)):
+                self.broken(f"{what} from {_short(before[1])} to {_short(membership)}, which have disjoint quorums")
 
     def _term_of(self, record: NodeRecord, index: Index) -> int:
         return record.log.term_at(index) if index > record.log.base else self.ledger.commitments[index].term
@@ -458,14 +396,6 @@ class OneChange(Property):
 
 def _short(membership: Membership) -> str:
     return f"{list(membership.voters)} & {list(membership.voters_outgoing)}"
-
-
-def quorums_intersect(before: Membership, after: Membership) -> bool:
-    """Whether every quorum of the one shares a node with every quorum of the other.
-
-    It tries all quorums, which is quick enough for a few voters.
-    """
-    return all(one & other for one in _quorums(before) for other in _quorums(after))
 
 
 def _quorums(membership: Membership) -> list[frozenset[NodeId]]:
@@ -485,8 +415,6 @@ class FreshReads(Property):
     """A read's index is not below any index that was acknowledged before the read began."""
 
     name = "S12"
-    title = "a read sees what was acknowledged before it"
-    source = "paper 8; thesis 6.4"
 
     def on_read(self, node: NodeId, index: Index, acknowledged_before: Index) -> None:
         if index < acknowledged_before:
@@ -502,24 +430,22 @@ class AppliedOnce(Property):
     """
 
     name = "S13"
-    title = "a command is applied at most once, and its reply is always the same"
-    source = "paper 8; thesis 6.3"
 
     def on_command(self, node: NodeId, index: Index, number: int, result: Result) -> None:
         first = self.ledger.operation_index.setdefault(number, index)
         if first != index:
             self.broken(f"{node} applies operation {number} at {index}; it was applied at {first}")
-        self.ledger.operation_result.setdefault(number, _comparable(result))
+        self.ledger.operation_result.setdefault(number, comparable_result(result))
 
     def on_reply(self, number: int, result: Result) -> None:
         if isinstance(result, Refusal):
             self.broken(f"a client is waiting for operation {number}, but gets no result: {result.message}")
         first = self.ledger.operation_result.get(number)
-        if first != _comparable(result):
+        if first != comparable_result(result):
             self.broken(f"the reply to operation {number} is {result!r}; applying it gave {first!r}")
 
 
-def _comparable(result: Result) -> bytes | tuple[str, str]:
+def comparable_result(result: object) -> object:
     return (result.kind, result.message) if isinstance(result, CommandError) else result
 
 
@@ -531,31 +457,23 @@ class AcknowledgedSurvives(Property):
     """
 
     name = "S14"
-    title = "what was synced survives every restart"
-    source = "paper figure 2 (log[] is persistent); 3.2 of the thesis"
 
     def on_restart(self, record: NodeRecord, found: Recovered, mirror: LogMirror) -> None:
         before = record.log
         snapshot = found.snapshot.index if found.snapshot is not None else 0
+        what = f"{record.node} restarts with"
         if snapshot < record.snapshot_index and not record.corrupted:
-            self.broken(
-                f"{record.node} restarts with a snapshot at {snapshot}, but had synced one at {record.snapshot_index}"
-            )
+            self.broken(f"{what} a snapshot at {snapshot}, but had synced one at {record.snapshot_index}")
         if mirror.base > snapshot:
-            self.broken(
-                f"{record.node} restarts with a log from {mirror.base + 1}, but a snapshot only up to {snapshot}"
-            )
+            self.broken(f"{what} a log from {mirror.base + 1}, but a snapshot only up to {snapshot}")
         # Only corruption excuses a repair from peers. Otherwise repair would mask a missing sync.
         under_repair = found.salvaged_upto if record.corrupted else 0
         if max(mirror.last_index, snapshot, under_repair) < before.durable_last:
-            self.broken(
-                f"{record.node} restarts with a log up to {mirror.last_index}, but had synced up to"
-                f" {before.durable_last}"
-            )
+            self.broken(f"{what} a log up to {mirror.last_index}, but had synced up to {before.durable_last}")
         for index in range(max(mirror.base, before.base) + 1, mirror.last_index + 1):
             held = mirror.chain_at(index)
             if held != before.chain_at(index) and held != before.replaced.get(index):
-                self.broken(f"{record.node} restarts with an entry at {index} that it never wrote there")
+                self.broken(f"{what} an entry at {index} that it never wrote there")
 
 
 class EqualStates(Property):
@@ -566,8 +484,6 @@ class EqualStates(Property):
     """
 
     name = "S15"
-    title = "equal index, equal state"
-    source = "paper 2 (replicated state machines), 5.4.3, 7"
 
     def on_state(self, node: NodeId, index: Index, time: Time, digest: int) -> None:
         first = self.ledger.digests.setdefault(index, (time, digest))
@@ -593,8 +509,6 @@ class Linearizable(Property):
     """The history of all clients is linearizable, by a search for each key and by the indexes."""
 
     name = "S16"
-    title = "the history is linearizable"
-    source = "paper 8; Herlihy and Wing 1990"
 
     def __init__(self, ledger: Ledger, model: Model | None = None) -> None:
         super().__init__(ledger)
@@ -605,7 +519,7 @@ class Linearizable(Property):
         if findings:
             self.broken(str(findings[0]))
         if self.model is None or not any(operation.outcome == "ok" for operation in history):
-            return  # without answers nothing was promised; whether there must be some is L1
+            return  # without responses nothing was promised; whether there must be some is L1
         result = check(history, self.model)
         if result.verdict is Verdict.NOT_LINEARIZABLE:
             self.broken(result.failed[0].explain())
@@ -617,7 +531,7 @@ _ROUNDING_MS = 1.0
 """An entry has the milliseconds that had passed in full."""
 
 
-class EvenTime(Property):
+class MonotonicClock(Property):
     """The cluster's clock never goes back, and between two entries no more time passes on it than
     has really passed.
 
@@ -625,8 +539,6 @@ class EvenTime(Property):
     """
 
     name = "S17"
-    title = "the cluster's clock never goes back, and is never faster than real time"
-    source = "what expires must not do so early: thesis 6.4.1"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -679,8 +591,6 @@ class MonotonicReads(Property):
     """
 
     name = "S18"
-    title = "a node never serves an older state than it has served before"
-    source = "stale reads of one node are monotonic: thesis 6.4"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -702,8 +612,6 @@ class AgreedVersion(Property):
     """
 
     name = "S19"
-    title = "the cluster version rises with the support of all members, at one index"
-    source = "an entry must mean the same on every node: paper 2"
 
     def __init__(self, ledger: Ledger) -> None:
         super().__init__(ledger)
@@ -735,3 +643,60 @@ SAFETY = tuple(Property.__subclasses__())
 
 S5 also records in the ledger what is committed. So it always runs, and before those that read it.
 """
+
+
+class Monitor:
+    """Works out what a turn has changed, and calls the properties that this concerns."""
+
+    def __init__(self, ledger: Ledger, *, model: Model | None = None, without: Sequence[str] = ()) -> None:
+        """`without` names disabled properties. S5 is always on: it records what is committed."""
+        self.ledger = ledger
+        enabled = [
+            Linearizable(ledger, model) if kind is Linearizable else kind(ledger)
+            for kind in SAFETY
+            if kind.name not in without or kind.name == "S5"
+        ]
+        self.all = Property(ledger)
+        """Each of its hooks calls the properties that override that hook."""
+        for name in vars(Property):
+            if name.startswith("on_"):
+                setattr(self.all, name, _call_each([getattr(one, name) for one in enabled if name in vars(type(one))]))
+
+    def watch(self, record: NodeRecord, replica: Replica) -> None:
+        """Compare the core with what was last seen of it."""
+        core = replica.core
+        if core.term != record.term:
+            self.all.on_term(record, replica)
+            record.term, record.is_leader, record.match_seen = core.term, False, {}
+        leads = core.is_leader
+        if leads and not record.is_leader:
+            self.all.on_leader(record, replica)
+            record.match_seen = {}
+        record.is_leader = leads
+        if (committed := core.committed_index) != record.committed_index:
+            self.all.on_commit(record, replica, record.committed_index, committed)
+            record.committed_index = committed
+        if (applied := replica.applied_index) != record.applied_index:
+            self.all.on_apply(record, replica, record.applied_index, applied)
+            record.applied_index = applied
+        self.all.on_step(record, replica)
+
+    def write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
+        """Check a write that begins, and record it in the ledger."""
+        if replica.core.is_leader and replica.core.term > record.durable_state.term:
+            self.all.on_undurable_term(replica.core.term)
+        self.all.on_write(record, replica, write)
+        kept = record.log.last_index
+        if write.discard_from is not None:
+            kept = min(kept, write.discard_from - 1)
+        self.ledger.begin_write(record, write)
+        self.all.on_written(record, replica, max(record.log.base, kept if write.install is None else 0) + 1)
+        self.watch(record, replica)
+
+
+def _call_each(hooks: Sequence[Callable[..., None]]) -> Callable[..., None]:
+    def call(*arguments: object) -> None:
+        for hook in hooks:
+            hook(*arguments)
+
+    return hooks[0] if len(hooks) == 1 else call

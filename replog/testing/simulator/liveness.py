@@ -10,8 +10,6 @@ from __future__ import annotations
 from replog.cluster_version import NEWEST_VERSION
 from replog.replica.replica import Replica
 from replog.testing.properties.ledger import PropertyBroken
-from replog.testing.simulator.clients import ClientRequest
-from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
 
 SETTLE_SECONDS = 60.0
@@ -19,20 +17,6 @@ QUIET_SECONDS = 3.0
 _OPERATIONS = 10
 _LATE_MS_MAX = 500
 """How late an expiry may be: a tick, a commit, and the heartbeat that tells the followers."""
-
-
-def require_progress(simulator: Simulator) -> None:
-    """Wait for L1, then check L2 and L3. Call it after `Simulator.heal`.
-
-    Raises `PropertyBroken`.
-    """
-    if not has_quorum(simulator):
-        simulator.coverage.add("ended without a quorum of sound disks")
-        return
-    settle(simulator)
-    require_operations(simulator)
-    settle(simulator)
-    require_stable_leader(simulator)
 
 
 def has_quorum(simulator: Simulator) -> bool:
@@ -56,12 +40,9 @@ def has_quorum(simulator: Simulator) -> bool:
 def settle(simulator: Simulator) -> None:
     """Wait up to `SETTLE_SECONDS` for one leader, with all members equal to it."""
     simulator.ledger.machines_wake = False
-    waited = 0.0
-    while waited < SETTLE_SECONDS:
+    for _ in range(int(2 * SETTLE_SECONDS)):
         simulator.seconds(0.5)
-        waited += 0.5
-        why = unsettled(simulator)
-        if not why:
+        if not unsettled(simulator):
             simulator.coverage.add("settled")
             simulator.ledger.machines_wake = True
             return
@@ -110,7 +91,7 @@ def _sessions_of(replica: Replica) -> object:
     return counts, [
         (
             (name, held.used, held.drawn, held.highest, held.acknowledged, held.missing, held.result_bytes),
-            [(first + place, repr(result)) for first, run in held.results for place, result in enumerate(run)],
+            [(first + offset, repr(result)) for first, run in held.results for offset, result in enumerate(run)],
         )
         for name, held in sessions.items()
     ]
@@ -141,21 +122,15 @@ def require_operations(simulator: Simulator) -> None:
             simulator.seconds(0.1)
             continue
         request = simulator.clients.send(1_000_000 + attempts, leader.node)
-        _wait(simulator, request)
-        if request.done and simulator.clients.history and simulator.clients.history[-1].client == str(request.client):
+        while not request.done:  # it has a timeout
+            simulator.seconds(0.01)
+        if simulator.clients.history and simulator.clients.history[-1].client == str(request.client):
             done["read" if request.step.payload is None else "write"] += simulator.clients.history[-1].outcome == "ok"
     if min(done.values()) < _OPERATIONS:
         raise PropertyBroken(
             "L1",
             f"after healing only {done['write']} writes and {done['read']} reads of {attempts} operations succeeded",
         )
-
-
-def _wait(simulator: Simulator, request: ClientRequest) -> None:
-    for _ in range(400):
-        if request.done:
-            return
-        simulator.seconds(0.01)
 
 
 def require_stable_leader(simulator: Simulator) -> None:
@@ -168,23 +143,14 @@ def require_stable_leader(simulator: Simulator) -> None:
         raise PropertyBroken(
             "L2", f"an election in {QUIET_SECONDS:.0f} quiet seconds: terms were {before}, and are {after}"
         )
-    for name, node in simulator.nodes.items():
-        if leader is None or leader.replica is None or name not in leader.replica.core.membership.nodes:
-            continue
-        due = node.machine.wakes_at() if node.machine is not None else None
-        if due is not None and due + _LATE_MS_MAX < leader.replica.cluster_time:
-            raise PropertyBroken(
-                "L3", f"{name} has something that expires at {due}, and it is {leader.replica.cluster_time}"
-            )
+    for name in after:
+        machine, now = simulator.nodes[name].machine, simulator.require_leader().cluster_time
+        due = machine.wakes_at() if machine is not None else None
+        if due is not None and due + _LATE_MS_MAX < now:
+            raise PropertyBroken("L3", f"{name} has something that expires at {due}, and it is {now}")
 
 
 def _terms(simulator: Simulator) -> dict[str, int]:
-    """The terms of the members. Other nodes may campaign in vain."""
-    leader: SimulatedNode | None = simulator.leader
-    if leader is None or leader.replica is None:
-        return {}
-    return {
-        name: simulator.nodes[name].record.term
-        for name in leader.replica.core.membership.nodes
-        if simulator.nodes[name].up
-    }
+    """The terms of the members that are up. Other nodes may campaign in vain."""
+    members = simulator.leader.core.membership.nodes if simulator.leader is not None else ()
+    return {name: simulator.nodes[name].record.term for name in members if simulator.nodes[name].up}

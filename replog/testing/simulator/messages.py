@@ -12,18 +12,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replog.codec import decode_membership
 from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
 from replog.raft.messages import AppendEntries
 from replog.replica.messages import Message
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.testing.properties.ledger import PropertyBroken
+from replog.testing.properties.ledger import PropertyBroken, memberships_in
 from replog.testing.simulator.clock import MILLISECOND, VirtualClock
 from replog.testing.simulator.profiles import FaultProfile
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_one
-from replog.types import EntryKind, NodeId
+from replog.types import NodeId
 
 _DELAY_US_MIN: Final = 100
 _REORDER_US_MAX: Final = 30 * MILLISECOND
@@ -97,20 +96,12 @@ class MessageLayer:
         return is_cut
 
 
-_MEMBERSHIP = int(EntryKind.MEMBERSHIP)
-
-
 def received_by_value(message: Message) -> Message:
     """The message as the transport would pass it on, without encoding it."""
-    if type(message) is not AppendEntries or message.entries is None or _MEMBERSHIP not in message.frames.kinds:
+    if type(message) is not AppendEntries or message.entries is None:
         return message
-    frames = message.frames
-    memberships = tuple(
-        (frames.first_index + position, decode_membership(frames.payloads[position]))
-        for position, kind in enumerate(frames.kinds)
-        if kind == _MEMBERSHIP
-    )
-    return replace(message, entries=replace(message.entries, memberships=memberships))
+    memberships = tuple(memberships_in(message.frames))
+    return replace(message, entries=replace(message.entries, memberships=memberships)) if memberships else message
 
 
 class Wire:

@@ -31,7 +31,6 @@ from replog.node.group import Group
 from replog.raft import RaftCore
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
-from replog.replica.admission.announcer import Announcer
 from replog.replica.application import Application
 from replog.replica.effects import Effect, Observe, Persist, RestoreState, TakeSnapshot
 from replog.replica.inputs import Inputs
@@ -40,10 +39,11 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.interface import Storage, Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
-from replog.testing.properties.monitor import Monitor
+from replog.testing.properties.safety import Monitor
 from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.messages import MessageLayer
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.workload import WatchedMachine, Workload
 from replog.types import Index, NodeId, Numbers, SnapshotMeta, SnapshotWriter, Term, Time
@@ -64,6 +64,7 @@ class World(Protocol):
     clock: VirtualClock
     coverage: Coverage
     ledger: Ledger
+    messages: MessageLayer
     properties: Monitor
     faults: FaultProfile
     workload: Workload
@@ -75,18 +76,14 @@ class World(Protocol):
 
     def application(self, machine: WatchedMachine) -> Application: ...
 
-    def send(self, node: SimulatedNode, messages: Sequence[Message]) -> None: ...
-
     def observe(self, node: SimulatedNode, effect: Observe) -> None: ...
 
     def check_restored(self, node: NodeId, index: Index, application: Application) -> None: ...
 
-    def disconnect(self, node: NodeId) -> None: ...
-
     def on_node_failed(self, node: SimulatedNode, error: Exception) -> None: ...
 
 
-class _Group(Group):
+class _InstantGroup(Group):
     """A group that recovers in zero virtual time, with the simulator's session limits."""
 
     def __init__(self, config: ReplicaConfig, application: Application, clock: Callable[[], float]) -> None:
@@ -212,7 +209,7 @@ class SimulatedNode:
         self._host.job_seconds = self._job_seconds
         self._context = Context()
         self._context.run(HOST.set, self._host)
-        self._met: set[tuple[NodeId, int]] = set()
+        self._connected: set[NodeId] = set()
         self._unread: list[Message] = []
         with self.world.clock.entered(self._loop):
             self._context.run(self._start)
@@ -233,7 +230,7 @@ class SimulatedNode:
         record.machine_version = VERSION_2
         machine = WatchedMachine(world.workload, self.node, world.properties)
         self._storage = _ObservedStorage(self, storage)
-        self._group = group = _Group(self.config, world.application(machine), self._seconds)
+        self._group = group = _InstantGroup(self.config, world.application(machine), self._seconds)
         group.loop_affinity.begin()
         replica = group.recover(
             cast("Storage", self._storage),
@@ -248,7 +245,7 @@ class SimulatedNode:
         record.incarnation = found.incarnation
         record.match_seen = {}
         record.supported_version = replica.peers.announcer.supported_version()
-        world.disconnect(self.node)
+        self._disconnect()
         self.replica, self.machine = replica, machine
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
 
@@ -302,7 +299,7 @@ class SimulatedNode:
             self.world.coverage.add("torn or lost on power cut")
         self._loop.crash(self.node)
         self.replica = self.machine = None
-        self.world.disconnect(self.node)
+        self._disconnect()
         self.record.alive = self.record.is_leader = False
 
     def _owner_ended(self, _: asyncio.Task[None]) -> None:
@@ -382,7 +379,10 @@ class SimulatedNode:
 
     def send(self, messages: Sequence[Message]) -> None:
         try:
-            self.world.send(self, messages)
+            assert self.replica is not None
+            for message in messages:
+                self.world.properties.all.on_send(self.record, self.replica, message)
+            self.world.messages.send(messages)
         except AssertionError as error:
             self.world.clock.abort(error)
             raise
@@ -390,47 +390,41 @@ class SimulatedNode:
     def set_peers(self, addresses: Mapping[NodeId, str]) -> None:
         """Nothing to do: the simulated network routes by node name."""
 
-    def receive(self, message: Message, incarnation: int, sender: Announcer | None = None) -> None:
-        """Deliver a message from a node whose data directory has this `incarnation`.
+    def receive(self, message: Message, source: SimulatedNode) -> None:
+        if source.node in self._connected or self._handshake(source):
+            self._unread.append(message)
+            if len(self._unread) == 1:
+                self._in_process(self._read_messages)
 
-        Like the handshake, refuse it if the membership knows another incarnation, or if one side
-        lacks the other's cluster version. `sender` is None if its process has ended since.
-        """
-        replica = self.replica
-        if replica is None:
-            return
-        meeting = (message.source, incarnation)
-        if meeting not in self._met:
-            expected = replica.admission.directories.expected(message.source)
-            if expected and expected != incarnation:
-                self.world.coverage.add("refused incarnations")
-                return
-            replica.admission.directories.seen[message.source] = incarnation
-            if (source := self.world.nodes.get(message.source)) is not None:
-                replica.peers.settings.seen(message.source, source.config.cluster)
-            if sender is not None:
-                own = replica.peers.announcer
-                if any(
-                    one.supported_version() < other.required_version() for one, other in ((own, sender), (sender, own))
-                ):
-                    self.world.coverage.add("refused cluster versions")
-                    return
-                own.version_seen(message.source, sender.supported_version())
-                self._met.add(meeting)
-        self._unread.append(message)
-        if len(self._unread) == 1:
-            self._in_process(self._read_messages)
+    def _handshake(self, source: SimulatedNode) -> bool:
+        """Refuse an unexpected incarnation, or a cluster version that one side lacks."""
+        assert self.replica is not None
+        directories, peers = self.replica.admission.directories, self.replica.peers
+        if (expected := directories.expected(source.node)) and expected != source.record.incarnation:
+            self.world.coverage.add("refused incarnations")
+            return False
+        directories.seen[source.node] = source.record.incarnation
+        peers.settings.seen(source.node, source.config.cluster)
+        if source.replica is not None:  # otherwise its process has ended since it sent the message
+            own, other = peers.announcer, source.replica.peers.announcer
+            if own.supported_version() < other.required_version() or other.supported_version() < own.required_version():
+                self.world.coverage.add("refused cluster versions")
+                return False
+            own.version_seen(source.node, other.supported_version())
+            self._connected.add(source.node)
+        return True
 
     def _read_messages(self) -> None:
         """What arrived while the process did not run is one batch, as it is on a socket."""
         messages, self._unread = self._unread, []
         self._owner.receive(messages)
 
-    def disconnected(self, peer: NodeId) -> None:
-        """The process of `peer` has ended, and its connection with it."""
-        if self.replica is not None:
-            self._met = {meeting for meeting in self._met if meeting[0] != peer}
-            self.replica.peers.announcer.disconnected(peer)
+    def _disconnect(self) -> None:
+        """The connections of this node's last process are gone."""
+        for peer in self.world.nodes.values():
+            if peer.replica is not None:
+                peer._connected.discard(self.node)
+                peer.replica.peers.announcer.disconnected(self.node)
 
     def peer_lost(self, peer: NodeId) -> None:
         if self.replica is not None:

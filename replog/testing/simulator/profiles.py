@@ -40,10 +40,7 @@ class FaultProfile:
     With this fault, peers also notice a killed process, and clients read by lease at times.
     """
     losses_noticed: bool = True
-    """Whether the transport notices that a peer cannot be reached.
-
-    False: messages vanish silently.
-    """
+    """Whether the transport notices that a peer cannot be reached. If not, losses are silent."""
     # processes
     crashes: float = 0.0
     """One node loses power or is killed."""
@@ -89,7 +86,6 @@ class FaultProfile:
         return [field.name for field in fields(self) if mine[field.name] != calm[field.name] and field.name in _SHOWN]
 
     def describe(self) -> str:
-        """A one-line description."""
         mine = asdict(self)
         parts = [
             f"{name}={mine[name]:.4g}" if isinstance(mine[name], float) else f"{name}={mine[name]}"
@@ -101,8 +97,8 @@ class FaultProfile:
 _NETWORK: Final = ("drop", "duplicate", "reorder", "replay", "delay_us_max", "partitions", "losses_noticed")
 _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
-_OWN: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
-_FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_OWN)
+_ADMINISTRATION: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
+_FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_ADMINISTRATION)
 _SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings")
 _CALM: Final = asdict(FaultProfile())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
@@ -215,11 +211,19 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
 """The profiles with fixed rates. ``docs/testing.md`` says what each one is for."""
 ALL_PROFILES: Final = (*PROFILES, *DIRECTED)
 _ALWAYS: Final = {
-    "calm": (),
     "quick-restarts": ("crashes",),
     "crash-loop": ("crashes",),
     "membership": ("changes",),
     "snapshots": ("snapshots", "partitions"),
+}
+_STRENGTHS: Final[dict[str, tuple[float, ...]]] = {
+    **dict.fromkeys(("drop", "duplicate", "reorder"), (0.01, 0.05, 0.2)),
+    **dict.fromkeys(("rot", "replacements", "sync_failures", "full_disks"), (0.1, 0.3)),
+    "replay": (0.005, 0.05),
+    "delay_us_max": (3_000, 20_000, 60_000),
+    "drift": (0.02, 0.05, 0.3),
+    "blackouts": (0.05, 0.3),
+    "slow_applies": (0.2, 1.0),
 }
 
 
@@ -240,34 +244,15 @@ def generate_faults(random: Random, profile: str = "swarm") -> FaultProfile:
             rates[name] = value
     rates["operations_per_second"] = random.choice((50.0, 200.0, 500.0))
     if profile == "quick-restarts":
-        rates["restart_us_min"], rates["restart_us_max"], rates["crashes"] = 1_000, 30_000, random.uniform(4, 15)
+        rates["restart_us_max"], rates["crashes"] = 30_000, random.uniform(4, 15)
     elif profile == "crash-loop":
-        rates["restart_us_min"], rates["restart_us_max"], rates["crashes"] = 1_000, 400_000, random.uniform(3, 10)
+        rates["restart_us_max"], rates["crashes"] = 400_000, random.uniform(3, 10)
     elif random.random() < 0.3:
-        rates["restart_us_min"], rates["restart_us_max"] = 1_000, 30_000
+        rates["restart_us_max"] = 30_000
     if profile == "swarm" and random.random() < share:
         rates["resets"] = _strength(random, "resets")
     return FaultProfile(**rates)  # type: ignore[arg-type]  # names and types are those of the fields
 
 
 def _strength(random: Random, name: str) -> object:
-    """How strong a fault is when it is on."""
-    match name:
-        case "drop" | "duplicate" | "reorder":
-            return random.choice((0.01, 0.05, 0.2))
-        case "replay":
-            return random.choice((0.005, 0.05))
-        case "delay_us_max":
-            return random.choice((3_000, 20_000, 60_000))
-        case "losses_noticed":
-            return False
-        case "drift":
-            return random.choice((0.02, 0.05, 0.3))
-        case "blackouts":
-            return random.choice((0.05, 0.3))
-        case "slow_applies":
-            return random.choice((0.2, 1.0))
-        case "rot" | "replacements" | "sync_failures" | "full_disks":
-            return random.choice((0.1, 0.3))
-        case _:
-            return random.choice((0.2, 0.7, 2.0))
+    return False if name == "losses_noticed" else random.choice(_STRENGTHS.get(name, (0.2, 0.7, 2.0)))

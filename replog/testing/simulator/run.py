@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from traceback import extract_tb
 
 from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.histories.history import Operation
@@ -10,11 +11,12 @@ from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.faults import SimulatorFaults
-from replog.testing.simulator.liveness import require_operations, require_progress, settle
+from replog.testing.simulator.liveness import has_quorum, require_operations, require_stable_leader, settle
 from replog.testing.simulator.node import OpenStorage
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.simulator.workload import Workload
 
+_NO_QUORUM = "ended without a quorum of sound disks"
 _LAST_RESORT_SECONDS = 4.0
 """Long enough for the nodes that lack entries to campaign, which they must not win."""
 
@@ -69,16 +71,21 @@ def _play(simulator: Simulator) -> None:
     simulator.clients.operations_max = None
     if simulator.faults.corruption:
         _require_recovery(simulator, faults.corruption)
+    elif has_quorum(simulator):
+        settle(simulator)
+        require_operations(simulator)
+        settle(simulator)
+        require_stable_leader(simulator)
     else:
-        require_progress(simulator)
+        simulator.coverage.add(_NO_QUORUM)
     simulator.properties.all.on_end(simulator.clients.close())
 
 
 def _require_recovery(simulator: Simulator, corruption: Corruption) -> None:
-    """Corruption does not excuse a missing quorum, as it does in `require_progress`."""
+    """With repair, corrupt disks alone do not excuse a missing quorum."""
     simulator.seconds(0.2)
     if corruption.excuses_an_outage():
-        simulator.coverage.add("ended without a quorum of sound disks")
+        simulator.coverage.add(_NO_QUORUM)
         simulator.seconds(_LAST_RESORT_SECONDS if simulator.leader is None else 0)
         return
     settle(simulator)
@@ -88,13 +95,9 @@ def _require_recovery(simulator: Simulator, corruption: Corruption) -> None:
 
 def _where(error: AssertionError) -> str:
     """File, line and text of an assertion that failed in the code under test."""
-    trace = error.__traceback__
-    place = ""
-    while trace is not None:
-        code = trace.tb_frame.f_code
-        place = f"{code.co_filename.rpartition('replog/')[2]}:{trace.tb_lineno} in {code.co_name}"
-        trace = trace.tb_next
-    return f"{place}: {error}" if str(error) else place
+    frame = extract_tb(error.__traceback__)[-1]
+    where = f"{frame.filename.rpartition('replog/')[2]}:{frame.lineno} in {frame.name}"
+    return f"{where}: {error}" if str(error) else where
 
 
 def _count(simulator: Simulator) -> None:

@@ -14,7 +14,7 @@ The safety properties are checked at every step.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
@@ -32,7 +32,7 @@ from replog.replica.replica import ReplicaConfig
 from replog.replica.sessions.table import Sessions
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
-from replog.testing.properties.monitor import Monitor
+from replog.testing.properties.safety import Monitor
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.simulator.clients import SimulatedClients, generate_limits
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
@@ -133,7 +133,7 @@ class Simulator:
         self.coverage = Coverage()
         self.ledger = Ledger()
         self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.faults.drift)
-        self.workload: Workload = workload if workload is not None else self._draw_workload()
+        self.workload: Workload = workload if workload is not None else self._generate_workload()
         self.properties = Monitor(self.ledger, model=self.workload.model, without=plan.without)
         self.open_storage = open_storage
         self.network = self.clock.loop.network
@@ -169,7 +169,7 @@ class Simulator:
         """The random stream of one concern. Changing its `name` changes the run of every seed."""
         return Random(f"{self.plan.seed}/{self.plan.profile}/{name}")
 
-    def _draw_workload(self) -> KvWorkload:
+    def _generate_workload(self) -> KvWorkload:
         random = self.stream("kinds")
         return KvWorkload(
             keys=random.choice((2, 5, 8)),
@@ -183,7 +183,7 @@ class Simulator:
         """Add a machine with an empty disk. With `joins`, it waits until the cluster adds it."""
         cluster = self._cluster if not joins else replace(self._cluster, initial_members={})
         settings: dict[str, Any] = dict(TEST_MIN)
-        settings |= self._generate_limits()
+        settings |= self._generate_settings()
         settings["auto_readmit"] = False  # it needs the real handshake, as in `VirtualCluster`
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
         node = SimulatedNode(self, name, config, self.stream(f"node {name}"), self.stream(f"disk {name}"))
@@ -201,11 +201,8 @@ class Simulator:
             self.add_node(name).configure_node(**settings)
             self.start_node(name)
 
-    def _generate_limits(self) -> dict[str, Any]:
-        """The limits of this run.
-
-        Most are small, so that rollover, compaction and full send windows are common.
-        """
+    def _generate_settings(self) -> dict[str, Any]:
+        """Most limits are small, so that rollover, compaction and full send windows are common."""
         random = self.stream("limits")
         return {
             "snapshot_entries": random.choice((20, 50, 200, 0)),
@@ -220,10 +217,7 @@ class Simulator:
         }
 
     def start_node(self, name: NodeId) -> bool:
-        """Start a node.
-
-        False if its storage refuses, which is right only after injected corruption.
-        """
+        """Returns False if its storage refuses, which is right only after an injected fault."""
         node = self.nodes[name]
         if node.up or node.retired:
             return node.up
@@ -287,13 +281,6 @@ class Simulator:
 
     # --- What nodes do
 
-    def send(self, node: SimulatedNode, messages: Sequence[Message]) -> None:
-        replica = node.replica
-        assert replica is not None
-        for message in messages:
-            self.properties.all.on_send(node.record, replica, message)
-        self.messages.send(messages)
-
     def _deliver(self, message: Message) -> None:
         target = self.nodes.get(message.target)
         if target is None or target.replica is None:
@@ -303,28 +290,17 @@ class Simulator:
         self.digest = crc32(
             f"{self.clock.now_us}{message.source}{message.target}{kind}{message.term}".encode(), self.digest
         )
-        source = self.nodes.get(message.source)
-        sender = source.replica.peers.announcer if source is not None and source.replica is not None else None
-        target.receive(self._pass_on(message), source.record.incarnation if source is not None else 0, sender)
-
-    def disconnect(self, node: NodeId) -> None:
-        for other in self.nodes.values():
-            if other.node != node:
-                other.disconnected(node)
+        target.receive(self._pass_on(message), self.nodes[message.source])
 
     def _lost(self, source: NodeId, target: NodeId) -> None:
         """The transport of `source` notices a broken connection.
 
         It reports that once, and not again before it had time to connect anew.
         """
-        link = (source, target)
-        if (self.faults.losses_noticed or not self.faults_active) and self.clock.now_us >= self._reported_lost_us.get(
-            link, 0
-        ):
+        link, is_noticed = (source, target), self.faults.losses_noticed or not self.faults_active
+        if is_noticed and self.clock.now_us >= self._reported_lost_us.get(link, 0):
             self._reported_lost_us[link] = self.clock.now_us + _RECONNECT_US
-            node = self.nodes.get(source)
-            if node is not None:
-                node.peer_lost(target)
+            self.nodes[source].peer_lost(target)
 
     def observe(self, node: SimulatedNode, effect: Observe) -> None:
         for event in effect.events:

@@ -18,7 +18,7 @@ from zlib import crc32
 from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
-from replog.testing.properties.monitor import Monitor
+from replog.testing.properties.safety import Monitor
 from replog.types import Entry, Index, NodeId, SnapshotWriter, Term, Time
 
 _MASK = (1 << 64) - 1
@@ -45,33 +45,24 @@ class Workload(Protocol):
 
     def machine(self) -> StateMachine:
         """A new, empty state machine."""
-        ...
 
     def draw(self, random: Random, number: int) -> Step:
         """The next operation. `number` is never used twice."""
-        ...
 
     def number(self, payload: bytes) -> int | None:
-        """The number that `draw` put into a command, or None.
-
-        It shows whether one is applied twice.
-        """
-        ...
+        """The number that `draw` put into a command, to detect duplicates; or None."""
 
     def result(self, step: Step, answer: bytes | CommandError) -> Any:
         """The response as the history shows it."""
-        ...
 
     def digest(self, machine: StateMachine) -> int | None:
         """A digest of the whole state, quick enough for every command.
 
         None: there is none, and states are compared only at the end, by their snapshots.
         """
-        ...
 
     def comparable(self, machine: StateMachine) -> bytes:
         """Bytes for the comparison at the end. They must be equal exactly if the states are."""
-        ...
 
 
 class KvMachine(StateMachine):
@@ -131,8 +122,7 @@ class KvMachine(StateMachine):
         self.values[key] = value
 
     def query(self, request: bytes) -> bytes:
-        value = self.values.get(request)
-        return b"" if value is None else value
+        return self.values.get(request, b"")
 
     def state_digest(self) -> bytes:
         return self.digest.to_bytes(8, "little")
@@ -143,8 +133,6 @@ class KvMachine(StateMachine):
         return BytesSnapshot(json.dumps([values, locks]).encode())
 
     def restore(self, source: BinaryIO) -> None:
-        pairs: dict[str, str]
-        locks: dict[str, Time]
         pairs, locks = json.loads(source.read())
         self.values = {key.encode(): value.encode() for key, value in pairs.items()}
         self.locks = {name.encode(): free_at for name, free_at in locks.items()}
@@ -256,12 +244,6 @@ class WatchedMachine(StateMachine):
         assert isinstance(result, bytes)
         return result
 
-    def apply_batch(
-        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
-    ) -> list[bytes | CommandError]:
-        with self._kept():
-            return self._apply_watched(first_index, term, time, payloads)
-
     @contextmanager
     def _kept(self) -> Iterator[None]:
         try:
@@ -270,20 +252,19 @@ class WatchedMachine(StateMachine):
             self.broken = self.broken or error
             raise
 
-    def _apply_watched(
+    def apply_batch(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
     ) -> list[bytes | CommandError]:
         inner, workload, results = self.inner, self._workload, list[bytes | CommandError]()
-        for index, payload in enumerate(payloads, first_index):
-            answered = inner.apply_batch(index, term, time, [payload])
-            results += answered
-            number, result = workload.number(payload), answered[0]
-            if number is not None:
-                self._properties.all.on_command(self._node, index, number, result)
-            digest = workload.digest(inner)
-            if digest is None:
-                digest = crc32(result if isinstance(result, bytes) else result.kind.encode())
-            self._properties.all.on_state(self._node, index, time, digest)
+        with self._kept():
+            for index, payload in enumerate(payloads, first_index):
+                (result,) = inner.apply_batch(index, term, time, [payload])
+                results.append(result)
+                if (number := workload.number(payload)) is not None:
+                    self._properties.all.on_command(self._node, index, number, result)
+                if (digest := workload.digest(inner)) is None:
+                    digest = crc32(result if isinstance(result, bytes) else result.kind.encode())
+                self._properties.all.on_state(self._node, index, time, digest)
         return results
 
     def advance(self, time: Time) -> None:

@@ -28,18 +28,15 @@ class Store(Protocol):
 
     async def do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
         """The result of an operation. Raises `Refused` and `Unclear`."""
-        ...
 
     async def compact(self, revision: int, seconds: float) -> None:
         """Errors as in `do`."""
-        ...
 
     def watch(self, since: int) -> AsyncIterator[tuple[int, list[Any]]]:
         """Everything that is written from the revision `since` on, until it is closed.
 
         Each time up to which revision, and the items. Raises `Gone` and `Unclear`.
         """
-        ...
 
     async def close(self) -> None: ...
 

@@ -47,7 +47,6 @@ class Talk(Protocol):
 
     async def read(self) -> bytes | None:
         """None: the server has ended it. Raises `ChannelFailed`."""
-        ...
 
     async def close(self) -> None: ...
 
@@ -57,11 +56,9 @@ class Channel(Protocol):
 
     async def call(self, path: str, data: bytes, seconds: float) -> bytes:
         """Raises `ChannelFailed`."""
-        ...
 
     async def talk(self, path: str) -> Talk:
         """Raises `ChannelFailed`."""
-        ...
 
     async def close(self) -> None: ...
 
