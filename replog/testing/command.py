@@ -11,23 +11,16 @@ import json
 import sys
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TextIO
 
 from replog.deprecated import testing as old_names
+from replog.testing.histories import CheckResult, HistoryMalformed, KeyResult, Operation, Verdict
 from replog.testing.histories.draw import to_html
 from replog.testing.histories.formats import parse
-from replog.testing.histories.history import (
-    CheckResult,
-    HistoryMalformed,
-    KeyResult,
-    Operation,
-    Verdict,
-    dump,
-    operation_to_json,
-)
+from replog.testing.histories.history import dump, operation_to_json
 from replog.testing.histories.linearizability import CONFIGURATIONS_MAX, check
 from replog.testing.histories.models import MODELS, Model, RegisterModel
 from replog.testing.histories.store_model import StoreModel, complete
@@ -39,7 +32,7 @@ from replog.testing.shrink import shrink
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
-from replog.testing.sweep import SeedResult, Sweep, SweepTotals, sweep
+from replog.testing.sweep import Sweep, SweepTotals, sweep
 from replog.testing.workers import Stopped, stopped_by_signals
 
 EXIT_UNUSABLE: Final = 2
@@ -55,13 +48,12 @@ def main(arguments: Sequence[str], out: TextIO | None = None) -> int:
     out = out if out is not None else sys.stdout
     chosen = _parser().parse_args(arguments)
     try:
-        code = chosen.run(chosen, out)
+        code: int = chosen.run(chosen, out)
     except BrokenPipeError:
         raise
     except (_UsageError, HistoryMalformed, NotAStateMachine, OSError) as error:
         print(f"replog.testing {chosen.command}: {error}", file=sys.stderr)  # noqa: T201 - a command line prints
         return EXIT_UNUSABLE
-    assert isinstance(code, int)
     return code
 
 
@@ -118,15 +110,8 @@ def _machine(chosen: argparse.Namespace, out: TextIO) -> int:
             compare_snapshots=not chosen.any_snapshot_bytes,
         )
     except StateMachineFault as fault:
-        return _write_verdict(
-            chosen,
-            out,
-            1,
-            "breaks a rule",
-            f"{chosen.machine} breaks a rule: {fault}",
-            rule=fault.rule,
-            reason=str(fault),
-        )
+        text = f"{chosen.machine} breaks a rule: {fault}"
+        return _write_verdict(chosen, out, 1, "breaks a rule", text, rule=fault.rule, reason=str(fault))
     except (NotAStateMachine, HistoryMalformed, OSError) as error:
         if chosen.json:
             _write_verdict(chosen, out, EXIT_UNUSABLE, "refused", "", reason=str(error))
@@ -184,7 +169,6 @@ EXIT: Final = {Verdict.LINEARIZABLE: 0, Verdict.NOT_LINEARIZABLE: 1, Verdict.UND
 
 
 def _add_check(commands: Any) -> None:
-    """Add the command to the subparsers of ``python -m replog.testing``."""
     check = commands.add_parser(
         "check",
         help="check whether a history is linearizable",
@@ -217,15 +201,7 @@ def _add_check(commands: Any) -> None:
 def _check(chosen: argparse.Namespace, out: TextIO) -> int:
     try:
         history = parse(_read_text(chosen.file))
-        if chosen.model == StoreModel.name or (
-            chosen.model == "auto" and any(each.kind == "watch" for each in history)
-        ):
-            history, chosen.model = complete(history), StoreModel.name
-        model = (
-            _model(chosen.model, history)
-            if chosen.initial is None
-            else RegisterModel(missing=_json(chosen.initial), name="register")
-        )
+        history, model = _model(chosen, history)
         result = check(history, model, configurations_max=chosen.configurations_max)
     except (HistoryMalformed, OSError) as error:
         if chosen.json:
@@ -239,8 +215,7 @@ def _check(chosen: argparse.Namespace, out: TextIO) -> int:
     else:
         out.writelines(line + "\n" for line in _verdict_lines(chosen, history, result, model, hints))
     if chosen.html:
-        with open(chosen.html, "w", encoding="utf-8", errors="backslashreplace") as target:
-            target.write(to_html(result, chosen.file))
+        Path(chosen.html).write_text(to_html(result, chosen.file), encoding="utf-8", errors="backslashreplace")
     return EXIT[result.verdict]
 
 
@@ -290,7 +265,6 @@ def _reason(key: KeyResult) -> str:
 
 
 def _hints(chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model) -> list[str]:
-    """Hints that accompany the verdict."""
     if chosen.initial is None and any(key.states == (model.show(model.initial()),) for key in result.failed):
         return ["if keys have a value before the history begins, pass it with --initial"]
     answered = [operation for operation in history if operation.outcome == "ok"]
@@ -300,15 +274,9 @@ def _hints(chosen: argparse.Namespace, history: Sequence[Operation], result: Che
 
 
 def _read_text(path: str) -> str:
-    """The text of a file, or of the standard input for ``-``.
-
-    Raises `OSError`, and `HistoryMalformed` if it is not text.
-    """
+    """The text of a file, or of the standard input for ``-``."""
     try:
-        if path == "-":
-            return sys.stdin.read()
-        with open(path, encoding="utf-8") as source:
-            return source.read()
+        return sys.stdin.read() if path == "-" else Path(path).read_text(encoding="utf-8")
     except UnicodeDecodeError as error:
         raise HistoryMalformed(f"{path}: not UTF-8 text ({error})") from None
 
@@ -320,13 +288,18 @@ def _json(text: str) -> Any:
         raise HistoryMalformed(f"--initial: {text!r} is not JSON (a string needs its own quotes)") from None
 
 
-def _model(name: str, history: Sequence[Operation]) -> Model:
-    if name == StoreModel.name:
-        return StoreModel(history)
-    if name != "auto":
-        return MODELS[name]
-    answers = [operation.result for operation in history if operation.kind == "get" and operation.outcome == "ok"]
-    return MODELS["register-empty" if "" in answers and None not in answers else "register"]
+def _model(chosen: argparse.Namespace, history: list[Operation]) -> tuple[list[Operation], Model]:
+    """The model that the options select, and the history as that model needs it."""
+    name = chosen.model
+    if chosen.initial is not None:
+        return history, RegisterModel(missing=_json(chosen.initial))
+    if name == StoreModel.name or (name == "auto" and any(each.kind == "watch" for each in history)):
+        history = complete(history)
+        return history, StoreModel(history)
+    if name == "auto":
+        reads = [each.result for each in history if each.kind == "get" and each.outcome == "ok"]
+        name = "register-empty" if "" in reads and None not in reads else "register"
+    return history, MODELS[name]
 
 
 # --- run, sweep and mutants
@@ -336,7 +309,6 @@ _REPORTED_RUNS: Final = 200
 
 
 def _add_simulation_commands(commands: Any) -> None:
-    """Add the three commands to the subparsers of ``python -m replog.testing``."""
     _add_run(commands.add_parser("run", help="simulate a cluster from a seed and check all properties"))
     _add_sweep(commands.add_parser("sweep", help="run a seed sweep over the fault profiles and print its coverage"))
     _add_sweep(commands.add_parser("hunt"))  # the former name; without `help` it is not described
@@ -405,10 +377,8 @@ def _run(chosen: argparse.Namespace, out: TextIO) -> int:
                 out.writelines(line + "\n" for line in report.coverage.lines())
             failed += report.broken is not None
             if chosen.history:
-                with open(chosen.history, "w", encoding="utf-8") as target:
-                    target.writelines(
-                        dump(one for one in history if one.kind not in ("poison", "hold"))
-                    )  # these concern no key
+                keyed = [one for one in history if one.kind not in ("poison", "hold")]
+                Path(chosen.history).write_text("".join(dump(keyed)), encoding="utf-8")
     return 1 if failed else 0
 
 
@@ -422,32 +392,24 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
         seeds_max=chosen.seeds,
         seconds_max=chosen.minutes * 60 if chosen.minutes is not None else None,
         processes=chosen.processes,
-        mutant=_mutant(chosen.mutant).name if chosen.mutant is not None else None,
+        mutant=_mutant(chosen.mutant) if chosen.mutant is not None else None,
     )
-
     totals, stopped = SweepTotals(), None
-
-    def report(outcome: SeedResult, so_far: SweepTotals) -> None:
-        nonlocal totals
-        totals = so_far
-        if outcome.broken:
-            out.write(outcome.text + "\n")
-        if totals.runs % _REPORTED_RUNS == 0:
-            out.write(totals.lines()[0] + "\n")
-            out.flush()
-            _write_json(chosen.json, totals)
-
     try:
-        with stopped_by_signals():
-            sweep(plan, on_outcome=report)
+        with stopped_by_signals(), closing(sweep(plan)) as results:
+            for report, cpu_seconds in results:
+                totals.add(report, cpu_seconds)
+                if report.broken is not None:
+                    out.write(report.describe() + "\n")
+                if totals.runs % _REPORTED_RUNS == 0:
+                    print(totals.lines()[0], file=out, flush=True)
+                    _write_json(chosen.json, totals)
     except Stopped as signalled:
         stopped = signalled
         out.write(f"stopped by {stopped}; totals so far:\n")
     _write_json(chosen.json, totals)
     out.writelines(line + "\n" for line in totals.lines())
-    out.writelines(
-        f"FAILED {one.profile} {one.seed} {chosen.fault_seconds:g} {one.broken}\n" for one in totals.failures
-    )
+    out.writelines(f"FAILED {one.profile} {one.seed} {one.fault_seconds:g} {name}\n" for one, name in totals.failures)
     if totals.failures:
         return 1
     return stopped.exit_code if stopped is not None else 0
@@ -455,9 +417,7 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
 
 def _write_json(path: str | None, totals: SweepTotals) -> None:
     if path is not None:
-        with open(path, "w", encoding="utf-8") as target:
-            json.dump(totals.as_json(), target, indent=1)
-            target.write("\n")
+        Path(path).write_text(json.dumps(totals.as_json(), indent=1) + "\n", encoding="utf-8")
 
 
 def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:

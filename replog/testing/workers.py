@@ -18,23 +18,17 @@ EXIT_ABANDONED = 1
 
 
 def end_with(descriptor: int) -> None:
-    """End this process when the pipe ends.
+    """End this process when the pipe ends. A worker calls it once, with the reading end."""
 
-    Call it once in a worker, with the pipe's reading end.
-    """
-    threading.Thread(target=_wait_for_the_end, args=(descriptor,), name="parent", daemon=True).start()
+    def wait() -> None:
+        platform.wait_for_pipe_end(descriptor)
+        os._exit(EXIT_ABANDONED)
 
-
-def _wait_for_the_end(descriptor: int) -> None:
-    platform.wait_for_pipe_end(descriptor)
-    os._exit(EXIT_ABANDONED)
+    threading.Thread(target=wait, name="parent", daemon=True).start()
 
 
 class Stopped(BaseException):
-    """A signal asked this process to stop.
-
-    Like KeyboardInterrupt, catch it where the work began.
-    """
+    """A signal told this process to stop."""
 
     def __init__(self, number: int) -> None:
         self.exit_code = 128 + number
@@ -47,7 +41,7 @@ def stopped_by_signals() -> Iterator[None]:
 
     def stop(number: int, _: object) -> None:
         for one in before:
-            signal.signal(one, signal.SIG_IGN)  # a second one must not disturb the tidying up
+            signal.signal(one, signal.SIG_IGN)  # a second one must not disturb the cleanup
         raise Stopped(number)
 
     before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}

@@ -30,6 +30,9 @@ class PropertyBroken(AssertionError):
         self.text = text
         super().__init__(f"{name}: {text}")
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return PropertyBroken, (self.name, self.text)  # a sweep's workers send it
+
 
 def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:
     positions = (position for position, kind in enumerate(frames.kinds) if kind == _MEMBERSHIP)

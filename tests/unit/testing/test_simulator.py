@@ -11,12 +11,13 @@ import pytest
 
 from replog.testing.command import main
 from replog.testing.histories.history import Operation
-from replog.testing.mutants import ALL, Edit, planted
+from replog.testing.mutants import Edit, edited
+from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.coverage import EXPECTED, INJECTED, Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, FaultProfile, generate_faults
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
-from replog.testing.sweep import SeedResult, Sweep, SweepTotals, run_one, sweep
+from replog.testing.sweep import Sweep, SweepTotals, sweep
 from tests.sweeps import exhaustive
 
 pytestmark = pytest.mark.long
@@ -91,9 +92,8 @@ def test_the_cores_own_invariants_are_checked_on_demand() -> None:
     forgets_its_vote = Edit(
         "replog.raft.rules.leader", "become_leader", "next_index = ", "state.vote = None; next_index = "
     )
-    mutant = replace(ALL[0], edits=(forgets_its_vote,))
     plan = Plan(seed=1, profile="calm", fault_seconds=1.0)
-    with planted(mutant):
+    with edited(forgets_its_vote):
         unseen, seen = run(plan), run(replace(plan, check_core=True))
 
     assert "raft/invariants.py" not in str(unseen.broken)
@@ -179,38 +179,19 @@ def test_what_was_never_met_is_named() -> None:
 
 @pytest.mark.slow
 def test_a_sweep_in_two_processes_finds_what_one_process_finds() -> None:
-    plan = Sweep(profiles=("crash-loop", "calm"), seeds_max=3, first_seed=7, fault_seconds=1.0)
-    outcomes: list[tuple[str, int]] = []
+    plan = Sweep(profiles=("crash-loop", "calm"), seeds_max=2, first_seed=7, fault_seconds=1.0)
 
-    alone = sweep(plan, on_outcome=lambda outcome, _: outcomes.append((outcome.profile, outcome.seed)))
-    together = sweep(Sweep(profiles=plan.profiles, seeds_max=3, first_seed=7, fault_seconds=1.0, processes=2))
-
-    assert outcomes == [(profile, seed) for seed in (7, 8, 9) for profile in ("crash-loop", "calm")]
-    assert alone.runs == together.runs == 6
-    assert (alone.events, alone.virtual_us, alone.operations) == (
-        together.events,
-        together.virtual_us,
-        together.operations,
+    alone, together = (
+        [(report.plan.seed, report.plan.profile, report.digest, report.coverage.counts) for report, _ in sweep(each)]
+        for each in (plan, replace(plan, processes=2))
     )
-    assert alone.coverage.counts == together.coverage.counts
-    assert alone.runs_by_profile == {"crash-loop": 3, "calm": 3}
-    assert not alone.failures
 
-
-@pytest.mark.slow
-def test_the_totals_of_a_sweep_are_the_sums_of_its_runs() -> None:
-    reports = [run(Plan(seed=seed, profile="crash-loop", fault_seconds=1.0)) for seed in (1, 2)]
-
-    totals = sweep(Sweep(profiles=("crash-loop",), seeds_max=2, fault_seconds=1.0))
-
-    assert totals.events == sum(report.events for report in reports)
-    assert totals.virtual_us == sum(report.virtual_us for report in reports)
-    assert totals.coverage.counts["crashes"] == sum(report.coverage.counts["crashes"] for report in reports)
-    assert totals.simulated_hours == pytest.approx(totals.virtual_us / 3.6e9)
+    assert [each[:2] for each in alone] == [(seed, profile) for seed in (7, 8) for profile in plan.profiles]
+    assert alone == together
 
 
 def test_a_sweep_without_time_runs_nothing() -> None:
-    assert sweep(Sweep(seconds_max=0.0)).runs == 0
+    assert not list(sweep(Sweep(seconds_max=0.0)))
 
 
 @pytest.mark.slow
@@ -276,32 +257,13 @@ def test_a_sweep_needs_an_end(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_outcomes_add_up() -> None:
     totals = SweepTotals()
-    fine = SeedResult(
-        profile="calm",
-        seed=1,
-        broken="",
-        text="",
-        events=10,
-        virtual_us=3,
-        operations=2,
-        cpu_seconds=0.5,
-        counts={"crashes": 1},
-    )
-    bad = SeedResult(
-        profile="calm",
-        seed=2,
-        broken="S1",
-        text="x",
-        events=5,
-        virtual_us=4,
-        operations=1,
-        cpu_seconds=0.5,
-        counts={"crashes": 2},
-    )
-    for one in (fine, bad):
-        totals.add(one)
+    for seed, events, broken in ((1, 10, None), (2, 5, PropertyBroken("S1", "x"))):
+        report = Report(plan=Plan(seed=seed, profile="calm"), faults=FaultProfile(), broken=broken, events=events)
+        report.virtual_us = 1800 * 10**6
+        report.coverage.add("crashes", seed)
+        totals.add(report, 0.5)
 
-    assert totals.failures == [bad]
+    assert (totals.runs_by_profile, totals.simulated_hours) == ({"calm": 2}, 1)
     assert totals.as_json()["failures"] == [{"profile": "calm", "seed": 2, "broken": "S1"}]
     assert "15 events, 15 per CPU-second" in totals.lines()
     assert totals.coverage.counts["crashes"] == 3
@@ -313,4 +275,3 @@ def test_a_report_of_a_clean_run_is_short() -> None:
 
     assert report.describe().startswith("seed 3, profile crash-loop: all properties hold\n  faults: ")
     assert "reproduce:" not in report.describe(), "nothing is to be looked at"
-    assert run_one(Plan(seed=3, profile="crash-loop", fault_seconds=1.0)).text == ""
