@@ -24,8 +24,9 @@ from replog.testing.histories.history import dump, operation_to_json
 from replog.testing.histories.linearizability import CONFIGURATIONS_MAX, check
 from replog.testing.histories.models import MODELS, Model, RegisterModel
 from replog.testing.histories.store_model import StoreModel, complete
-from replog.testing.machines.determinism import ZONES, NotAStateMachine, compare_processes, load
+from replog.testing.machines.determinism import ZONES, compare_processes
 from replog.testing.machines.hooks import StateMachineFault
+from replog.testing.machines.loading import NotAStateMachine, load
 from replog.testing.machines.suite import COMMANDS_GENERATED, Commands, ReplogFault, check_state_machine
 from replog.testing.mutants import ALL, Mutant, detect, planted
 from replog.testing.shrink import shrink
@@ -134,7 +135,7 @@ def _determinism(chosen: argparse.Namespace, out: TextIO) -> int:
         raise NotAStateMachine(f"{chosen.commands} contains no command: there is nothing to compare")
     difference = compare_processes(chosen.machine, generated)
     same = f"equal results, digests and snapshots in {len(ZONES)} processes after {len(generated)} commands"
-    out.write(f"{chosen.machine}: {difference.text if difference is not None else same}\n")
+    out.write(f"{chosen.machine}: {difference or same}\n")
     return 1 if difference is not None else 0
 
 
@@ -142,11 +143,7 @@ def _commands(chosen: argparse.Namespace) -> Commands:
     """The commands in a file, or the generator function that the argument names."""
     name: str = chosen.commands
     if ":" in name and not Path(name).exists():
-        draw = load(name)
-        if not callable(draw):
-            raise NotAStateMachine(f"{name} is a {type(draw).__name__}, not a function that generates a command")
-        made: Commands = draw
-        return made
+        return load(name, "a function that generates a command")
     return _lines(name, as_hex=chosen.hex)
 
 

@@ -1,7 +1,7 @@
 """The rule `durability`: after a crash, a machine's storage holds the index that it reports.
 
-A crash is an exception that is injected before one line of the machine's Python code, and each line
-gets its turn. That finds a state and an index that are written separately. It does not find a
+A crash is an exception that is injected before one line of the machine's Python code, for each line
+in turn. That finds a state and an index that are written separately. It does not find a
 missing fsync, or interrupt other threads.
 """
 
@@ -17,10 +17,10 @@ from typing import Any, Final
 
 from replog.errors import StateCorrupt
 from replog.statemachine import DiskStateMachine, StateMachine
-from replog.testing.machines import hooks, scratch
+from replog.testing.machines import hooks
 from replog.testing.machines.checks import Checks
-from replog.testing.machines.determinism import Made, new
 from replog.testing.machines.hooks import StateMachineFault
+from replog.testing.machines.loading import abandon, new, open_machine, scratch_scope
 from replog.types import Index
 
 __tracebackhide__ = True  # as in `suite`
@@ -73,10 +73,8 @@ def _crash_in(call: Callable[[], object], lines: int) -> str:
 class CrashChecks:
     """Each `check_` method returns its number of crashes, or raises `StateMachineFault`."""
 
-    def __init__(self, make: Made, commands: Sequence[bytes], checks: Checks) -> None:
-        self._make = make
-        self._commands = commands
-        self._checks = checks
+    def __init__(self, checks: Checks) -> None:
+        self._make, self._commands, self._checks = checks.make, checks.commands, checks
 
     def _apply(self, machine: StateMachine, applied: int, upto: int) -> None:
         for position in range(applied, min(upto, len(self._commands))):
@@ -106,10 +104,10 @@ class CrashChecks:
     def check_checkpoints(self) -> int:
         """Crash around and inside a flush that overlaps later commands, and after a restore."""
         cuts, crashes = self._checks.cuts, 0
-        places = sorted({cuts[1 + number * (len(cuts) - 2) // _CRASH_POINTS] for number in range(_CRASH_POINTS + 1)})
-        for before, index in zip([0, *places], places, strict=False):
+        indexes = sorted({cuts[1 + number * (len(cuts) - 2) // _CRASH_POINTS] for number in range(_CRASH_POINTS + 1)})
+        for before, index in zip([0, *indexes], indexes, strict=False):
             for lines in range(_LINES_MAX):
-                with scratch.scope():
+                with scratch_scope():
                     machine = self._checkpointed(before)
                     self._apply(machine, before, index)
                     flush = machine.checkpoint(_Checkpoint(index))
@@ -122,10 +120,10 @@ class CrashChecks:
                 crashes += 1
                 if not line:
                     break
-        with scratch.scope():
-            machine = self._checkpointed(places[0])
+        with scratch_scope():
+            machine = self._checkpointed(indexes[0])
             hooks.restore(machine, io.BytesIO(self._checks.reference.cuts[cuts[-1]]), "a snapshot cannot be restored")
-            self._check_restart(machine, (0, places[0]), "after a crash between restore and the next checkpoint")
+            self._check_restart(machine, (0, indexes[0]), "after a crash between restore and the next checkpoint")
         return crashes + 1
 
     def _checkpointed(self, index: Index) -> DiskStateMachine:
@@ -141,7 +139,7 @@ class CrashChecks:
         machine = self._make()
         assert isinstance(machine, DiskStateMachine)
         try:
-            record = scratch.open_machine(machine, scratch.abandon(crashed))
+            record = open_machine(machine, abandon(crashed))
         except StateCorrupt as error:
             if 0 in allowed:
                 return  # it had promised nothing, so a node would discard the files

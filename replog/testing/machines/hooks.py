@@ -8,19 +8,26 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import cache
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from replog.errors import StorageError, WrongClass
+from replog.objects.encoding import tags
+from replog.objects.evolution.compatibility import decode_call
+from replog.objects.evolution.versions import name_of
 from replog.statemachine import CommandError, SnapshotWriter, StateMachine
-from replog.testing.machines.determinism import describe, refusal
 from replog.types import Entry, EntryKind, Index, Term, Time
 
 __tracebackhide__ = True  # as in `suite`
 
 Result = bytes | CommandError
+_SHOWN_BYTES: Final = 80
+_TAG: Final = re.compile(r"\w+\.\w+(:[0-9a-f]{6})?")
+_EXITS: Final = "raised SystemExit, which would terminate the process. Raise an Exception"
 
 
 class StateMachineFault(AssertionError):
@@ -35,21 +42,29 @@ class StateMachineFault(AssertionError):
         super().__init__(f"{rule}: {text}")
 
 
+@contextmanager
+def _must_not_raise(rule: str, what: str, advice: str = "", *, but: tuple[type[Exception], ...] = ()) -> Iterator[None]:
+    try:
+        yield
+    except but:
+        raise
+    except (Exception, SystemExit) as error:
+        raise StateMachineFault(rule, f"{what} {describe_error(error)}{advice}") from error
+
+
+def _wrong_type(rule: str, what: str, value: object, expected: str) -> StateMachineFault:
+    return StateMachineFault(rule, f"{what} returned a {type(value).__name__}, {describe(value)}; {expected}")
+
+
 def apply(machine: StateMachine, index: Index, command: bytes) -> Result:
-    """Call `apply` as a node does. An exception becomes the result."""
-    what = f"command {index}, {describe(command)},"
     try:
         result = machine.apply(Entry(index, 1, EntryKind.COMMAND, command))
     except SystemExit as error:
-        raise StateMachineFault(
-            "results", f"{what} raised SystemExit, which would terminate the process. Raise an Exception"
-        ) from error
+        raise StateMachineFault("results", f"{describe_command(index, command)} {_EXITS}") from error
     except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
-        return refusal(error)
+        return error_result(error)
     if not isinstance(result, bytes):
-        raise StateMachineFault(
-            "results", f"{what} returned a {type(result).__name__}, {_shown(result)}; apply returns bytes"
-        )
+        raise _wrong_type("results", describe_command(index, command), result, "apply returns bytes")
     return result
 
 
@@ -57,86 +72,57 @@ def apply_batch(
     machine: StateMachine, first_index: Index, term: Term, time: Time, commands: Sequence[bytes], where: str
 ) -> list[Result]:
     """`where` names the batch in the message."""
-    try:
+    advice = ". An exception must become the result of its command"
+    with _must_not_raise("batch", f"apply_batch raised on {where}:", advice):
         results = machine.apply_batch(first_index, term, time, commands)
-    except (Exception, SystemExit) as error:
-        raise StateMachineFault(
-            "batch",
-            f"apply_batch raised on {where}: {describe_error(error)}."
-            " An exception must become the result of its command",
-        ) from error
     if not isinstance(results, (list, tuple)):
-        raise StateMachineFault(
-            "batch",
-            f"apply_batch returned a {type(results).__name__}, {_shown(results)}, for {where}; it returns a list",
-        )
+        raise _wrong_type("batch", "apply_batch", results, f"it returns a list for {where}")
     if len(results) != len(commands):
         raise StateMachineFault("batch", f"apply_batch returned {len(results)} results for {where}")
     for index, (command, result) in enumerate(zip(commands, results, strict=True), first_index):
         if not isinstance(result, (bytes, CommandError)):
-            raise StateMachineFault(
-                "results",
-                f"command {index}, {describe(command)}, returned a {type(result).__name__}, {_shown(result)}, in"
-                f" {where}; a result is bytes or a CommandError",
+            raise _wrong_type(
+                "results", describe_command(index, command), result, f"in {where}, a result is bytes or a CommandError"
             )
     return list(results)
 
 
 def query(machine: StateMachine, request: bytes) -> Result:
-    """Call `query`. An exception is a valid response."""
     try:
-        answer = machine.query(request)
+        response = machine.query(request)
     except SystemExit as error:
-        raise StateMachineFault(
-            "query",
-            f"{describe(request)} raised SystemExit, which would terminate the process. Raise an Exception",
-        ) from error
+        raise StateMachineFault("query", f"{describe(request)} {_EXITS}") from error
     except WrongClass as error:  # it has changed the state
         raise StateMachineFault("query", str(error)) from error
-    except Exception as error:  # noqa: BLE001 - a query that is refused is answered so
-        return refusal(error)
-    if not isinstance(answer, bytes):
-        raise StateMachineFault(
-            "query", f"{describe(request)} returned a {type(answer).__name__}, {_shown(answer)}; query returns bytes"
-        )
-    return answer
+    except Exception as error:  # noqa: BLE001 - an exception is a valid response
+        return error_result(error)
+    if not isinstance(response, bytes):
+        raise _wrong_type("query", describe(request), response, "query returns bytes")
+    return response
 
 
 def query_batch(machine: StateMachine, requests: Sequence[bytes]) -> list[object]:
-    """The responses of `query_batch`. An exception becomes a `CommandError`."""
-    try:
-        together = machine.query_batch(requests)
-    except (Exception, SystemExit) as error:
-        raise StateMachineFault(
-            "query", f"query_batch raised: {describe_error(error)}. An exception must become the answer to its query"
-        ) from error
-    if not isinstance(together, (list, tuple)):
-        raise StateMachineFault(
-            "query", f"query_batch returned a {type(together).__name__}, {_shown(together)}; it returns a list"
-        )
-    if len(together) != len(requests):
-        raise StateMachineFault("query", f"query_batch returned {len(together)} answers for {len(requests)} queries")
-    return [refusal(answer) if isinstance(answer, Exception) else answer for answer in together]
+    with _must_not_raise("query", "query_batch raised:", ". An exception must become the response to its query"):
+        responses = machine.query_batch(requests)
+    if not isinstance(responses, (list, tuple)):
+        raise _wrong_type("query", "query_batch", responses, "it returns a list")
+    if len(responses) != len(requests):
+        raise StateMachineFault("query", f"query_batch returned {len(responses)} responses for {len(requests)} queries")
+    return [error_result(each) if isinstance(each, Exception) else each for each in responses]
 
 
 def state_digest(machine: StateMachine) -> bytes:
-    try:
+    with _must_not_raise("results", "state_digest raised", "; it returns bytes"):
         digest = machine.state_digest()
-    except (Exception, SystemExit) as error:
-        raise StateMachineFault("results", f"state_digest raised {describe_error(error)}; it returns bytes") from error
     if not isinstance(digest, bytes):
-        raise StateMachineFault(
-            "results", f"state_digest returned a {type(digest).__name__}, {_shown(digest)}; it returns bytes"
-        )
+        raise _wrong_type("results", "state_digest", digest, "it returns bytes")
     return digest
 
 
 def snapshot(machine: StateMachine, where: str) -> SnapshotWriter:
     """`where` says in the message when the snapshot was taken, such as "after 3 commands"."""
-    try:
+    with _must_not_raise("snapshot", f"{where} no snapshot can be written:"):
         writer = machine.snapshot()
-    except (Exception, SystemExit) as error:
-        raise StateMachineFault("snapshot", f"{where} no snapshot can be written: {describe_error(error)}") from error
     if not callable(getattr(writer, "write", None)):
         wrap = ": wrap them in a replog.BytesSnapshot" if isinstance(writer, bytes) else ""
         raise StateMachineFault(
@@ -146,16 +132,12 @@ def snapshot(machine: StateMachine, where: str) -> SnapshotWriter:
 
 
 def write(writer: SnapshotWriter, sink: BinaryIO, where: str) -> None:
-    try:
-        _in_another_thread(lambda: writer.write(sink))
-    except StorageError:
-        raise  # the simulated disk's, which a state machine does not know
-    except (Exception, SystemExit) as error:
-        raise StateMachineFault("snapshot", f"{where} no snapshot can be written: {describe_error(error)}") from error
+    # A `StorageError` is the simulated disk's, which a state machine does not know.
+    with _must_not_raise("snapshot", f"{where} no snapshot can be written:", but=(StorageError,)):
+        _other_thread(os.getpid()).submit(writer.write, sink).result()
 
 
 def snapshot_bytes(machine: StateMachine, where: str) -> bytes:
-    """The bytes of a snapshot of the state as it is now."""
     sink = io.BytesIO()
     write(snapshot(machine, where), sink, where)
     return sink.getvalue()
@@ -163,32 +145,57 @@ def snapshot_bytes(machine: StateMachine, where: str) -> bytes:
 
 def restore(machine: StateMachine, source: BinaryIO, what: str) -> None:
     """`what` says in the message which snapshot goes into which machine."""
-    try:
-        _in_another_thread(lambda: machine.restore(source))
-    except (Exception, SystemExit) as error:
-        raise StateMachineFault("snapshot", f"{what}: {describe_error(error)}") from error
-
-
-def _in_another_thread(call: Callable[[], None]) -> None:
-    """Call it in another thread, as a node does. Some objects refuse that, such as sqlite3's."""
-    _other_thread(os.getpid()).submit(call).result()
+    with _must_not_raise("snapshot", f"{what}:"):
+        _other_thread(os.getpid()).submit(machine.restore, source).result()
 
 
 @cache
 def _other_thread(process: int) -> ThreadPoolExecutor:  # noqa: ARG001 - a fork has no thread of its parent
-    """It is kept: a check calls it ten thousand times, and to begin a thread takes longer."""
+    """A node calls from another thread too. Some objects refuse that, such as sqlite3's.
+
+    It is kept, because a check uses it ten thousand times.
+    """
     return ThreadPoolExecutor(1, "replog-check")
 
 
+# --- Values in messages
+
+
+def error_result(error: BaseException) -> CommandError:
+    """The result that a node makes of an exception, even if its text cannot be made."""
+    try:
+        return CommandError(type(error).__name__, str(error))
+    except Exception:  # noqa: BLE001 - a mistake in __str__ is no result of the command
+        return CommandError(type(error).__name__, "")
+
+
 def describe_error(error: BaseException) -> str:
-    """Describe an exception, even if its `__str__` fails."""
-    found = refusal(error)
+    found = error_result(error)
     return f"{found.kind}: {found.message}" if found.message else found.kind
 
 
-def _shown(value: object) -> str:
-    try:
-        text = repr(value)
-    except Exception:  # noqa: BLE001 - it is described by its type
-        return "which has no repr"
-    return text if len(text) <= 80 else text[:80] + "..."
+def describe_command(index: Index, command: bytes) -> str:
+    return f"command {index}, {describe(command)},"
+
+
+def describe(value: object) -> str:
+    """A command or a result, valid or not, as one readable line."""
+    if isinstance(value, CommandError):
+        return f"{value.kind}({value.message[:_SHOWN_BYTES]!r})"
+    if not isinstance(value, bytes):
+        try:
+            text = repr(value)
+        except Exception:  # noqa: BLE001 - the application's `__repr__`
+            return "which has no repr"
+    elif not (text := _as_call(value)):
+        return repr(value) if len(value) <= _SHOWN_BYTES else f"{value[:_SHOWN_BYTES]!r}... ({len(value)} bytes)"
+    return text if len(text) <= 2 * _SHOWN_BYTES else f"{text[: 2 * _SHOWN_BYTES]}..."
+
+
+def _as_call(data: bytes) -> str:
+    """``Flags.put('dark', True)``; empty if these are not the bytes of a call."""
+    tag, arguments = decode_call(data)
+    if tag is None or not _TAG.fullmatch(tag):
+        return ""
+    arguments = tags.parse(tags.untagged(tags.write(arguments)))
+    return f"{name_of(tag)}({', '.join(map(repr, arguments))})"

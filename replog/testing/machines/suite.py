@@ -12,7 +12,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final, NoReturn
@@ -21,12 +21,11 @@ from replog.deprecated import testing as old_names
 from replog.sqlite import SQLiteStateMachine
 from replog.statemachine import DiskStateMachine, StateMachine
 from replog.testing.histories.history import Operation
-from replog.testing.machines import scratch
 from replog.testing.machines.checks import MALFORMED, Checks
 from replog.testing.machines.crashes import CrashChecks, Reopen
-from replog.testing.machines.determinism import ZONES, Made, NotAStateMachine, compare_processes, name_of, named, new
+from replog.testing.machines.determinism import ZONES, compare_processes
 from replog.testing.machines.hooks import StateMachineFault
-from replog.testing.machines.objects import CheckedObjects
+from replog.testing.machines.loading import CheckedObjects, Made, NotAStateMachine, load, name_of, new, scratch_scope
 from replog.testing.machines.workload import CommandsWorkload
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.coverage import Coverage
@@ -110,7 +109,7 @@ class MachineReport:
 
 
 @old_names.of_check_state_machine
-@scratch.scope()
+@scratch_scope()
 def check_state_machine(
     machine: Made | str,
     commands: Commands,
@@ -161,7 +160,7 @@ def check_state_machine(
     `ReplogFault` for a bug in replog, both of which are `AssertionError`s, and `NotAStateMachine`
     for unusable arguments.
     """
-    make = named(machine) if isinstance(machine, str) else machine
+    make = load(machine) if isinstance(machine, str) else machine
     name = machine if isinstance(machine, str) else getattr(machine, "__qualname__", repr(machine))
     first = new(make)
     if isinstance(first, CheckedObjects | SQLiteStateMachine):
@@ -176,28 +175,29 @@ def check_state_machine(
 
     checks = Checks(make, tried, queries, compare_snapshots=compare_snapshots)
     report.raising, report.cuts = len(checks.reference.raising), len(checks.cuts)
-    _note_what_was_not_tried(report, first, checks, queries, compare_snapshots=compare_snapshots)
+    report.notes += _omissions(first, checks)
     if processes:
-        _compare_in_processes(
-            report,
-            machine if isinstance(machine, str) else name_of(make),
-            tried,
-            queries,
-            compare_snapshots=compare_snapshots,
-        )
+        path = machine if isinstance(machine, str) else name_of(make)
+        if difference := compare_processes(path, tried, queries, compare_snapshots=compare_snapshots):
+            raise StateMachineFault(
+                "determinism",
+                f"{difference}. The processes differ in hash seed, random numbers, clock and time zone: look for"
+                " the order of a set, hash(), id(), random, uuid, time, datetime",
+            )
+        report.processes = len(ZONES)
     else:
         report.notes.append("determinism was not checked across processes")
     checks.check_errors()
     checks.check_batches(random)
     checks.check_snapshots()
     if isinstance(first, DiskStateMachine):
-        report.crashes = CrashChecks(make, tried, checks).check_checkpoints()
+        report.crashes = CrashChecks(checks).check_checkpoints()
     elif reopen is not None:
-        report.crashes = CrashChecks(make, tried, checks).check_durable_index(reopen)
+        report.crashes = CrashChecks(checks).check_durable_index(reopen)
     elif type(first).durable_index is not StateMachine.durable_index:
         report.notes.append("it has a durable_index, but no `reopen` was given: crashes were not checked")
     for number in range(seed, seed + seeds):
-        _simulate(report, number, make, commands, tried, queries, compare_snapshots=compare_snapshots)
+        _simulate(report, number, commands, checks)
     return report
 
 
@@ -205,7 +205,8 @@ def _commands(commands: Commands, random: Random, *, malformed: bool) -> list[by
     """The commands to apply, with malformed ones mixed in."""
     tried = [commands(random) for _ in range(COMMANDS_GENERATED)] if callable(commands) else list(commands)
     for one in tried:
-        _require_bytes(one)
+        if not isinstance(one, bytes):
+            raise NotAStateMachine(f"a command is bytes; found a {type(one).__name__}, {one!r}")
     if not tried:
         raise NotAStateMachine("there are no commands: pass some that are typical of the state machine")
     for one in MALFORMED if malformed else ():
@@ -213,62 +214,30 @@ def _commands(commands: Commands, random: Random, *, malformed: bool) -> list[by
     return tried
 
 
-def _require_bytes(command: object) -> None:
-    if not isinstance(command, bytes):
-        raise NotAStateMachine(f"a command is bytes; found a {type(command).__name__}, {command!r}")
-
-
-def _note_what_was_not_tried(
-    report: MachineReport, machine: StateMachine, checks: Checks, queries: Sequence[bytes], *, compare_snapshots: bool
-) -> None:
-    if not report.raising:
-        report.notes.append("no command raised, so it was not checked that a failing command changes nothing")
-    if not queries and type(machine).query is not StateMachine.query:
-        report.notes.append("it implements query, but no queries were given")
+def _omissions(machine: StateMachine, checks: Checks) -> Iterator[str]:
+    if not checks.reference.raising:
+        yield "no command raised, so it was not checked that a failing command changes nothing"
+    if not checks.queries and type(machine).query is not StateMachine.query:
+        yield "it implements query, but no queries were given"
     if not any(checks.reference.digests):
-        if compare_snapshots:
-            report.notes.append("it has no state_digest: in production, nodes compare only the results of commands")
+        if checks.compare_snapshots:
+            yield "it has no state_digest: in production, nodes compare only the results of commands"
         else:
-            report.notes.append(
-                "it has no state_digest and its snapshots are not compared: states were compared only by results"
-            )
+            yield "it has no state_digest and its snapshots are not compared: states were compared only by results"
 
 
-def _compare_in_processes(
-    report: MachineReport, name: str, tried: Sequence[bytes], queries: Sequence[bytes], *, compare_snapshots: bool
-) -> None:
-    difference = compare_processes(name, tried, queries, compare_snapshots=compare_snapshots)
-    if difference is not None:
-        raise StateMachineFault(
-            "determinism",
-            f"{difference.text}. The processes differ in hash seed, random numbers, clock and time zone: look for"
-            " the order of a set, hash(), id(), random, uuid, time, datetime",
-        )
-    report.processes = len(ZONES)
-
-
-@scratch.scope()
-def _simulate(
-    report: MachineReport,
-    seed: int,
-    make: Made,
-    commands: Commands,
-    tried: Sequence[bytes],
-    queries: Sequence[bytes],
-    *,
-    compare_snapshots: bool,
-) -> None:
+@scratch_scope()
+def _simulate(report: MachineReport, seed: int, commands: Commands, checks: Checks) -> None:
     """Run one simulated cluster. Raises `StateMachineFault` or `ReplogFault`."""
-    draw = commands if callable(commands) else (lambda random: tried[int(random.random() * len(tried))])
-    workload = CommandsWorkload(make, draw, queries, compare_snapshots=compare_snapshots)
+    tried = checks.commands
+    generate = commands if callable(commands) else (lambda random: tried[int(random.random() * len(tried))])
+    workload = CommandsWorkload(checks.make, generate, checks.queries, compare_snapshots=checks.compare_snapshots)
     history: list[Operation] = []
     again = f"(simulated cluster, seed {seed}: check_state_machine(..., seeds=1, seed={seed}) reproduces it)"
     plan = Plan(seed=seed, fault_seconds=FAULT_SECONDS, faults=None if seed % 3 == 0 else _FAULTS)
     try:
         result = run(plan, workload=workload, history=history)
-    except (
-        Exception
-    ) as error:  # what the state machine raises or returns is in `workload.fault`; this came out of replog
+    except Exception as error:  # replog's, unless the workload has recorded a fault of the state machine
         if workload.fault is not None:
             raise StateMachineFault("cluster", f"{workload.fault} {again}") from error
         raise ReplogFault(f"{_REPORT}: {type(error).__name__}: {error} {again}") from error

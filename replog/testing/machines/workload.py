@@ -27,9 +27,10 @@ from replog.statemachine import CommandError, SnapshotWriter, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model
 from replog.testing.machines import hooks
-from replog.testing.machines.determinism import Made, describe, new
-from replog.testing.machines.hooks import StateMachineFault
+from replog.testing.machines.hooks import StateMachineFault, describe
+from replog.testing.machines.loading import Made, new
 from replog.testing.properties.ledger import PropertyBroken
+from replog.testing.properties.safety import comparable_result
 from replog.testing.simulator.workload import Step
 from replog.types import Entry, Index, Term, Time
 
@@ -40,7 +41,7 @@ _READ_SHARE = 0.25
 _QUERY_PREFIX = b"?"
 """Prefixes every query, so that an empty query differs from none."""
 
-Draw = Callable[[Random], bytes]
+Generate = Callable[[Random], bytes]
 
 
 class FaultOfReplog(PropertyBroken):
@@ -96,7 +97,7 @@ class NumberedMachine(StateMachine):
             where = f"the batch of the commands at {first_index} to {self.applied_index}"
             results = hooks.apply_batch(self.inner, first_index, term, time, commands, where)
         for index, result in enumerate(results, first_index):
-            self._workload.results.setdefault(index, set()).add(_key(result))
+            self._workload.results.setdefault(index, set()).add(comparable_result(result))
         return results
 
     def advance(self, time: Time) -> None:
@@ -171,17 +172,14 @@ class CommandsWorkload:
 
     model: Model | None = None
 
-    def __init__(self, make: Made, draw: Draw, queries: Sequence[bytes], *, compare_snapshots: bool) -> None:
-        self._make, self._draw, self._queries = make, draw, queries
+    def __init__(self, make: Made, generate: Generate, queries: Sequence[bytes], *, compare_snapshots: bool) -> None:
+        self._make, self._generate, self._queries = make, generate, queries
         self._compare_snapshots = compare_snapshots
         self._has_digest = bool(new(make).state_digest())
         self.log: dict[Index, tuple[Term, Time, bytes]] = {}
         """Every command that any node applied."""
         self.results: dict[Index, set[object]] = {}
-        """The machines' results for the command at each index.
-
-        Deterministic machines give only one.
-        """
+        """The results of the command at each index. Deterministic machines give only one."""
         self.states: dict[tuple[Index, Time, Term], set[int]] = {}
         """Digests of the states at each index and time. Deterministic machines have only one."""
         self.cluster_versions: dict[Index, int] = {}
@@ -218,9 +216,7 @@ class CommandsWorkload:
 
     def machines_differ(self) -> bool:
         """Whether two machines had different states or results at the same index."""
-        return any(len(states) > 1 for states in self.states.values()) or any(
-            len(results) > 1 for results in self.results.values()
-        )
+        return any(len(found) > 1 for found in (*self.states.values(), *self.results.values()))
 
     def fault_of_replog(self) -> str:
         """What replog did wrong to some machine. Empty: nothing."""
@@ -245,7 +241,7 @@ class CommandsWorkload:
                 return Step(key="", kind="get", args=(b"",))  # a bare read: its index is still checked
             query = _QUERY_PREFIX + self._queries[int(random.random() * len(self._queries))]
             return Step(key="", kind="get", args=(query,), query=query)
-        command = self._draw(random)
+        command = self._generate(random)
         return Step(key="", kind="command", args=(command,), payload=_NUMBER.pack(number) + command)
 
     def number(self, payload: bytes) -> int | None:
@@ -282,16 +278,12 @@ class CommandsWorkload:
 
         Raises `FaultOfReplog` and `StateMachineFault`.
         """
-        writes = {
-            operation.index: operation
-            for operation in history
-            if operation.kind == "command" and operation.outcome == "ok"
-        }
+        writes = {each.index: each for each in history if each.kind == "command" and each.outcome == "ok"}
         reads: dict[Index, list[Operation]] = {}
         for operation in history:
             if operation.kind == "get" and operation.outcome == "ok":
                 reads.setdefault(operation.result[0], []).append(operation)
-        alone = CommandsWorkload(self._make, self._draw, (), compare_snapshots=False)
+        alone = CommandsWorkload(self._make, self._generate, (), compare_snapshots=False)
         machine = NumberedMachine(new(self._make), alone)
         for index in [0, *sorted(self.log)]:
             if index:
@@ -300,24 +292,23 @@ class CommandsWorkload:
                     machine.set_cluster_version(self.cluster_versions[index])
                 (result,) = machine.apply_batch(index, term, time, [_NUMBER.pack(0) + command])
                 write = writes.get(index)
-                if write is not None and _key(write.result) not in self.results[index]:
+                if write is not None and comparable_result(write.result) not in self.results[index]:
                     raise FaultOfReplog(
-                        f"client {write.client} got {_text(write.result)} for the command at index {index}, which no"
+                        f"client {write.client} got {describe(write.result)} for the command at index {index}, which no"
                         " state machine returned"
                     )
-                if write is not None and _key(write.result) != _key(result):
+                if write is not None and comparable_result(write.result) != comparable_result(result):
                     return (
-                        f"client {write.client} got {_text(write.result)} for command {describe(command)} at index"
-                        f" {index}; a sequential replay of the log returns {_text(result)}"
+                        f"client {write.client} got {describe(write.result)} for command {describe(command)} at index"
+                        f" {index}; a sequential replay of the log returns {describe(result)}"
                     )
-            asked = reads.get(index, [])
-            wrong = _unlike(machine, asked)
+            wrong = _mismatches(machine, reads.get(index, []))
             for time, term in sorted(self.steps.get(index, ())):
                 if term:
                     machine.begin_term(term)
                 else:
                     machine.advance(time)
-                wrong = _unlike(machine, wrong)
+                wrong = _mismatches(machine, wrong)
             if wrong:
                 operation, answer = wrong[0], _answer(machine, wrong[0])
                 return (
@@ -328,18 +319,10 @@ class CommandsWorkload:
         return ""
 
 
-def _unlike(machine: NumberedMachine, reads: Sequence[Operation]) -> list[Operation]:
+def _mismatches(machine: NumberedMachine, reads: Sequence[Operation]) -> list[Operation]:
     """Those of `reads` that got another response than `machine` gives now."""
     return [operation for operation in reads if operation.result[1] != _answer(machine, operation)]
 
 
 def _answer(machine: NumberedMachine, operation: Operation) -> bytes:
     return machine.query(operation.args[0])[_NUMBER.size :]
-
-
-def _key(result: object) -> object:
-    return (result.kind, result.message) if isinstance(result, CommandError) else result
-
-
-def _text(result: object) -> str:
-    return describe(result) if isinstance(result, (bytes, CommandError)) else repr(result)

@@ -13,7 +13,8 @@ from replog import Entry
 from replog.replica.apply import Applier
 from replog.statemachine import StateMachine
 from replog.testing import ReplogFault, StateMachineFault, check_state_machine
-from replog.testing.machines.determinism import NotAStateMachine, compare_processes, name_of
+from replog.testing.machines.determinism import compare_processes
+from replog.testing.machines.loading import NotAStateMachine, name_of
 from replog.testing.machines.workload import CommandsWorkload, FaultOfReplog
 from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.workload import KvMachine
@@ -83,7 +84,7 @@ def test_what_differs_between_processes_is_found(machine: type[StateMachine], wo
     difference = compare_processes(name_of(machine), COMMANDS, QUERIES)
 
     assert difference is not None
-    assert words in difference.text
+    assert words in difference
 
 
 @pytest.mark.slow
@@ -133,9 +134,9 @@ def test_snapshots_whose_bytes_may_differ_are_not_compared_if_asked() -> None:
         (
             machines.AnswersOtherwiseTogether,
             "query",
-            r"is answered LookupError.* in query_batch, and UnicodeDecodeError.* alone",
+            r"returns LookupError.* in query_batch, and UnicodeDecodeError.* alone",
         ),
-        (machines.ForgetsAnAnswer, "query", r"query_batch returned \d+ answers for \d+ queries"),
+        (machines.ForgetsAnAnswer, "query", r"query_batch returned \d+ responses for \d+ queries"),
         (machines.RaisesOutOfQueries, "query", r"query_batch raised: UnicodeDecodeError"),
         (machines.DigestIsNotRestored, "error", r"raised .* and changed the state's digest"),
         (machines.CannotWriteASnapshot, "snapshot", r"after \d+ commands no snapshot can be written: TypeError"),
