@@ -26,7 +26,6 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import wraps
 from itertools import pairwise
-from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
 from replog.client import ReplogClient
@@ -114,9 +113,7 @@ class Cluster:
             raise
         return inner
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         assert self._steps is not None
         try:
             self.run(self._stop(error))
@@ -152,9 +149,7 @@ class Cluster:
         """Start the cluster in a test that is decorated with `virtual_time`."""
         return await self._start()
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         await self._stop(error)
 
     # -- using it ---------------------------------------------------------------------------------
@@ -172,21 +167,21 @@ class Cluster:
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """Run a command of a replicated object, like `Node.call`."""
-        return self.run(self._user().call(method, *args, **kwargs))
+        return self.run(self._connected().call(method, *args, **kwargs))
 
     def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """Run a query of a replicated object, like `Node.read`."""
-        return self.run(self._user().read(method, *args, **kwargs))
+        return self.run(self._connected().read(method, *args, **kwargs))
 
     def propose(self, command: bytes) -> bytes:
         """Propose a command to a `StateMachine`, like `Node.propose`."""
-        return self.run(self._user().propose(command))
+        return self.run(self._connected().propose(command))
 
     def query(self, request: bytes) -> bytes:
         """Query a `StateMachine`, like `Node.query`."""
-        return self.run(self._user().query(request))
+        return self.run(self._connected().query(request))
 
-    def _user(self) -> ReplogClient:
+    def _connected(self) -> ReplogClient:
         if self._client is None:
             self._client = self.virtual.client()
         return self._client

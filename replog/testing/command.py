@@ -18,12 +18,12 @@ from typing import Any, Final, TextIO
 
 from replog.deprecated import testing as old_names
 from replog.testing.histories import CheckResult, HistoryMalformed, KeyResult, Operation, Verdict
-from replog.testing.histories.draw import to_html
 from replog.testing.histories.formats import parse
 from replog.testing.histories.history import dump, operation_to_json
 from replog.testing.histories.linearizability import CONFIGURATIONS_MAX, check
 from replog.testing.histories.models import MODELS, Model, RegisterModel
 from replog.testing.histories.store_model import StoreModel, complete
+from replog.testing.histories.timeline import to_html
 from replog.testing.machines.determinism import ZONES, compare_processes
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.machines.loading import NotAStateMachine, load

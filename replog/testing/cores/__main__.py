@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from replog.testing.cores.script import run_script
 
@@ -12,18 +13,13 @@ def main(arguments: Sequence[str]) -> int:
     """Compare the named scripts, or rewrite them. Returns 1 if a trace differs, otherwise 0."""
     rewrite = "--rewrite" in arguments
     differ = 0
-    for path in arguments:
-        if path == "--rewrite":
-            continue
-        with open(path, encoding="utf-8") as file:
-            text = file.read()
-        found = run_script(text)
-        if found != text:
+    for path in (Path(each) for each in arguments if each != "--rewrite"):
+        text = path.read_text(encoding="utf-8")
+        if (found := run_script(text)) != text:
             differ = 1
             sys.stdout.write(f"{path}: {'rewritten' if rewrite else 'the trace differs'}\n")
             if rewrite:
-                with open(path, "w", encoding="utf-8") as file:
-                    file.write(found)
+                path.write_text(found, encoding="utf-8")
     return 0 if rewrite else differ
 
 

@@ -83,12 +83,8 @@ class CoreDisk:
             self.base_membership = ready.snapshot.membership
             # If the log has the snapshot's last entry, what follows that stays (`Ready.snapshot`).
             first = ready.snapshot.index + 1
-            kept = (
-                self.entries[first - self.first_index :]
-                if self.term_at(ready.snapshot.index) == ready.snapshot.term
-                else []
-            )
-            self.first_index, self.entries = first, kept
+            matches = self.term_at(ready.snapshot.index) == ready.snapshot.term
+            self.first_index, self.entries = first, self.entries[first - self.first_index :] if matches else []
         if ready.discard_from is not None:
             del self.entries[ready.discard_from - self.first_index :]
         for write in ready.entries:
@@ -288,15 +284,11 @@ class CoreCluster:
             is_proposal = type(message).__name__.startswith("PreVote")
             assert is_proposal or disk.hard_state.term >= message.term, f"S8: {message} before its term is durable"
         if isinstance(message, VoteReply) and message.granted:
-            assert self._covers(disk.hard_state, message.term, message.target), (
-                f"S8: {message} before the vote is durable"
-            )
+            assert self._covers(disk.hard_state, message.term, message.target), f"S8: {message} is not durable"
             before = self.votes.setdefault((message.term, node.node_id), message.target)
             assert before == message.target, f"S8: second vote in term {message.term}"
         if isinstance(message, VoteRequest):
-            assert self._covers(disk.hard_state, message.term, node.node_id), (
-                f"S8: {message} before its own vote is durable"
-            )
+            assert self._covers(disk.hard_state, message.term, node.node_id), f"S8: {message} is not durable"
         if isinstance(message, AppendEntriesReply) and message.rejected_prev_index is None:
             assert message.match_index <= disk.last_index, f"S8: {message} before the entries are durable"
         link = (message.source, message.target)
@@ -373,9 +365,7 @@ class CoreCluster:
     @staticmethod
     def _holds(node: CoreNode, index: Index, term: Term) -> bool:
         disk = node.disk
-        is_lost = (
-            disk.term_at(index) is None and disk.maybe_promised >= index
-        )  # held it, before its recovery cut the log
+        is_lost = disk.term_at(index) is None and disk.maybe_promised >= index  # its recovery cut it off
         return disk.term_at(index) == term or is_lost or (disk.snapshot is not None and disk.snapshot.index >= index)
 
     def _check_log_matching(self) -> None:

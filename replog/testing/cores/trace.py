@@ -4,22 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.raft import Ready, events
-from replog.raft.messages import (
-    AppendEntries,
-    AppendEntriesReply,
-    CoreMessage,
-    Heartbeat,
-    HeartbeatReply,
-    InstallSnapshot,
-    PreVoteReply,
-    PreVoteRequest,
-    ReadIndexReply,
-    ReadIndexRequest,
-    TimeoutNow,
-    VoteReply,
-    VoteRequest,
-)
+from replog.raft import Ready, events, messages
 from replog.raft.rules.read_index import REQUESTS_BITS
 from replog.types import EntryKind, Index, Membership, Term
 
@@ -49,40 +34,40 @@ def terms_line(terms: tuple[tuple[Index, Term], ...]) -> str:
     return "terms " + ", ".join(f"{term} from {start}" for start, term in terms)
 
 
-def message_line(message: CoreMessage) -> str:
+def message_line(message: messages.CoreMessage) -> str:
     head = f"{type(message).__name__} {message.source}->{message.target} term {message.term}"
     match message:
-        case PreVoteRequest() | VoteRequest():
+        case messages.PreVoteRequest() | messages.VoteRequest():
             line = f"{head}, log {message.last_index}/{message.last_term}"
-            return line + ", transfer" if isinstance(message, VoteRequest) and message.transfer else line
-        case PreVoteReply() | VoteReply():
+            return line + ", transfer" if isinstance(message, messages.VoteRequest) and message.transfer else line
+        case messages.PreVoteReply() | messages.VoteReply():
             return f"{head}, {'granted' if message.granted else 'conditional' if message.conditional else 'refused'}"
-        case AppendEntries():
+        case messages.AppendEntries():
             line = f"{head}, after {message.prev_index}/{message.prev_term}, commit {message.committed_index}"
             if message.entries is not None:
                 entries = message.entries
                 line += f", entries {entries.first_index}..{entries.last_index} of {terms_line(entries.terms)}"
             return line
-        case AppendEntriesReply():
+        case messages.AppendEntriesReply():
             if message.rejected_prev_index is None:
                 return f"{head}, match {message.match_index}{', wants the next commit' if message.wants_commit else ''}"
             return (
                 f"{head}, rejected {message.rejected_prev_index}, "
                 f"hint {message.hint_index}/{message.hint_term}, last {message.last_index}"
             )
-        case Heartbeat():
+        case messages.Heartbeat():
             line = f"{head}, commit {message.committed_index}, round {message.round}"
             return line + ", waives the lease" if message.waives_lease else line
-        case HeartbeatReply():
+        case messages.HeartbeatReply():
             return f"{head}, round {message.round}"
-        case InstallSnapshot():
+        case messages.InstallSnapshot():
             meta = message.meta
             return f"{head}, at {meta.index}/{meta.term}, {membership_line(meta.membership)}"
-        case TimeoutNow():
+        case messages.TimeoutNow():
             return head
-        case ReadIndexRequest():
+        case messages.ReadIndexRequest():
             return f"{head}, context {message.context % 2**REQUESTS_BITS}"
-        case ReadIndexReply():
+        case messages.ReadIndexReply():
             return f"{head}, context {message.context % 2**REQUESTS_BITS}, index {message.read_index}"
 
 

@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from random import Random
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from replog.errors import ReplogError
 from replog.filesystem import FileSystem
@@ -56,13 +56,14 @@ from replog.testing.disks.memory_files import (
     directory_of,
 )
 
-Tear = Callable[[Inode, Written], None]
-"""Puts what is left of a torn write into the file."""
+Tear = Sequence[tuple[int, bytes]]
+"""What reaches the disk of a torn write, by offset in that write. The rest reads as before."""
 Mark = Callable[[object], None]
 Run = Callable[[FileSystem, Mark], None]
 
 BLOCK_BYTES: Final = 4096
 """The unit in which operating systems write their cache back."""
+_GARBAGE: Final = b"\xa7\x5c\x01\xee"
 _DESCRIPTION_CHARS_MAX: Final = 140
 
 
@@ -109,8 +110,6 @@ def pending_operations(record: Sequence[Recorded], at: int) -> list[int]:
             case Renamed(source=source, target=target):
                 if not {directory_of(source), directory_of(target)} <= synced_directories:
                     pending.append(position)
-            case Marked():
-                pass
     pending.reverse()
     return pending
 
@@ -132,7 +131,9 @@ class _DiskState:
 
     def apply(self, operation: Recorded, tear: Tear | None = None) -> None:
         if tear is not None and isinstance(operation, Written):
-            tear(self.inode(operation.inode), operation)
+            for start, data in tear:
+                if data:
+                    self.inode(operation.inode).write(data, operation.offset + start)
         elif isinstance(operation, ContentOperation):
             self.inode(operation.inode).apply(operation)
         elif isinstance(operation, NameOperation):
@@ -152,7 +153,6 @@ class Image:
     at: int
     """The crash came after this many operations of the record."""
     label: str
-    """A human-readable description."""
     files: dict[str, bytes]
     possible: bool
     """Whether a disk that does what `replog.filesystem` assumes can leave it."""
@@ -176,22 +176,12 @@ class CrashFault(AssertionError):
 
     def __init__(self, image: Image, record: Sequence[Recorded], reason: str) -> None:
         self.image = image
-        lines = [f"crash after operation {image.at}, {image.label}: {reason}"]
-        start = max(0, image.at - 30)
-        lines += [
-            f"  {position:4d}  {describe(operation)}"
-            for position, operation in enumerate(record[start : image.at], start)
-        ]
-        super().__init__("\n".join(lines))
+        last = [f"  {each:4d}  {describe(record[each])}" for each in range(max(0, image.at - 30), image.at)]
+        super().__init__("\n".join([f"crash after operation {image.at}, {image.label}: {reason}", *last]))
 
 
 @dataclass(slots=True)
 class CrashCoverage:
-    """What an enumeration has covered."""
-
-    operations: int = 0
-    images: int = 0
-    """All images that were built, with equal ones."""
     checked: int = 0
     opened: int = 0
     refused: int = 0
@@ -199,9 +189,6 @@ class CrashCoverage:
     """How many operations of each kind the record has."""
 
     def add(self, other: CrashCoverage) -> None:
-        """Add the numbers of `other`."""
-        self.operations += other.operations
-        self.images += other.images
         self.checked += other.checked
         self.opened += other.opened
         self.refused += other.refused
@@ -224,12 +211,8 @@ class Variant(NamedTuple):
 
 
 def describe(operation: Recorded) -> str:
-    """One operation as a line."""
     if isinstance(operation, Written):
-        return (
-            f"Written(path={operation.path!r}, inode={operation.inode}, offset={operation.offset},"
-            f" {len(operation.data)} bytes)"
-        )
+        return f"Written({operation.path}, inode {operation.inode}, {len(operation.data)} bytes at {operation.offset})"
     text = repr(operation)
     return text if len(text) <= _DESCRIPTION_CHARS_MAX else text[: _DESCRIPTION_CHARS_MAX - 3] + "..."
 
@@ -241,22 +224,9 @@ def record_run(run: Run, base: MemoryFileSystem | None = None) -> RecordingFileS
     return recording
 
 
-def enumerate_crashes(
-    run: Run,
-    check: Check,
-    *,
-    base: MemoryFileSystem | None = None,
-    images_max: int | None = None,
-    random_per_prefix: int = 0,
-    seed: int = 0,
-) -> CrashCoverage:
-    """Check every image of every prefix of `run`.
-
-    With `images_max`, only that many are checked, sampled by `seed` from the whole record. Raises
-    `CrashFault` for the first that breaks a promise.
-    """
-    recording = record_run(run, base)
-    return check_record(recording, check, images_max=images_max, random_per_prefix=random_per_prefix, seed=seed)
+def enumerate_crashes(run: Run, check: Check, *, base: MemoryFileSystem | None = None, **options: Any) -> CrashCoverage:
+    """Record `run`, and call `check_record` with the `options`."""
+    return check_record(record_run(run, base), check, **options)
 
 
 def check_record(
@@ -268,15 +238,15 @@ def check_record(
     seed: int = 0,
     first: int = 0,
 ) -> CrashCoverage:
-    """Like `enumerate_crashes`, for a run that is recorded already.
+    """Check every image of every prefix with at least `first` operations.
 
-    Only prefixes with at least `first` operations are checked.
+    With `images_max`, only that many are checked, sampled by `seed` from the whole record. Raises
+    `CrashFault` for the first that breaks a promise.
     """
     record = tuple(recording.record)
-    coverage = CrashCoverage(operations=len(record), kinds=Counter(type(operation).__name__ for operation in record))
+    coverage = CrashCoverage(kinds=Counter(type(operation).__name__ for operation in record))
     chance = Random(seed)
-    images: Iterable[Image]
-    images = crash_images(recording, random_per_prefix=random_per_prefix, chance=chance, first=first, coverage=coverage)
+    images: Iterable[Image] = crash_images(recording, random_per_prefix=random_per_prefix, chance=chance, first=first)
     if images_max is not None:
         every = list(images)
         images = every if len(every) <= images_max else chance.sample(every, images_max)
@@ -286,12 +256,7 @@ def check_record(
 
 
 def crash_images(
-    recording: RecordingFileSystem,
-    *,
-    random_per_prefix: int = 0,
-    chance: Random | None = None,
-    first: int = 0,
-    coverage: CrashCoverage | None = None,
+    recording: RecordingFileSystem, *, random_per_prefix: int = 0, chance: Random | None = None, first: int = 0
 ) -> Iterator[Image]:
     """The distinct images of a record, prefix by prefix."""
     record = tuple(recording.record)
@@ -312,8 +277,6 @@ def crash_images(
         settled_at = max(settled_at, horizon)
         for variant in _variants(record, at, pending, random_per_prefix, chance):
             image = _build(settled, settled_at, record, variant, directories)
-            if coverage is not None:
-                coverage.images += 1
             key = (marks, _digest(image))
             if image.possible > seen.get(key, -1):
                 seen[key] = image.possible
@@ -400,27 +363,21 @@ def thirds_of(write: Written) -> list[tuple[int, int]]:
 
 
 def _splits(at: int, position: int, write: Written) -> Iterator[Variant]:
-    sectors = write.pieces()
-    for start, stop in sectors:
-        what = f"operation {position}"
-        yield Variant(at, f"{what} only before its byte {start}", tears={position: _keeping([(0, start)])})
-        yield Variant(at, f"{what} only from its byte {stop} on", tears={position: _keeping([(stop, len(write.data))])})
-    for unit, pieces in (("sector", sectors), ("block", write.pieces(BLOCK_BYTES)), ("third", thirds_of(write))):
-        possible = unit != "third"
+    what, data = f"operation {position}", write.data
+    for start, stop in write.pieces():
+        yield Variant(at, f"{what} only before its byte {start}", tears={position: [(0, data[:start])]})
+        yield Variant(at, f"{what} only from its byte {stop} on", tears={position: [(stop, data[stop:])]})
+    for unit, pieces in (("sector", write.pieces()), ("block", write.pieces(BLOCK_BYTES)), ("third", thirds_of(write))):
         for start, stop in pieces:
-            what = f"operation {position}, {unit} at its bytes {start} to {stop}"
-            rest = [(0, start), (stop, len(write.data))]
-            yield Variant(at, f"{what} missing", tears={position: _keeping(rest)}, possible=possible)
-            yield Variant(
-                at,
-                f"{what} zero",
-                tears={position: _filling(start, stop, b"\0")},
-                possible=possible,
-                zeros=(position, start, stop),
-            )
-            yield Variant(
-                at, f"{what} garbage", tears={position: _filling(start, stop, b"\xa7\x5c\x01\xee")}, possible=False
-            )
+            size = stop - start
+            for fate, filler in (("missing", b""), ("zero", bytes(size)), ("garbage", (_GARBAGE * size)[:size])):
+                yield Variant(
+                    at,
+                    f"{what}, {unit} at its bytes {start} to {stop} {fate}",
+                    tears={position: [(0, data[:start]), (start, filler), (stop, data[stop:])]},
+                    possible=unit != "third" and fate != "garbage",
+                    zeros=(position, start, stop) if fate == "zero" else None,
+                )
 
 
 def _random_variant(
@@ -434,29 +391,8 @@ def _random_variant(
         if choice < 0.3:
             left_out.add(position)
         elif isinstance(operation, Written) and choice < 0.7:
-            tears[position] = _keeping([piece for piece in operation.pieces() if chance.random() < 0.5])
+            kept = [piece for piece in operation.pieces() if chance.random() < 0.5]
+            tears[position] = [(start, operation.data[start:stop]) for start, stop in kept]
     return Variant(
         at, f"random subset {number}: without {sorted(left_out)}, torn {sorted(tears)}", frozenset(left_out), tears
     )
-
-
-def _keeping(pieces: Sequence[tuple[int, int]]) -> Tear:
-    """Only these pieces of a write reach the disk. Between them it reads as before."""
-
-    def tear(inode: Inode, write: Written) -> None:
-        for start, stop in pieces:
-            if start < stop:
-                inode.write(write.data[start:stop], write.offset + start)
-
-    return tear
-
-
-def _filling(start: int, stop: int, pattern: bytes) -> Tear:
-    """A piece of a write reaches the disk as something else."""
-
-    def tear(inode: Inode, write: Written) -> None:
-        inode.write(write.data, write.offset)
-        filler = (pattern * ((stop - start) // len(pattern) + 1))[: stop - start]
-        inode.write(filler, write.offset + start)
-
-    return tear

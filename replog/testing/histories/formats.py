@@ -14,7 +14,7 @@ Three forms are known:
 
 Objects come one per line, or all in one array, vector or list. That list may be in an object
 under ``history`` or ``operations``. The response ``fail`` means: certainly not done. ``info``, or
-no answer before the end of the file, means: unknown.
+no response before the end of the file, means: unknown.
 
 A file without an operation is refused, because there is nothing to check. So is a file that was cut
 off in the middle of a line: the missing response could be the one that refutes the history.
@@ -31,6 +31,8 @@ from typing import Any, Final
 from replog.testing.histories.edn import EdnMalformed, parse_edn, parse_edn_forms
 from replog.testing.histories.history import NEVER, HistoryMalformed, Operation, Outcome, operation_from_json
 
+_Fields = dict[str, Any]
+Record = tuple[str, _Fields]
 _UTIL_LINE: Final = re.compile(r"INFO\s+jepsen\.util\s+-\s+(\S+)\s+:(invoke|ok|fail|info)\s+:(\w+)\s+(.*)")
 _UTIL_BEGINNING: Final = re.compile(r"INFO\s+jepsen\.util\s+-\s+\d+\s+:")
 """How a line about an operation of a client begins."""
@@ -41,6 +43,7 @@ _HISTORY_NAMES: Final = ("history", "operations", "ops", "events")
 """Names under which an object may hold the whole history."""
 _NUMBERED_KINDS: Final = {0: "get", 1: "put", 2: "append"}
 """`Input.op` in Porcupine's key-value histories."""
+_OUTCOMES: Final[dict[str, Outcome]] = {"ok": "ok", "fail": "refused", "info": "unknown", "compared-and-differs": "ok"}
 _ALIASES: Final = {
     "client": ("client", "process", "ClientId", "clientId", "client_id"),
     "kind": ("kind", "f", "op", "Op"),
@@ -68,9 +71,6 @@ def parse(text: str) -> list[Operation]:
     if any("type" in record and ("process" in record or "client" in record) for _, record in records):
         return _from_events(records)
     return [operation_from_json(_normalise(record), where) for where, record in records]
-
-
-Record = tuple[str, dict[str, Any]]
 
 
 def _records(text: str) -> list[Record]:
@@ -141,33 +141,25 @@ def _objects(found: object, where: str) -> list[Record]:
     return [(f"{name} {number}", item) for number, item in enumerate(found, 1)]
 
 
-def _edn(text: str, where: str) -> Any:
-    try:
-        return parse_edn(text)
-    except EdnMalformed as error:
-        raise HistoryMalformed(f"{where}: neither JSON nor EDN: {error}") from None
-
-
-def _util_record(match: re.Match[str]) -> dict[str, Any]:
+def _util_record(match: re.Match[str]) -> _Fields:
     process, event, kind, value_text = match.groups()
     process = process.lstrip(":")
-    value = _edn(value_text, "jepsen.util line")
+    try:
+        value = parse_edn(value_text)
+    except EdnMalformed as error:
+        raise HistoryMalformed(f"jepsen.util line: neither JSON nor EDN: {error}") from None
     if event == "fail" and kind == "cas" and isinstance(value, list):
         event = "compared-and-differs"
     return {"process": process, "type": event, "f": kind, "value": value}
 
 
-def _normalise(record: dict[str, Any]) -> dict[str, Any]:
+def _normalise(record: _Fields) -> _Fields:
     """The record with our names for its fields, whatever tool wrote it."""
-    value: dict[str, Any] = {}
-    for name, aliases in _ALIASES.items():
-        for alias in aliases:
-            if alias in record:
-                value[name] = record[alias]
-                break
-    asked = record.get("Input", record.get("input"))
-    if isinstance(asked, dict):
-        lowered = {str(key).lower(): item for key, item in asked.items()}
+    # The first alias that is present wins.
+    value = {name: record[each] for name, aliases in _ALIASES.items() for each in reversed(aliases) if each in record}
+    request = record.get("Input", record.get("input"))
+    if isinstance(request, dict):
+        lowered = {str(key).lower(): item for key, item in request.items()}
         kind = lowered.get("op", lowered.get("kind", value.get("kind")))
         value["kind"] = _NUMBERED_KINDS.get(kind, kind) if type(kind) is int else kind
         value.setdefault("key", lowered.get("key", ""))
@@ -176,9 +168,9 @@ def _normalise(record: dict[str, Any]) -> dict[str, Any]:
         value["args"] = record["args"]
     elif "value" in record:
         value["args"] = _arguments(str(value.get("kind")), record["value"])
-    answer = value.get("result")
-    if isinstance(answer, dict) and len(answer) == 1:
-        value["result"] = next(iter(answer.values()))
+    response = value.get("result")
+    if isinstance(response, dict) and len(response) == 1:
+        value["result"] = next(iter(response.values()))
     value["kind"] = _kind(value.get("kind", "get"))
     if value["kind"] == "get":
         value["args"] = []
@@ -198,16 +190,18 @@ def _arguments(kind: str, value: Any) -> list[Any]:
     return [value]
 
 
+def _client(record: _Fields) -> str:
+    return str(record.get("process", record.get("client")))
+
+
 def _from_events(records: Sequence[Record]) -> list[Operation]:
-    records = [
-        (where, record) for where, record in records if str(record.get("process", record.get("client"))) != "nemesis"
-    ]
+    records = [(where, record) for where, record in records if _client(record) != "nemesis"]
     times = _times(records)
     keyed = _value_holds_key(records)
-    running: dict[str, tuple[float, dict[str, Any]]] = {}
+    running: dict[str, tuple[float, _Fields]] = {}
     operations: list[Operation] = []
     for (where, record), time in zip(records, times, strict=True):
-        client = str(record.get("process", record.get("client")))
+        client = _client(record)
         event = str(record.get("type"))
         if event == "invoke":
             if client in running:
@@ -219,10 +213,12 @@ def _from_events(records: Sequence[Record]) -> list[Operation]:
             continue
         if client not in running:
             raise HistoryMalformed(f"{where}: process {client} has a completion ({event}) without an invocation")
+        if event not in _OUTCOMES:
+            raise HistoryMalformed(f"{where}: type is {event!r}, allowed: invoke, ok, fail, info")
         start, call = running.pop(client)
-        operations.append(_completed(client, call, record, event, start, time, keyed, where))
-    for client, (start, call) in running.items():
-        operations.append(_completed(client, call, call, "info", start, NEVER, keyed, "end of file"))
+        operations.append(_completed(call, record, event, start, time, keyed))
+    for start, call in running.values():
+        operations.append(_completed(call, call, "info", start, NEVER, keyed))
     return sorted(operations, key=lambda operation: operation.start)
 
 
@@ -244,47 +240,30 @@ def _value_holds_key(records: Sequence[Record]) -> bool:
     """Whether the value of every call is ``[key value]``, as jepsen.independent writes it."""
     calls = [record for _, record in records if record.get("type") == "invoke"]
     return bool(calls) and all(
-        (
-            "key" not in record
-            and isinstance(record.get("value"), list)
-            and len(record["value"]) == 2
-            and _kind(record.get("f")) != "cas"
-        )
-        or (
-            isinstance(record.get("value"), list) and len(record["value"]) == 2 and isinstance(record["value"][1], list)
-        )
-        for record in calls
+        _is_pair(call.get("value"))
+        and (isinstance(call["value"][1], list) or ("key" not in call and _kind(call.get("f")) != "cas"))
+        for call in calls
     )
 
 
-def _completed(
-    client: str,
-    call: dict[str, Any],
-    answer: dict[str, Any],
-    event: str,
-    start: float,
-    end: float,
-    keyed: bool,
-    where: str,
-) -> Operation:
+def _is_pair(value: object) -> bool:
+    return isinstance(value, list) and len(value) == 2
+
+
+def _completed(call: _Fields, response: _Fields, event: str, start: float, end: float, keyed: bool) -> Operation:
     kind = _kind(call.get("f", call.get("kind")))
-    asked, answered, key = call.get("value"), answer.get("value"), str(call.get("key", ""))
+    request, returned, key = call.get("value"), response.get("value"), str(call.get("key", ""))
     if keyed:
-        assert isinstance(asked, list)
-        key, asked = str(asked[0]), asked[1]
-        answered = answered[1] if isinstance(answered, list) and len(answered) == 2 else answered
-    outcomes: dict[str, Outcome] = {"ok": "ok", "fail": "refused", "info": "unknown", "compared-and-differs": "ok"}
-    if event not in outcomes:
-        raise HistoryMalformed(f"{where}: type is {event!r}, allowed: invoke, ok, fail, info")
-    result: Any = answered if kind == "get" else None
-    if kind == "cas" and outcomes[event] == "ok":
-        result = event == "ok" and answered is not False
-    outcome = outcomes[event]
+        assert isinstance(request, list)
+        key, request = str(request[0]), request[1]
+        returned = response["value"][1] if _is_pair(returned) else returned
+    outcome = _OUTCOMES[event]
+    result = returned if kind == "get" else (event == "ok" and returned is not False) if kind == "cas" else None
     return Operation(
-        client=client,
+        client=_client(call),
         key=key,
         kind=kind,
-        args=tuple(_arguments(kind, asked)),
+        args=tuple(_arguments(kind, request)),
         result=result if outcome == "ok" else None,
         start=start,
         end=NEVER if outcome == "unknown" else end,

@@ -26,7 +26,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from enum import Enum
 from typing import Any, Final, Literal
 
@@ -44,9 +44,7 @@ class HistoryMalformed(CallerError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """One operation of one client. `start` <= `end`, and `end` is `NEVER` if there was no
-    response.
-    """
+    """One operation of one client. `start` <= `end`, which is `NEVER` without a response."""
 
     client: str
     key: str
@@ -68,9 +66,7 @@ class Operation:
 
 
 def freeze(value: Any) -> Any:
-    """A hashable form of a JSON value, with JSON's equality: unlike in Python, 1 and True
-    differ.
-    """
+    """A hashable form of a JSON value, with JSON's equality: 1 and True differ."""
     if value is None or isinstance(value, str):
         return value
     if isinstance(value, bool):
@@ -83,10 +79,7 @@ def freeze(value: Any) -> Any:
 
 
 def operation_from_json(value: object, where: str) -> Operation:
-    """One operation from a line of the file.
-
-    Raises `HistoryMalformed`, naming `where` and the field.
-    """
+    """Raises `HistoryMalformed`, naming `where` and the field."""
     if not isinstance(value, dict):
         raise HistoryMalformed(f"{where}: not a JSON object")
     for name in ("client", "kind", "start"):
@@ -126,25 +119,16 @@ def _time(value: object, where: str, field: str) -> float:
 
 
 def operation_to_json(operation: Operation) -> dict[str, Any]:
-    value: dict[str, Any] = {
-        "client": operation.client,
-        "key": operation.key,
-        "kind": operation.kind,
-        "args": list(operation.args),
-        "result": operation.result,
-        "start": operation.start,
-        "end": None if operation.end == NEVER else operation.end,
-        "outcome": operation.outcome,
-    }
-    if operation.index is not None:
-        value["index"] = operation.index
-    return value
+    value = {field.name: getattr(operation, field.name) for field in fields(Operation)}
+    if operation.index is None:
+        del value["index"]
+    return value | {"args": list(operation.args), "end": None if operation.end == NEVER else operation.end}
 
 
 def dump(history: Iterable[Operation]) -> Iterator[str]:
     """The lines of a history file, each with its line end."""
     for operation in history:
-        yield json.dumps(operation_to_json(operation), separators=(", ", ": ")) + "\n"
+        yield json.dumps(operation_to_json(operation)) + "\n"
 
 
 # --- The results of a check

@@ -13,16 +13,17 @@ If the results also match a replay of the log, the order by index is a lineariza
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from replog.testing.histories.history import NEVER, Operation
+from replog.testing.histories.history import Operation
 
 READ_KINDS = frozenset({"get", "read"})
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class IndexFinding:
     """One broken rule. `operations` are those that break it, the later one last."""
 
@@ -40,15 +41,12 @@ class IndexFinding:
 
 def check_indexes(history: Iterable[Operation]) -> list[IndexFinding]:
     """Every violated rule."""
-    answered = [operation for operation in history if operation.outcome == "ok"]
-    findings = [
-        IndexFinding(rule="an answer without its index", operations=(operation,))
-        for operation in answered
-        if operation.index is None
-    ]
-    answered = [operation for operation in answered if operation.index is not None]
-    writes = sorted((operation for operation in answered if operation.kind not in READ_KINDS), key=_index)
-    return findings + _unique(writes) + _real_time(answered)
+    completed = [each for each in history if each.outcome == "ok"]
+    findings = [IndexFinding("a response without its index", (each,)) for each in completed if each.index is None]
+    completed = [each for each in completed if each.index is not None]
+    writes = sorted((each for each in completed if each.kind not in READ_KINDS), key=_index)
+    findings += [IndexFinding("one index for two writes", (a, b)) for a, b in pairwise(writes) if a.index == b.index]
+    return findings + list(_against_real_time(completed))
 
 
 def _index(operation: Operation) -> int:
@@ -56,40 +54,17 @@ def _index(operation: Operation) -> int:
     return operation.index
 
 
-def _unique(writes: Sequence[Operation]) -> list[IndexFinding]:
-    return [
-        IndexFinding(rule="one index for two writes", operations=pair)
-        for pair in pairwise(writes)
-        if pair[0].index == pair[1].index
-    ]
-
-
-def _real_time(answered: Sequence[Operation]) -> list[IndexFinding]:
-    """Sweep over time: a call must not have an index below the largest one answered before."""
-    findings: list[IndexFinding] = []
-    by_end = sorted(
-        (operation for operation in answered if operation.end != NEVER), key=lambda operation: operation.end
-    )
+def _against_real_time(completed: Sequence[Operation]) -> Iterator[IndexFinding]:
+    """Sweep over time: a call must not have an index below the largest one returned before."""
+    running = deque(sorted(completed, key=lambda each: each.end))
     highest: Operation | None = None
-    position = 0
-    for operation in sorted(answered, key=lambda operation: operation.start):
-        while position < len(by_end) and by_end[position].end < operation.start:
-            if highest is None or _index(by_end[position]) > _index(highest):
-                highest = by_end[position]
-            position += 1
-        if highest is None:
+    for operation in sorted(completed, key=lambda each: each.start):
+        while running and running[0].end < operation.start:
+            ended = running.popleft()
+            highest = max(highest or ended, ended, key=_index)
+        if highest is None or _index(operation) > _index(highest):
             continue
-        if operation.kind in READ_KINDS:
-            if _index(operation) < _index(highest):
-                findings.append(
-                    IndexFinding(
-                        rule="a read index below one answered before the read began", operations=(highest, operation)
-                    )
-                )
-        elif _index(operation) <= _index(highest):
-            findings.append(
-                IndexFinding(
-                    rule="a write's index is not above one answered before it began", operations=(highest, operation)
-                )
-            )
-    return findings
+        if operation.kind not in READ_KINDS:
+            yield IndexFinding("a write's index is not above one returned before it began", (highest, operation))
+        elif _index(operation) < _index(highest):
+            yield IndexFinding("a read index below one returned before the read began", (highest, operation))

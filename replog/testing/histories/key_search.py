@@ -1,7 +1,7 @@
 """The search on one key: Wing and Gong's, with remembered configurations.
 
 The search (Wing and Gong 1993) does one operation after another on the model. The next one may be
-any operation that was called before every other open one was answered. Where no response fits, the
+any operation that was called before every other open one completed. Where no response fits, the
 search goes back and tries another order. Four things keep it short:
 
 1. **A configuration is tried once** (Lowe 2017). A configuration is what was done, and the state.
@@ -21,7 +21,8 @@ usual counts as several.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import count
 from typing import Any, Final
 
 from replog.testing.histories.history import KeyResult, Operation, Verdict, freeze
@@ -42,9 +43,9 @@ class _Frame:
     def __init__(self, state: int, first: int, done: int, unknown: int, *, hidden: bool = False) -> None:
         self.state = state
         self.first = first
-        """The first answered operation that is not done."""
+        """The first completed operation that is not done."""
         self.done = done
-        """Which answered operations from `first` on are done, as bits.
+        """Which completed operations from `first` on are done, as bits.
 
         So a configuration grows with the number of clients, not with the length of the history.
         """
@@ -65,7 +66,7 @@ class KeySearch:
     States are numbered as they are met. Sets of operations are bits of an integer.
 
     `_next` and `_previous` link the events of all operations that are not done: their calls and
-    answers, by time. Event 0 is the head. So taking an operation out and putting it back cost the
+    responses, by time. Event 0 is the head. So taking an operation out and putting it back cost the
     same however long the history is (Lowe 2017, section 5).
     """
 
@@ -97,28 +98,28 @@ class KeySearch:
             (operation.end, 1, position) for position, operation in enumerate(operations) if operation.outcome == "ok"
         ]
         events.sort()
-        self._calls, self._answers = [0] * len(operations), [0] * len(operations)
+        self._calls, self._responses = [0] * len(operations), [0] * len(operations)
         self._operation_of, self._is_call = [-1] * (len(events) + 2), [False] * (len(events) + 2)
-        for place, (_, is_answer, position) in enumerate(events, 1):
-            self._operation_of[place], self._is_call[place] = position, not is_answer
-            (self._answers if is_answer else self._calls)[position] = place
+        for event, (_, is_response, position) in enumerate(events, 1):
+            self._operation_of[event], self._is_call[event] = position, not is_response
+            (self._responses if is_response else self._calls)[position] = event
         self._end = len(events) + 1
         self._next = [*range(1, len(events) + 2), 0]
         self._previous = [0, *range(len(events) + 1)]
 
     def _lift(self, position: int) -> None:
         following, previous = self._next, self._previous
-        for place in (self._calls[position], self._answers[position]):
-            if place:
-                before, after = previous[place], following[place]
+        for event in (self._calls[position], self._responses[position]):
+            if event:
+                before, after = previous[event], following[event]
                 following[before], previous[after] = after, before
 
     def _unlift(self, position: int) -> None:
         following, previous = self._next, self._previous
-        for place in (self._answers[position], self._calls[position]):
-            if place:
-                following[previous[place]] = place
-                previous[following[place]] = place
+        for event in (self._responses[position], self._calls[position]):
+            if event:
+                following[previous[event]] = event
+                previous[following[event]] = event
 
     def _number(self, state: Any) -> int:
         number = self._state_numbers.setdefault(state, len(self._states))
@@ -146,46 +147,41 @@ class KeySearch:
         Returns the event that the search cannot pass without doing something: a response, or the
         end.
         """
-        following, must, pure, operation_of, is_call = (
-            self._next,
-            self._must,
-            self._pure,
-            self._operation_of,
-            self._is_call,
-        )
+        following, must, pure = self._next, self._must, self._pure
+        operation_of, is_call = self._operation_of, self._is_call
         frame_state, first, done = frame.state, frame.first, frame.done
-        answered: list[tuple[int, int, int]] = []
-        unanswered: dict[int, tuple[int, int]] = {}
-        place: int = following[0]
-        while is_call[place]:
-            position = operation_of[place]
+        completed: list[tuple[int, int, int]] = []
+        uncertain: dict[int, tuple[int, int]] = {}
+        event: int = following[0]
+        while is_call[event]:
+            position = operation_of[event]
             after = self._step(frame_state, position)
             if pure[position]:
                 if after >= 0:
-                    before = self._previous[place]
+                    before = self._previous[event]
                     self._lift(position)
                     path.append(position)
                     done |= 1 << self._number_among[position] - first
                     frame.hidden = False
-                    place = following[before]
+                    event = following[before]
                     continue
             elif after >= 0:
                 if must[position]:
-                    answered.append((self._answers[position], position, after))
+                    completed.append((self._responses[position], position, after))
                 elif after != frame_state:
-                    unanswered.setdefault(self._class[position], (position, after))
-            place = following[place]
+                    uncertain.setdefault(self._class[position], (position, after))
+            event = following[event]
         if done & 1:
             in_a_row = (~done & done + 1).bit_length() - 1
             frame.first, done = first + in_a_row, done >> in_a_row
         frame.done = done
         if frame.hidden:
             blind = self._blind
-            answered = [one for one in answered if not blind[one[1]]]
-            unanswered = {number: one for number, one in unanswered.items() if not blind[one[0]]}
-        answered.sort(reverse=True)
-        frame.candidates = [*unanswered.values(), *((position, after) for _, position, after in answered)]
-        return place
+            completed = [one for one in completed if not blind[one[1]]]
+            uncertain = {number: one for number, one in uncertain.items() if not blind[one[0]]}
+        completed.sort(reverse=True)
+        frame.candidates = [*uncertain.values(), *((position, after) for _, position, after in completed)]
+        return event
 
     def run(self) -> KeyResult:
         path: list[int] = []
@@ -240,33 +236,23 @@ class KeySearch:
             visited += 1
             position, after = frame.candidates.pop()
             length = len(path)
-            if self._must[position]:
+            done, unknown, must = frame.done, frame.unknown, self._must[position]
+            if must:
+                done |= 1 << self._number_among[position] - frame.first
+            elif not self._lenient:
+                unknown |= 1 << self._number_among[position]
+            if must or not self._lenient:
                 self._lift(position)
                 path.append(position)
-                frame = _Frame(
-                    after, frame.first, frame.done | 1 << self._number_among[position] - frame.first, frame.unknown
-                )
-            elif self._lenient:
-                frame = _Frame(after, frame.first, frame.done, frame.unknown, hidden=True)
-            else:
-                self._lift(position)
-                path.append(position)
-                frame = _Frame(
-                    after, frame.first, frame.done, frame.unknown | 1 << self._number_among[position], hidden=True
-                )
+            frame = _Frame(after, frame.first, done, unknown, hidden=not must)
             self._spent += (frame.done.bit_length() + frame.unknown.bit_length()) // _UNIT_BITS
             event = self._enter(frame, path)
             stack.append((frame, length))
 
     def _result(
-        self,
-        verdict: Verdict,
-        path: list[int],
-        visited: int,
-        blocked: int | None = None,
-        states: set[int] | None = None,
+        self, verdict: Verdict, path: list[int], visited: int, blocked: int | None = None, states: Iterable[int] = ()
     ) -> KeyResult:
-        shown = tuple(sorted(self._model.show(self._states[state]) for state in states or ()))
+        shown = tuple(sorted(self._model.show(self._states[state]) for state in states))
         return KeyResult(
             key=self._key,
             verdict=verdict,
@@ -288,13 +274,9 @@ def _add(tried: int | list[int], unknown: int) -> int | list[int]:
 
 
 def _numbers_by_outcome(must: Sequence[bool]) -> list[int]:
-    """The number of each operation among the answered ones, or among those of unknown outcome."""
-    counts = {True: 0, False: 0}
-    numbers = []
-    for one in must:
-        numbers.append(counts[one])
-        counts[one] += 1
-    return numbers
+    """The number of each operation among the completed ones, or among those of unknown outcome."""
+    counters = {True: count(), False: count()}
+    return [next(counters[one]) for one in must]
 
 
 def _classes(operations: Sequence[Operation]) -> list[int]:

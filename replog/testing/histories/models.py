@@ -11,12 +11,12 @@ from typing import Any, Final, Protocol
 
 from replog.testing.histories.history import HistoryMalformed, Operation, freeze
 
-ABSENT: Final = None
-"""State of a register that was never written, or was deleted."""
-
 
 class Model(Protocol):
-    """What `replog.testing.histories.linearizability.check` needs to know about a kind of store."""
+    """What `replog.testing.histories.linearizability.check` needs to know about a kind of store.
+
+    `is_pure`, `is_blind` and `without_influence` only shorten the search: False or empty is safe.
+    """
 
     name: str
 
@@ -30,32 +30,23 @@ class Model(Protocol):
         """
 
     def is_pure(self, operation: Operation) -> bool:
-        """Whether the response of `operation` implies that it changed nothing.
-
-        False is always safe, but slower.
-        """
+        """Whether the response of `operation` implies that it changed nothing."""
 
     def is_blind(self, operation: Operation) -> bool:
-        """Whether the response and new state are independent of the old state, as for a put.
-
-        False is always safe, but slower.
-        """
+        """Whether the response and new state are independent of the old state, as for a put."""
 
     def show(self, state: Any) -> str:
         """A human-readable form of the state."""
 
     def without_influence(self, operations: Sequence[Operation]) -> frozenset[int]:
-        """Positions of operations of unknown outcome that cannot explain any response.
-
-        The search leaves them out. An empty set is always safe, but slower.
-        """
+        """Positions of operations of unknown outcome that cannot explain any response."""
 
 
 class RegisterModel:
     """A key with a value: get, put, delete, cas (compare and set), append. The default model.
 
     The result of a put is not checked. The result of a delete is checked only if it is true or
-    false: it then says whether the key was there. `missing` is what a get answers for a key that is
+    false: it then says whether the key was there. `missing` is what a get returns for a key that is
     not there: null, or the empty text in some stores.
     """
 

@@ -115,7 +115,7 @@ def _ends_of_leases(history: Sequence[Operation]) -> list[Operation]:
     return list(ends.values())
 
 
-class _Group:
+class _KeyGroup:
     """What the watches have seen of a group."""
 
     def __init__(self, name: str, watches: Sequence[Operation]) -> None:
@@ -169,7 +169,7 @@ class StoreModel:
                     self._lost |= leases
                 if operation.kind == "watch":
                     watches[operation.key].append(operation)
-        self._groups = {key: _Group(key, seen) for key, seen in watches.items()}
+        self._groups = {key: _KeyGroup(key, seen) for key, seen in watches.items()}
         for operation in history:
             group, revision = self._groups.get(operation.key), _revision_of(operation)
             if operation.outcome == "ok" and (group is None or revision > group.covered):
@@ -216,7 +216,7 @@ class StoreModel:
         is_now = group.count(at) <= position if at else revision is None or group.count(revision) == position
         return is_now and _Transaction(group, position, leases).run(wanted) == found, state
 
-    def _revoke(self, group: _Group, state: _State, operation: Operation) -> tuple[bool, _State]:
+    def _revoke(self, group: _KeyGroup, state: _State, operation: Operation) -> tuple[bool, _State]:
         _, position, leases = state
         lease, known = operation.args[0], operation.outcome == "ok"
         if lease not in leases or _error_of(operation):
@@ -228,7 +228,7 @@ class StoreModel:
             return known or lease in self._lost, after
         return self._happens(group, after, dict.fromkeys(keys), operation.result)
 
-    def _write(self, group: _Group, state: _State, operation: Operation) -> tuple[bool, _State]:
+    def _write(self, group: _KeyGroup, state: _State, operation: Operation) -> tuple[bool, _State]:
         _, position, leases = state
         known, result = operation.outcome == "ok", operation.result
         transaction = _Transaction(group, position, leases)
@@ -237,7 +237,7 @@ class StoreModel:
                 answer = transaction.decide(*operation.args)
             else:
                 answer = transaction.run((operation.kind, *operation.args))
-        except _Refused as refused:
+        except _TransactionRefused as refused:
             return not known or _error_of(operation) == str(refused), state
         if known and _error_of(operation):
             return False, state
@@ -251,7 +251,7 @@ class StoreModel:
         return not revision or group.count(revision) == position, state
 
     def _happens(
-        self, group: _Group, state: _State, changed: Mapping[str, _Item | None], revision: int | None
+        self, group: _KeyGroup, state: _State, changed: Mapping[str, _Item | None], revision: int | None
     ) -> tuple[bool, _State]:
         """Whether the next revision of the group is this one."""
         name, position, leases = state
@@ -297,14 +297,14 @@ class StoreModel:
         )
 
 
-class _Refused(Exception):
+class _TransactionRefused(Exception):
     """The store cannot do this; with the name of the error."""
 
 
 class _Transaction:
     """An atomic change to the state of a group."""
 
-    def __init__(self, group: _Group, position: int, leases: frozenset[int]) -> None:
+    def __init__(self, group: _KeyGroup, position: int, leases: frozenset[int]) -> None:
         self.changed: dict[str, _Item | None] = {}
         """None: deleted."""
         self._group, self._leases = group, leases
@@ -313,7 +313,7 @@ class _Transaction:
         self._revision = group.revisions[position] if position < len(group.revisions) else 0
 
     def decide(self, conditions: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]) -> tuple[Any, ...]:
-        """Succeeded, and results. Raises `_Refused`, as `run`."""
+        """Succeeded, and results. Raises `_TransactionRefused`, as `run`."""
         succeeded = all(self._holds(*condition) for condition in conditions)
         return succeeded, tuple(self.run(each) for each in (then if succeeded else otherwise))
 
@@ -331,7 +331,7 @@ class _Transaction:
             case "put", key, value, *more:
                 lease = more[0] if more else 0
                 if lease and lease not in self._leases:
-                    raise _Refused(LEASE_UNKNOWN)
+                    raise _TransactionRefused(LEASE_UNKNOWN)
                 old = self._now.get(key)
                 created, version = (old[3], old[4] + 1) if old is not None else (self._revision, 1)
                 self._set(key, (key, value, self._revision, created, version, lease))

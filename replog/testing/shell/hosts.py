@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Executor
 from contextvars import ContextVar, Token
-from types import TracebackType
 from typing import Final, Self
 
 
@@ -39,9 +38,7 @@ class Host:
         _ENTERED.set((*_ENTERED.get(), HOST.set(self)))
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
         entered = _ENTERED.get()
         HOST.reset(entered[-1])
         _ENTERED.set(entered[:-1])

@@ -128,5 +128,5 @@ async def test_log_indexes_that_contradict_real_time_are_found_beside_a_lineariz
     await checker.finish()
 
     assert len(checker.failures) == 1
-    assert "a write's index is not above one answered before it began" in checker.failures[0]
+    assert "a write's index is not above one returned before it began" in checker.failures[0]
     assert path.exists()

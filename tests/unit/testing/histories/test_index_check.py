@@ -31,15 +31,15 @@ def test_an_index_given_twice_is_found() -> None:
 
 
 def test_an_answer_without_an_index_is_found() -> None:
-    assert rules([put(1, None, 0, 1)]) == ["an answer without its index"]
+    assert rules([put(1, None, 0, 1)]) == ["a response without its index"]
 
 
 def test_a_write_placed_before_one_that_was_answered_is_found() -> None:
-    assert rules([put(1, 5, 0, 1), put(2, 4, 2, 3)]) == ["a write's index is not above one answered before it began"]
+    assert rules([put(1, 5, 0, 1), put(2, 4, 2, 3)]) == ["a write's index is not above one returned before it began"]
 
 
 def test_a_stale_read_is_found() -> None:
-    assert rules([put(1, 5, 0, 1), get(None, 4, 2, 3)]) == ["a read index below one answered before the read began"]
+    assert rules([put(1, 5, 0, 1), get(None, 4, 2, 3)]) == ["a read index below one returned before the read began"]
 
 
 def test_operations_side_by_side_may_have_any_order() -> None:

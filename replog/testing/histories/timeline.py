@@ -120,7 +120,7 @@ def _legend() -> str:
 
 
 def _sentences(key: KeyResult) -> list[str]:
-    """Why the key failed, and who wrote the answer that no order explains."""
+    """Why the key failed, and who wrote the response that no order explains."""
     if key.blocked is None:
         return []
     blocked = key.operations[key.blocked]
@@ -141,14 +141,14 @@ def _whole(operation: Operation) -> str:
 
 def to_svg(key: KeyResult) -> str:
     """The picture of one key, with a caption of how much is not in it."""
-    drawing = _around_the_break(key)
+    drawing = _around_the_violation(key)
     left_out = len(key.operations) - len(drawing.shown)
     caption = f"<p>{left_out} operations further away are not drawn.</p>" if left_out else ""
     return drawing.draw() + caption
 
 
-def _around_the_break(key: KeyResult) -> _Drawing:
-    """The largest picture that is not too wide. It grows from the break, mostly into the past."""
+def _around_the_violation(key: KeyResult) -> _Drawing:
+    """The largest picture that is not too wide. It grows mostly into the past."""
     times = sorted(
         {operation.start for operation in key.operations}
         | {operation.end for operation in key.operations if operation.end != NEVER}
@@ -183,18 +183,15 @@ class _Drawing:
         names = {operation.client for operation in operations}
         self._left = 2 * _PADDING + max((len(_cut(name, _NAME_MAX)) for name in names), default=0) * _CHARACTER
         self._x = self._columns(operations, times)
-        self.width = (
-            max([self._x[times[-1]] + _STEP_MIN, *(self._begin(one) + _width(_label(one)) for one in operations)])
-            if times
-            else 0.0
-        )
+        label_ends = [self._begin(one) + _width(_label(one)) for one in operations]
+        self.width = max([self._x[times[-1]] + _STEP_MIN, *label_ends]) if times else 0.0
         self._rows = _rows(operations, key.operations[key.blocked] if key.blocked is not None else None)
         self._height = _TOP + (max(self._rows.values(), default=0) + 1) * _ROW
 
     def _is_shown(self, position: int, operation: Operation, times: Sequence[float]) -> bool:
         """Whether the picture has a bar for this operation.
 
-        An operation without an answer that was called long ago would be an empty bar through the
+        An operation without a response that was called long ago would be an empty bar through the
         whole picture. It is shown only if the order uses it.
         """
         if not times or operation.start > times[-1] or operation.end < times[0]:
@@ -209,13 +206,8 @@ class _Drawing:
         found: dict[float, float] = {}
         x = self._left
         for time in times:
-            x = max(
-                [
-                    x + _STEP_MIN,
-                    *(found.get(one.start, self._left) + _width(_label(one)) for one in ending.get(time, ())),
-                ]
-            )
-            found[time] = x
+            label_ends = [found.get(one.start, self._left) + _width(_label(one)) for one in ending.get(time, ())]
+            x = found[time] = max([x + _STEP_MIN, *label_ends])
         return found
 
     def _begin(self, operation: Operation) -> float:
@@ -252,16 +244,8 @@ class _Drawing:
     def _operation(self, position: int) -> str:
         operation = self._key.operations[position]
         rank = self._rank_in_order.get(position)
-        style = (
-            "blocked"
-            if position == self._key.blocked
-            else "unknown"
-            if operation.end == NEVER
-            else "ordered"
-            if rank
-            else "open"
-        )
-        fill, stroke = _COLOURS[style]
+        style = "unknown" if operation.end == NEVER else "ordered" if rank else "open"
+        fill, stroke = _COLOURS["blocked" if position == self._key.blocked else style]
         begin, end = self._begin(operation), self._x.get(operation.end, self.width)
         y = _TOP + self._rows[id(operation)] * _ROW
         dash = ' stroke-dasharray="4 3"' if operation.end == NEVER else ""
@@ -319,17 +303,17 @@ def _cut(text: str, length: int) -> str:
 def _rows(operations: Sequence[Operation], blocked: Operation | None) -> dict[int, int]:
     """The row of each operation, by its `id`.
 
-    The client of `blocked` is on top. Then come the clients that got answers, by name, then the
+    The client of `blocked` is on top. Then come the clients that got responses, by name, then the
     others. Operations of one client that overlap have rows of their own.
     """
 
-    def place(client: str) -> tuple[bool, bool, int, str]:
+    def order(client: str) -> tuple[bool, bool, int, str]:
         own = [operation for operation in operations if operation.client == client]
         return (blocked not in own, all(operation.end == NEVER for operation in own), len(client), client)
 
     rows: dict[int, int] = {}
     base = 0
-    for client in sorted({operation.client for operation in operations}, key=place):
+    for client in sorted({operation.client for operation in operations}, key=order):
         busy_until: list[float] = []
         for operation in operations:
             if operation.client != client:

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from replog.testing.command import main
-from replog.testing.histories.draw import WIDTH_MAX, to_html
 from replog.testing.histories.history import Operation, dump
 from replog.testing.histories.linearizability import check
+from replog.testing.histories.timeline import WIDTH_MAX, to_html
 from tests.unit.testing.histories.histories import concurrent_history, hard_history
 
 BAR = re.compile(r"""<g><title>client ([^:]*):.*?</title><rect x="([\d.]+)" y="(\d+)" width="([\d.]+)" .*?/>"""
