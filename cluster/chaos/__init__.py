@@ -1,5 +1,5 @@
 """Fault injection on real processes; see ``docs/chaos.md``.
 
 Start with `run`. `schedule` generates faults, `faults` injects them into `nodes`, `users` generate
-load, and `judge` checks the results.
+load, and `checks` validates the results.
 """

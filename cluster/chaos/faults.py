@@ -332,11 +332,11 @@ class Injector:
                     await self.remove(leaving)
 
     def _pick_removal(self, newcomer: NodeId, chance: Random) -> NodeId:
-        draw = chance.random()
+        roll = chance.random()
         others = [node_id for node_id in self.nodes.ids if node_id != newcomer]
-        if draw < 0.4:
+        if roll < 0.4:
             return newcomer
-        return self.nodes.leader() or newcomer if draw < 0.7 else chance.choice(others)
+        return self.nodes.leader() or newcomer if roll < 0.7 else chance.choice(others)
 
     async def _wipe(self, episode: Episode, chance: Random) -> None:
         async with self._alone(self._membership_lock):

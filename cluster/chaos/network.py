@@ -37,7 +37,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from cluster.chaos.leash import leash
+from cluster.chaos.parent_death import dies_with_parent
 from replog.errors import OperatorError
 from replog.types import NodeId
 
@@ -246,7 +246,7 @@ class Network:
         near, far = f"wire-{host}", f"out-{host}"
         self._wires[node_id] = wire = subprocess.Popen(
             [
-                *leash(),
+                *dies_with_parent(),
                 sys.executable,
                 "-m",
                 "cluster.chaos.wire",

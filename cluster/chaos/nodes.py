@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.chaos import disk, node_process
-from cluster.chaos.leash import leash
 from cluster.chaos.network import Network
+from cluster.chaos.parent_death import dies_with_parent
 from replog.client.admin import AdminClient
 from replog.errors import ReplogError, UnknownNode
 from replog.server.local import LocalCluster, LocalNode, NodeNotStarted, free_ports
@@ -129,7 +129,7 @@ class ChaosNodes:
             {"log_level": "info", "storage": self._storage},
         )
         inside = self.network.command_prefix(local.node_id) if self.network is not None else ()
-        self.cluster.command_prefixes[local.node_id] = (*leash(), *inside)
+        self.cluster.command_prefixes[local.node_id] = (*dies_with_parent(), *inside)
 
     # --- Starting and ending
 

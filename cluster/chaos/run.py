@@ -27,8 +27,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from cluster.chaos.checks import HistoryChecker, State, check_states, read_state
 from cluster.chaos.faults import Injector
-from cluster.chaos.judge import HistoryChecker, State, judge_states, read_state
 from cluster.chaos.network import Network
 from cluster.chaos.nodes import ChaosNodes
 from cluster.chaos.report import ChaosReport
@@ -256,7 +256,7 @@ class Chaos:
         for node_id in self.nodes.ids:
             self._states[node_id] = await read_state(self.nodes.cluster.client_of(node_id))
         self._say(f"read the states of {len(self._states)} nodes")
-        for finding in judge_states(self._states, self._workload):
+        for finding in check_states(self._states, self._workload):
             self.nodes.fail(finding)
 
     async def _barrier(self) -> int:

@@ -76,6 +76,8 @@ NAMES: Final = {
     "replog.testing.mutants.judge": "replog.testing.mutants.detect",
     "replog.testing.simulator.world.faults.Weather": "replog.testing.simulator.profiles.FaultProfile",
     "replog.testing.simulator.world.faults.draw_weather": "replog.testing.simulator.profiles.generate_faults",
+    "replog.testing.stores.Talk": "replog.testing.stores.CallStream",
+    "replog.testing.stores.Unclear": "replog.testing.stores.NoResponse",
     "replog.transport.Identity": "replog.compat.identity.Identity",
     "replog.transport.handshake.Identity": "replog.compat.identity.Identity",
     "replog.wal.Header": "replog.wal.format.header.Header",

@@ -1,13 +1,14 @@
-"""Deprecated arguments of `replog.testing`."""
+"""Deprecated names of `replog.testing`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from replog.deprecated.aliases import accept_keywords
+from replog.deprecated.aliases import accept_keywords, add_renamed, is_deprecated, warn
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
+_Class = TypeVar("_Class", bound=type[Any])
 
 MUTANTS = {
     "clock goes on from replaced entries": "clock continues from replaced entries",
@@ -21,3 +22,22 @@ MUTANTS = {
 
 def of_check_state_machine(function: _Function) -> _Function:
     return cast("_Function", accept_keywords(function, "check_state_machine", {"rubbish": "malformed"}))
+
+
+def of_virtual_disk(cls: _Class) -> _Class:
+    for old, new in (("room_bytes", "free_bytes"), ("rot", "flip_bits"), ("bytes_rotted", "bytes_flipped")):
+        add_renamed(cls, old, new)
+    return cls
+
+
+def of_workload(cls: _Class) -> _Class:
+    add_renamed(cls, "draw", "generate")
+    return cls
+
+
+def method_of(instance: object, name: str, former: str) -> Any:
+    """A method of the application's class, which may define it under its `former` name."""
+    if hasattr(instance, former) and not is_deprecated(getattr(type(instance), former, None)):
+        warn(f"{type(instance).__name__}.{former}", f"rename it to {name}")
+        name = former
+    return getattr(instance, name)

@@ -264,8 +264,8 @@ def _reason(key: KeyResult) -> str:
 def _hints(chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model) -> list[str]:
     if chosen.initial is None and any(key.states == (model.show(model.initial()),) for key in result.failed):
         return ["if keys have a value before the history begins, pass it with --initial"]
-    answered = [operation for operation in history if operation.outcome == "ok"]
-    if result.verdict is Verdict.LINEARIZABLE and all(model.is_pure(operation) for operation in answered):
+    completed = [operation for operation in history if operation.outcome == "ok"]
+    if result.verdict is Verdict.LINEARIZABLE and all(model.is_pure(operation) for operation in completed):
         return ["note: no completed operation changed anything, so this verdict says little"]
     return []
 

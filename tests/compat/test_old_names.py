@@ -218,6 +218,7 @@ async def test_an_own_storage_may_have_any_further_attribute(name):
         assert node.state_machine.versions.live(b"k").value == b"v"
 
 
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_the_store_workloads_of_62e0f62_are_part_of_the_installed_package():
     names = (
         "Channel",

@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from cluster.chaos.judge import HistoryChecker, State, judge_states, read_state
+from cluster.chaos.checks import HistoryChecker, State, check_states, read_state
 from cluster.chaos.users.clients import Workload
 from replog.client.client import ReplogClient
 from replog.types import NodeId
@@ -123,7 +123,7 @@ async def test_frozen_killed_and_disconnected_containers_lose_nothing_that_was_a
 
     states = await until_equal(addresses)
     await checker.finish()
-    assert judge_states(states, workload) == []
+    assert check_states(states, workload) == []
     assert checker.failures == []
     assert checker.operations > 200
     assert not workload.surprises

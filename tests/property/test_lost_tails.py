@@ -156,12 +156,12 @@ def test_no_committed_entry_is_lost_with_a_minority_of_the_disks(size: int, seed
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("judge", "seeds"),
+    ("verify", "seeds"),
     [(by_index_alone, range(1590, 1740)), (without_promises, range(150)), (conditional_counts_as_full, range(150))],
     ids=["by index alone", "without promises", "conditional counts as full"],
 )
-def test_a_weaker_rule_is_noticed(judge: Any, seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(election, "evaluate_vote", judge)
+def test_a_weaker_rule_is_noticed(verify: Any, seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(election, "evaluate_vote", verify)
 
     def loses(seed: int) -> bool:
         schedule = LossySchedule(seed, 3)

@@ -111,27 +111,27 @@ class Leases:
                 node.core.receive(entry[1])
 
     def disturb(self, node: CoreNode) -> None:
-        drawn, core, cluster = self.random.random(), node.core, self.cluster
+        roll, core, cluster = self.random.random(), node.core, self.cluster
         if core.is_leader and self.random.random() < 0.1:
             with suppress(ReplogError):
                 node.propose(["x"])
         others: list[NodeId] = [name for name in NAMES if name != node.node_id]
-        if core.is_leader and drawn < 0.01:
-            for other in others if drawn < 0.007 else others[:1]:
+        if core.is_leader and roll < 0.01:
+            for other in others if roll < 0.007 else others[:1]:
                 cluster.cut |= {(node.node_id, other), (other, node.node_id)}
-        elif core.is_leader and drawn < 0.011:
+        elif core.is_leader and roll < 0.011:
             self.counts["transfer"] += 1
             with suppress(ReplogError):
                 core.transfer_leadership(self.random.choice(others))
-        elif core.is_leader and drawn < 0.012:
+        elif core.is_leader and roll < 0.012:
             message = core.abdicate()
             if message is not None:
                 cluster.send(node, message)
-        elif 0.03 < drawn < 0.031:
+        elif 0.03 < roll < 0.031:
             self.counts["restart"] += 1
             node.restart()
             core.observe_time(self.clocks[node.node_id].ticks(self.time))
-        elif drawn > 0.997:
+        elif roll > 0.997:
             cluster.cut.clear()
 
     def check(self) -> None:

@@ -22,10 +22,10 @@ from tests.sweeps import fresh_seeds, sweep
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
 SEEDS_MAX = max(SEEDS, 30)
 """So many at most, until they have met what the profile is for."""
-FAULT_SECONDS = float(os.environ.get("REPLOG_SIM_STORM_SECONDS", "4"))
+FAULT_SECONDS = float(os.environ.get("REPLOG_SIM_FAULT_SECONDS", os.environ.get("REPLOG_SIM_STORM_SECONDS", "4")))
 FIRST_SEED = int(os.environ.get("REPLOG_SIM_FIRST_SEED", "2268"))
 LATER = {"calm": 14, "crash": 16, "membership": 2, "snapshots": 4, "lost-tails": 49, "changing-members": 4}
-"""So many seeds later, the first ones draw all that a profile is for. Without this it is the same
+"""So many seeds later, the first ones reach all that a profile is for. Without this it is the same
 test, and takes longer.
 """
 MET: dict[str, tuple[str, ...]] = {
@@ -119,7 +119,7 @@ def test_sweep_for_a_seed_that_breaks_a_property() -> None:
 def test_a_seed_is_the_same_run_under_any_hash_seed() -> None:
     digests: set[str] = set()
     for hash_seed in ("1", "2"):
-        command = [sys.executable, "-m", "replog.testing", "run", "--seed", "11", "--storm-seconds", "3"]
+        command = [sys.executable, "-m", "replog.testing", "run", "--seed", "11", "--fault-seconds", "3"]
         done = subprocess.run(
             command,
             env={**os.environ, "PYTHONHASHSEED": hash_seed},

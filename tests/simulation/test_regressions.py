@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
-from replog.errors import WalDamaged
+from replog.errors import WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
@@ -44,7 +44,7 @@ def kills_around_the_rename_of_the_hard_state() -> None:
         with suppress(PowerCut):
             storage.persist(Write(hard_state=HardState(term=5, vote="n1")))
         disk.process_exit()
-        disk.room_bytes = -10_000
+        disk.free_bytes = -10_000
         seen = rename.open_storage(disk).recovered.hard_state
         disk.power_cut(0.0)
 
@@ -105,13 +105,13 @@ def single_voter_loses_its_first_write() -> None:
         node._storage.writing = None
         node.stop(power=True)
 
-    node.doomed = lose_the_write
+    node.crash_in_write = lose_the_write
     for version in (NEWEST_VERSION, VERSION_2):
         node.configure_node(cluster_version_max=version)
         simulator.start_node("n1")
         simulator.seconds(0.5)
 
-    assert node.doomed is None
+    assert node.crash_in_write is None
     assert node.replica.applied_index
 
 
@@ -167,7 +167,7 @@ def test_the_directed_test_passes_and_fails_with_the_bug_put_back(bug: str) -> N
 
     scenario()
 
-    with edited(edit), pytest.raises((AssertionError, WalDamaged)):
+    with edited(edit), pytest.raises((AssertionError, WalCorrupt)):
         scenario()
 
 

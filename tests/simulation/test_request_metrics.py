@@ -104,7 +104,7 @@ def test_the_store_reports_its_contents():
         await etcd("KV/Compact", pb.CompactionRequest(revision=2))
         await etcd("Maintenance/Alarm", pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=1, alarm=pb.NOSPACE))
         watcher = GrpcClient([leader], PORT)
-        watch = await watcher.talk("/etcdserverpb.Watch/Watch")
+        watch = await watcher.open_stream("/etcdserverpb.Watch/Watch")
         await watch.write(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")).SerializeToString())
         await watch.read()
         status = pb.StatusResponse.FromString(await etcd("Maintenance/Status", pb.StatusRequest()))

@@ -19,7 +19,7 @@ from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
 from tests.sweeps import sweep
 
 PUT = commands.encode_put(b"key", b"value")
-Strike = Callable[[VirtualCluster, str], None]
+Fault = Callable[[VirtualCluster, str], None]
 
 
 async def outage_seconds(client: ReplogClient, seconds: float = 8.0) -> float:
@@ -46,7 +46,7 @@ def never_reads(cluster: VirtualCluster, name: str) -> None:
         cluster.network.link(other, name).change(unread=True)
 
 
-FAULTS_OF_THE_LEADER: dict[str, Strike] = {
+FAULTS_OF_THE_LEADER: dict[str, Fault] = {
     "its process ends": lambda cluster, name: cluster.kill(name),
     "its machine loses power": lambda cluster, name: cluster.kill(name, power=True),
     "it is cut off": lambda cluster, name: cluster.cut(name),
@@ -135,7 +135,7 @@ class Log(StateMachine):
 @pytest.mark.parametrize("through", sweep(["a client", "its own node", "a client without a session"]))
 @pytest.mark.parametrize("fault", FAULTS_OF_THE_LEADER)
 def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: str, through: str) -> None:
-    """... 40 commands are under way, by way of a client or of the leader's own process.
+    """... 40 commands are in flight, by way of a client or of the leader's own process.
 
     A client of somebody else may have no session. What a node hands on for it is done once, too.
     """

@@ -18,7 +18,7 @@ async def test_the_first_notification_comes_after_one_interval():
     async with VirtualCluster(KeyValueStore, count=1, services=lambda node: EtcdApi(node, options)) as cluster:
         client = GrpcClient([await cluster.leader()], PORT)
         with cluster.machine("client"):
-            call, began = await client.talk("/etcdserverpb.Watch/Watch"), clock()
+            call, began = await client.open_stream("/etcdserverpb.Watch/Watch"), clock()
             create = pb.WatchCreateRequest(key=b"k", start_revision=1, progress_notify=True)
             await call.write(pb.WatchRequest(create_request=create).SerializeToString())
             seen = [(pb.WatchResponse.FromString(await call.read()).created, round(clock() - began)) for _ in range(3)]

@@ -185,25 +185,25 @@ class Workload:
         segment.begun += 1
         segment.running += 1
         key = chance.choice(segment.keys())
-        draw, value = chance.random(), f"{name}:{segment.begun}"
+        roll, value = chance.random(), f"{name}:{segment.begun}"
         start = self._now()
         index: int | None = None
         args: tuple[Any, ...] = ()
         result: Any = None
-        if draw < 0.45:
+        if roll < 0.45:
             kind = "get"
             outcome, item = await self._ask(kind, reader.get(key.encode(), timeout=OPERATION_SECONDS_MAX), read=True)
             result = item.value.decode() if item is not None else None
             if outcome == "ok":
                 segment.seen[key] = result
-        elif draw < 0.7:
+        elif roll < 0.7:
             kind, args = "put", (value,)
             outcome, index = await self._ask(
                 kind, writer.put(key.encode(), value.encode(), timeout=OPERATION_SECONDS_MAX)
             )
             if outcome == "ok":
                 segment.seen[key] = value
-        elif draw < 0.92:
+        elif roll < 0.92:
             kind, args = "cas", (segment.seen.get(key), value)
             expected = args[0].encode() if args[0] is not None else None
             outcome, found = await self._ask(

@@ -24,7 +24,7 @@ _GONE: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class GrpcTalk:
-    """See `replog.testing.stores.Talk`."""
+    """See `replog.testing.stores.CallStream`."""
 
     def __init__(self, call: Any, failed: Callable[[grpc.aio.AioRpcError], ChannelFailed]) -> None:
         self._call, self._failed = call, failed
@@ -76,7 +76,7 @@ class GrpcChannel:
             raise self._failed(error) from error
         return answer
 
-    async def talk(self, path: str) -> GrpcTalk:
+    async def open_stream(self, path: str) -> GrpcTalk:
         return GrpcTalk(self._connected().stream_stream(path)(), self._failed)
 
     async def close(self) -> None:

@@ -43,15 +43,15 @@ from replog.testing.disks.memory_files import (
     ContentOperation,
     Created,
     DirectorySynced,
+    FileOperation,
+    FileWritten,
     Inode,
     MemoryFileSystem,
     NameOperation,
-    Operation,
     Removed,
     Renamed,
     Synced,
     Truncated,
-    Written,
     apply_to_names,
     directory_of,
 )
@@ -74,7 +74,7 @@ class Marked:
     value: object
 
 
-Recorded = Operation | Marked
+Recorded = FileOperation | Marked
 
 
 class RecordingFileSystem(MemoryFileSystem):
@@ -101,7 +101,7 @@ def pending_operations(record: Sequence[Recorded], at: int) -> list[int]:
                 synced_inodes.add(inode)
             case DirectorySynced(path=path):
                 synced_directories.add(path)
-            case Written(inode=inode) | Truncated(inode=inode) | Allocated(inode=inode):
+            case FileWritten(inode=inode) | Truncated(inode=inode) | Allocated(inode=inode):
                 if inode not in synced_inodes:
                     pending.append(position)
             case Created(path=path) | Removed(path=path):
@@ -130,7 +130,7 @@ class _DiskState:
         return other
 
     def apply(self, operation: Recorded, tear: Tear | None = None) -> None:
-        if tear is not None and isinstance(operation, Written):
+        if tear is not None and isinstance(operation, FileWritten):
             for start, data in tear:
                 if data:
                     self.inode(operation.inode).write(data, operation.offset + start)
@@ -211,8 +211,8 @@ class Variant(NamedTuple):
 
 
 def describe(operation: Recorded) -> str:
-    if isinstance(operation, Written):
-        return f"Written({operation.path}, inode {operation.inode}, {len(operation.data)} bytes at {operation.offset})"
+    if isinstance(operation, FileWritten):
+        return f"write {len(operation.data)} bytes at {operation.offset} of {operation.path}, inode {operation.inode}"
     text = repr(operation)
     return text if len(text) <= _DESCRIPTION_CHARS_MAX else text[: _DESCRIPTION_CHARS_MAX - 3] + "..."
 
@@ -317,7 +317,7 @@ def _build(
         if position in variant.left_out:
             continue
         operation = record[position]
-        if variant.zeros is not None and variant.zeros[0] == position and isinstance(operation, Written):
+        if variant.zeros is not None and variant.zeros[0] == position and isinstance(operation, FileWritten):
             _, start, stop = variant.zeros
             possible = possible and not any(
                 state.inode(operation.inode).content[operation.offset + start : operation.offset + stop]
@@ -345,14 +345,14 @@ def _variants(
         yield Variant(at, f"of the pending only {what}", everything - {position})
     for position in pending:
         operation = record[position]
-        if isinstance(operation, Written):
+        if isinstance(operation, FileWritten):
             yield from _splits(at, position, operation)
     if chance is not None:
         for number in range(random_count):
             yield _random_variant(record, at, pending, chance, number)
 
 
-def thirds_of(write: Written) -> list[tuple[int, int]]:
+def thirds_of(write: FileWritten) -> list[tuple[int, int]]:
     """Three parts of a write that do not end where sectors end.
 
     No disk tears a write like this, but a filesystem in between may.
@@ -362,7 +362,7 @@ def thirds_of(write: Written) -> list[tuple[int, int]]:
     return list(pairwise(cuts))
 
 
-def _splits(at: int, position: int, write: Written) -> Iterator[Variant]:
+def _splits(at: int, position: int, write: FileWritten) -> Iterator[Variant]:
     what, data = f"operation {position}", write.data
     for start, stop in write.pieces():
         yield Variant(at, f"{what} only before its byte {start}", tears={position: [(0, data[:start])]})
@@ -390,7 +390,7 @@ def _random_variant(
         choice = chance.random()
         if choice < 0.3:
             left_out.add(position)
-        elif isinstance(operation, Written) and choice < 0.7:
+        elif isinstance(operation, FileWritten) and choice < 0.7:
             kept = [piece for piece in operation.pieces() if chance.random() < 0.5]
             tears[position] = [(start, operation.data[start:stop]) for start, stop in kept]
     return Variant(

@@ -3,7 +3,7 @@
 As on a real disk, a name points to an inode and an open file holds its inode, so open files stay
 usable after a rename or a remove.
 
-It loses nothing. Subclasses see each change as an `Operation`, and derive from these what a crash
+It loses nothing. Subclasses see each change as a `FileOperation`, and derive what a crash
 leaves: `replog.testing.disks.virtual` one random outcome, `replog.testing.disks.enumerator` all of
 them. A sync makes earlier operations durable: `sync` those on the contents of its file, `sync_dir`
 those on the names in its directory. Until then an operation is *pending*, and a crash may lose it,
@@ -34,7 +34,7 @@ class Created(Struct, frozen=True):
     inode: int
 
 
-class Written(Struct, frozen=True):
+class FileWritten(Struct, frozen=True):
     path: str
     inode: int
     offset: int
@@ -81,9 +81,9 @@ class DirectorySynced(Struct, frozen=True):
     path: str
 
 
-ContentOperation = Written | Truncated | Allocated
+ContentOperation = FileWritten | Truncated | Allocated
 NameOperation = Created | Renamed | Removed
-Operation = ContentOperation | NameOperation | Synced | DirectorySynced
+FileOperation = ContentOperation | NameOperation | Synced | DirectorySynced
 
 
 class Inode:
@@ -103,7 +103,7 @@ class Inode:
         content[offset : offset + len(data)] = data
 
     def apply(self, operation: ContentOperation) -> None:
-        if isinstance(operation, Written):
+        if isinstance(operation, FileWritten):
             self.write(operation.data, operation.offset)
         elif operation.size > len(self.content):
             self.write(b"", operation.size)
@@ -153,7 +153,7 @@ class MemoryFile:
     def pwrite(self, data: Bytes, offset: int, /) -> int:
         self._check(writing=True)
         if self._observe is not None:
-            self._observe(Written(self.path, self.inode.number, offset, bytes(data)), self.inode)
+            self._observe(FileWritten(self.path, self.inode.number, offset, bytes(data)), self.inode)
         self.inode.write(data, offset)
         return len(data)
 
@@ -207,7 +207,7 @@ class MemoryFileSystem:
         self.inodes: dict[str, Inode] = {}
         self.directories: set[str] = {""}
         self.locks: set[str] = set()
-        self.observe: Callable[[Operation, Inode], None] | None = None
+        self.observe: Callable[[FileOperation, Inode], None] | None = None
         """Called before each change, with the inode that it concerns. It may raise to fail it."""
         self._mutex = RLock()
         self._last_number = 0

@@ -19,7 +19,7 @@ from replog.errors import (
     DirectoryLocked,
     IdentityMismatch,
     MalformedMessage,
-    SnapshotDamaged,
+    SnapshotCorrupt,
     StorageFailed,
 )
 from replog.history import NO_RECORD, HistoryRecord
@@ -292,7 +292,7 @@ class MemoryStorage:
         for kept, body in self.disk.snapshots:
             if (kept.index, kept.term) == (meta.index, meta.term):
                 return body
-        raise SnapshotDamaged(f"memory: no snapshot {meta.index}-{meta.term} here")
+        raise SnapshotCorrupt(f"memory: no snapshot {meta.index}-{meta.term} here")
 
     def open_snapshot(self, meta: SnapshotMeta) -> BinaryIO:
         self._check_open()

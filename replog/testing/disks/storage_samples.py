@@ -83,17 +83,17 @@ def send(
     storage: Storage, meta: SnapshotMeta, body: bytes, *, chunk_bytes: int = 64, start: int = 0, stop: int | None = None
 ) -> tuple[int, bool]:
     """Send the chunks of a snapshot from `start` up to `stop`. Returns the last response."""
-    answer = (start, False)
+    response = (start, False)
     offset = start
     while True:
         data = body[offset : offset + chunk_bytes]
         end = offset + len(data)
-        answer = storage.receive_chunk(
+        response = storage.receive_chunk(
             meta, offset, data, checksum=zlib.crc32(data), body_checksum=zlib.crc32(body), done=end == len(body)
         )
         offset = end
         if end >= (len(body) if stop is None else stop):
-            return answer
+            return response
 
 
 def refused(kind: type[ReplogError], call: Callable[..., object], *arguments: Any, **named: Any) -> ReplogError:

@@ -18,7 +18,7 @@ from dataclasses import replace
 
 from replog.codec import encode_membership
 from replog.config import NodeConfig
-from replog.errors import DirectoryLocked, IdentityMismatch, MalformedMessage, SnapshotDamaged, StorageError
+from replog.errors import DirectoryLocked, IdentityMismatch, MalformedMessage, SnapshotCorrupt, StorageError
 from replog.storage.interface import Storage, Write
 from replog.testing.disks.storage_samples import (
     CLUSTER,
@@ -90,7 +90,7 @@ class StorageSuite(ABC):
         assert storage.recovered.epoch == 3
         assert self.again(place, storage).recovered.epoch == 3
 
-    def test_two_process_runs_at_once_are_refused(self) -> None:
+    def test_two_concurrent_process_runs_are_refused(self) -> None:
         place, _ = self.opened()
 
         refused(DirectoryLocked, place.open, CLUSTER, NODE)
@@ -260,8 +260,8 @@ class StorageSuite(ABC):
 
         assert source.read() == b"at 10"
         source.close()
-        refused(SnapshotDamaged, storage.open_snapshot, metas[0])
-        refused(SnapshotDamaged, storage.open_snapshot, metas[1])
+        refused(SnapshotCorrupt, storage.open_snapshot, metas[0])
+        refused(SnapshotCorrupt, storage.open_snapshot, metas[1])
         storage = self.again(place, storage)
         assert storage.newest_snapshot() == metas[3]
         for meta in metas[2:]:

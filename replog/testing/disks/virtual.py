@@ -20,6 +20,7 @@ import errno
 from random import Random
 from weakref import WeakKeyDictionary
 
+from replog.deprecated import testing as old_names
 from replog.filesystem import Bytes, File
 from replog.replica.replica import ReplicaConfig
 from replog.storage.data_directory import DiskStorage
@@ -29,16 +30,16 @@ from replog.testing.disks.memory_files import (
     ContentOperation,
     Created,
     DirectorySynced,
+    FileOperation,
+    FileWritten,
     Inode,
     MemoryFile,
     MemoryFileSystem,
     NameOperation,
-    Operation,
     Removed,
     Renamed,
     Synced,
     Truncated,
-    Written,
     apply_to_names,
     directory_of,
 )
@@ -66,10 +67,10 @@ class _Durable(Inode):
         """Keep each pending sector and size with probability `keep`. Returns how many are lost."""
         lost = 0
         for operation in self.pending:
-            for start, stop in operation.pieces() if isinstance(operation, Written) else [(0, 0)]:
+            for start, stop in operation.pieces() if isinstance(operation, FileWritten) else [(0, 0)]:
                 if random.random() >= keep:
                     lost += 1
-                elif isinstance(operation, Written):
+                elif isinstance(operation, FileWritten):
                     self.write(operation.data[start:stop], operation.offset + start)
                 else:
                     self.apply(operation)
@@ -87,8 +88,8 @@ class _VirtualFile(MemoryFile):
         self._disk, self._boot = disk, disk.boots
 
     def pwrite(self, data: Bytes, offset: int, /) -> int:
-        room_bytes = self._disk.room_bytes
-        if room_bytes is not None and (fitting := len(self.inode.content) + max(0, room_bytes) - offset) > 0:
+        free_bytes = self._disk.free_bytes
+        if free_bytes is not None and (fitting := len(self.inode.content) + max(0, free_bytes) - offset) > 0:
             data = data[:fitting]  # a short write; only the next one fails
         return super().pwrite(data, offset)
 
@@ -106,8 +107,13 @@ class _VirtualFile(MemoryFile):
         super()._check(writing=writing)
 
 
+@old_names.of_virtual_disk
 class VirtualDisk(MemoryFileSystem):
     """One machine's disk. Inject a fault by assigning to a public attribute."""
+
+    free_bytes: int | None = None
+    """None: unlimited."""
+    bytes_flipped = 0
 
     def __init__(self, random: Random) -> None:
         super().__init__()
@@ -117,8 +123,6 @@ class VirtualDisk(MemoryFileSystem):
         """Generates the key of each process run. None: all keys are 0."""
         self.boots = 0
         """Power cuts and process exits so far."""
-        self.room_bytes: int | None = None
-        """Free space. None: unlimited."""
         self.fail_syncs = 0
         """How many of the next syncs fail. Each loses some pending operations."""
         self.fail_writes = 0
@@ -128,7 +132,7 @@ class VirtualDisk(MemoryFileSystem):
         self.fuse: int | None = None
         """Operations until `PowerCut` is raised. 0: the next one raises it."""
         self.syncs = self.sync_errors = self.write_errors = 0
-        self.sectors_lost = self.names_lost = self.bytes_rotted = 0
+        self.sectors_lost = self.names_lost = 0
         self._durable: WeakKeyDictionary[Inode, _Durable] = WeakKeyDictionary()
         self._durable_names: dict[str, Inode] = {}
         self._pending_names: list[tuple[str, NameOperation, Inode]] = []
@@ -150,9 +154,9 @@ class VirtualDisk(MemoryFileSystem):
 
     def space(self, _path: str) -> tuple[int, int] | None:
         """See `replog.filesystem.disk_space`."""
-        if self.room_bytes is None:
+        if self.free_bytes is None:
             return None
-        free_bytes = max(0, self.room_bytes)
+        free_bytes = max(0, self.free_bytes)
         return free_bytes, free_bytes + sum(len(inode.content) for inode in self.inodes.values())
 
     def paths(self) -> list[str]:
@@ -187,10 +191,10 @@ class VirtualDisk(MemoryFileSystem):
         self.locks = set()
         self.fuse = None
 
-    def rot(self, path: str, offset: int, flip: int) -> None:
+    def flip_bits(self, path: str, offset: int, flip: int) -> None:
         """Flip the bits `flip` of one byte, on the device and in the page cache."""
         inode = self._inode(path)
-        self.bytes_rotted += 1
+        self.bytes_flipped += 1
         for content in (inode.content, self._durable[inode].content):
             if offset < len(content):
                 content[offset] ^= flip
@@ -198,30 +202,30 @@ class VirtualDisk(MemoryFileSystem):
     def wipe(self) -> None:
         """Replace the disk with an empty one."""
         self.inodes, self._durable_names, self._pending_names, self.directories = {}, {}, [], {""}
-        self.bytes_rotted = 0
+        self.bytes_flipped = 0
         self.heal()
         self.process_exit()
 
     def heal(self) -> None:
         """End all injected faults. Lost and corrupt data stay so."""
-        self.room_bytes = self.fuse = None
+        self.free_bytes = self.fuse = None
         self.fail_syncs = self.fail_writes = self.fail_opens = 0
 
     def _file(self, path: str, inode: Inode, *, writable: bool) -> File:
         return _VirtualFile(self, path, inode, writable=writable)
 
-    def _observe(self, operation: Operation, inode: Inode) -> None:
+    def _observe(self, operation: FileOperation, inode: Inode) -> None:
         if self.fuse is not None:
             if self.fuse <= 0:
                 self.fuse = None
                 raise PowerCut
             self.fuse -= 1
-        if self.fail_writes > 0 and isinstance(operation, (Written, Created, Allocated)):
+        if self.fail_writes > 0 and isinstance(operation, (FileWritten, Created, Allocated)):
             self.fail_writes -= 1
             self.write_errors += 1
             raise OSError(errno.EIO, "the virtual disk failed this operation", operation.path)
-        if self.room_bytes is not None:
-            self.room_bytes = self._room_after(operation, inode, self.room_bytes)
+        if self.free_bytes is not None:
+            self.free_bytes = self._free_after(operation, inode, self.free_bytes)
         if isinstance(operation, ContentOperation):
             self._durable[inode].pending.append(operation)
         elif isinstance(operation, Synced):
@@ -245,26 +249,26 @@ class VirtualDisk(MemoryFileSystem):
             raise OSError(errno.EIO, "the virtual disk failed this sync", path)
         durable.settle()
 
-    def _room_after(self, operation: Operation, inode: Inode, room_bytes: int) -> int:
+    def _free_after(self, operation: FileOperation, inode: Inode, free_bytes: int) -> int:
         size = len(inode.content)
         match operation:
             case Removed():
-                return room_bytes + size
+                return free_bytes + size
             case Renamed(target=target) if target in self.inodes:
-                return room_bytes + len(self.inodes[target].content)
+                return free_bytes + len(self.inodes[target].content)
             case Truncated():
-                return room_bytes + size - operation.size
-            case Written():
+                return free_bytes + size - operation.size
+            case FileWritten():
                 growth = operation.offset + len(operation.data) - size
             case Allocated():
                 growth = operation.size - size
-            case Created() if room_bytes <= 0:
+            case Created() if free_bytes <= 0:
                 growth = 1
             case _:
-                return room_bytes
-        if growth > max(0, room_bytes):
+                return free_bytes
+        if growth > max(0, free_bytes):
             raise OSError(errno.ENOSPC, "no space left on the virtual disk", operation.path)
-        return room_bytes - max(0, growth)
+        return free_bytes - max(0, growth)
 
 
 def open_virtual_storage(disk: VirtualDisk, config: ReplicaConfig) -> Storage:

@@ -109,7 +109,7 @@ class _Key:
         """The newest result. It left the key undecided."""
         self._model = model
         self._operations = tuple(operation for position, operation in enumerate(ordered) if position not in dropped)
-        self.is_answered = all(operation.outcome == "ok" for operation in self._operations)
+        self.is_complete = all(operation.outcome == "ok" for operation in self._operations)
         """Whether no operation is of unknown outcome."""
 
     def search(self, budget: int, *, lenient: bool) -> KeyResult:
@@ -117,7 +117,7 @@ class _Key:
         if not lenient:
             return KeySearch(self.name, self._operations, self._model, budget).run()
         assert self.last is not None
-        if self.is_answered:
+        if self.is_complete:
             return self.last
         result = KeySearch(self.name, self._operations, self._model, budget, lenient=True).run()
         return result if result.verdict is Verdict.NOT_LINEARIZABLE else self.last
@@ -127,6 +127,6 @@ def _rounds(configurations_max: int, keys: Sequence[_Key]) -> list[tuple[bool, i
     """The searches for each undecided key, cheapest first: (lenient, budget)."""
     budgets = [budget for budget in _FIRST_BUDGETS if budget < configurations_max]
     if len(keys) == 1:  # there is no other key that a cheap round could refute
-        budgets = [] if keys[0].is_answered else budgets[-1:]
+        budgets = [] if keys[0].is_complete else budgets[-1:]
     cheap = [(False, budget) for budget in budgets]
     return [*cheap, (True, configurations_max), (False, configurations_max)] if cheap else [(False, configurations_max)]

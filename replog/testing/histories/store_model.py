@@ -234,9 +234,9 @@ class StoreModel:
         transaction = _Transaction(group, position, leases)
         try:
             if operation.kind == "txn":
-                answer = transaction.decide(*operation.args)
+                response = transaction.decide(*operation.args)
             else:
-                answer = transaction.run((operation.kind, *operation.args))
+                response = transaction.run((operation.kind, *operation.args))
         except _TransactionRefused as refused:
             return not known or _error_of(operation) == str(refused), state
         if known and _error_of(operation):
@@ -244,7 +244,7 @@ class StoreModel:
         revision = result
         if known and operation.kind == "txn":
             revision = result[0]
-            if answer != result[1:]:
+            if response != result[1:]:
                 return False, state
         if transaction.changed:
             return self._happens(group, (operation.key, position, leases), transaction.changed, revision)

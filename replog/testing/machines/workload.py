@@ -126,8 +126,8 @@ class NumberedMachine(StateMachine):
         if not request:
             return stamp
         with self._workload.noting_faults():
-            answer = hooks.query(self.inner, request[len(_QUERY_PREFIX) :])
-        return stamp + (answer if isinstance(answer, bytes) else b"refused: " + answer.kind.encode())
+            response = hooks.query(self.inner, request[len(_QUERY_PREFIX) :])
+        return stamp + (response if isinstance(response, bytes) else b"refused: " + response.kind.encode())
 
     def snapshot(self) -> SnapshotWriter:
         with self._workload.noting_faults():
@@ -235,7 +235,7 @@ class CommandsWorkload:
     def machine(self) -> StateMachine:
         return NumberedMachine(new(self._make), self)
 
-    def draw(self, random: Random, number: int) -> Step:
+    def generate(self, random: Random, number: int) -> Step:
         if random.random() < _READ_SHARE:
             if not self._queries:
                 return Step(key="", kind="get", args=(b"",))  # a bare read: its index is still checked
@@ -248,11 +248,11 @@ class CommandsWorkload:
         number: int = _NUMBER.unpack_from(payload)[0]
         return number
 
-    def result(self, step: Step, answer: bytes | CommandError) -> Any:
-        """The result of a command. Of a query: (index of the state, answer)."""
-        if step.kind == "get" and isinstance(answer, bytes):
-            return _NUMBER.unpack_from(answer)[0], answer[_NUMBER.size :]
-        return answer
+    def result(self, step: Step, response: bytes | CommandError) -> Any:
+        """The result of a command. Of a query: (index of the state, response)."""
+        if step.kind == "get" and isinstance(response, bytes):
+            return _NUMBER.unpack_from(response)[0], response[_NUMBER.size :]
+        return response
 
     def digest(self, machine: StateMachine) -> int | None:
         assert isinstance(machine, NumberedMachine)
@@ -310,19 +310,19 @@ class CommandsWorkload:
                     machine.advance(time)
                 wrong = _mismatches(machine, wrong)
             if wrong:
-                operation, answer = wrong[0], _answer(machine, wrong[0])
+                operation, response = wrong[0], _response(machine, wrong[0])
                 return (
                     f"client {operation.client} got {describe(operation.result[1])} for query"
                     f" {describe(operation.args[0][len(_QUERY_PREFIX) :])} at index {index}; a sequential replay of"
-                    f" the log returns {describe(answer)}"
+                    f" the log returns {describe(response)}"
                 )
         return ""
 
 
 def _mismatches(machine: NumberedMachine, reads: Sequence[Operation]) -> list[Operation]:
     """Those of `reads` that got another response than `machine` gives now."""
-    return [operation for operation in reads if operation.result[1] != _answer(machine, operation)]
+    return [operation for operation in reads if operation.result[1] != _response(machine, operation)]
 
 
-def _answer(machine: NumberedMachine, operation: Operation) -> bytes:
+def _response(machine: NumberedMachine, operation: Operation) -> bytes:
     return machine.query(operation.args[0])[_NUMBER.size :]

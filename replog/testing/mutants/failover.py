@@ -64,8 +64,8 @@ def last_lease_round_is_lost() -> None:
 
 def _lose_rounds(count: int) -> str:
     """Only acknowledgements of appends keep the leader in office."""
-    answer = "message AppendEntriesReply 2->1 term=1 match_index=1 last_index=1; deliver 2->1;"
-    return f"tick 1 2; ready 1; drop 1->2; drop 1->3; {answer}" * count
+    response = "message AppendEntriesReply 2->1 term=1 match_index=1 last_index=1; deliver 2->1;"
+    return f"tick 1 2; ready 1; drop 1->2; drop 1->3; {response}" * count
 
 
 _OVERTAKEN = """

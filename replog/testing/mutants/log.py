@@ -159,7 +159,7 @@ def bit_flips_in_the_middle_of_the_last_segment() -> None:
         log.append_many([b"a" * _ENTRY_BYTES] * 6)
         log.sync()
         durable, path = log.durable_sequence, log.segments()[-1].path
-    disk.rot(path, HEADER_BYTES + 2 * SECTOR_BYTES + _ENTRY_BYTES // 2, 1)
+    disk.flip_bits(path, HEADER_BYTES + 2 * SECTOR_BYTES + _ENTRY_BYTES // 2, 1)
     with suppress(WalCorrupt), _open(disk) as found:
         _check_reaches(found, durable)
 
@@ -236,7 +236,7 @@ def _lose_sector(node: SimulatedNode) -> None:
     start = (end // SECTOR_BYTES - 2) * SECTOR_BYTES
     for offset in range(start, start + SECTOR_BYTES):
         if content[offset]:
-            disk.rot(path, offset, content[offset])
+            disk.flip_bits(path, offset, content[offset])
     node.may_refuse_start = node.record.corrupted = True
 
 

@@ -42,7 +42,7 @@ def _flip(node: SimulatedNode, number: int) -> None:
     """Flip a bit in the command with this number."""
     for path in node.disk.paths():
         if (at := node.disk.inodes[path].content.find(b"value%d" % number)) >= 0:
-            node.disk.rot(path, at, 1)
+            node.disk.flip_bits(path, at, 1)
 
 
 def _restart(simulator: Simulator, nodes: Iterable[SimulatedNode]) -> None:
@@ -92,7 +92,7 @@ def peer_has_other_entries_at_those_indexes() -> None:
     new = simulator.require_leader()
     _put(simulator, new, 5, 6, 7, seconds=0.1)
     path = next(path for path in reversed(new.disk.paths()) if path.endswith(".wal"))
-    new.disk.rot(path, new.disk.inodes[path].content.index(b"5 put k") - _TO_THE_PREVIOUS_ENTRY, 1)
+    new.disk.flip_bits(path, new.disk.inodes[path].content.index(b"5 put k") - _TO_THE_PREVIOUS_ENTRY, 1)
     simulator.network.heal()
     _restart(simulator, (old, new))
     simulator.seconds(1)
@@ -161,7 +161,7 @@ def snapshot_is_corrupt_on_arrival() -> None:
         rename(source, target)
         if target.endswith(".snap"):
             with closing(lagging.disk.open(target, writable=False)) as file:
-                lagging.disk.rot(target, file.size() - _TO_THE_SNAPSHOT_BODY, 1)
+                lagging.disk.flip_bits(target, file.size() - _TO_THE_SNAPSHOT_BODY, 1)
 
     lagging.disk.rename = rename_and_flip  # type: ignore[method-assign]
     simulator.start_node(lagging.node)

@@ -18,6 +18,7 @@ from random import Random
 from typing import Any, Final
 
 from replog.client.sessions import NumberedBatch, SessionSource
+from replog.deprecated import testing as old_names
 from replog.errors import (
     CommandFailed,
     NotLeader,
@@ -108,6 +109,7 @@ class SimulatedClients:
 
     def __init__(self, world: World, random: Random, retry_random: Random, limits: Limits) -> None:
         self._world, self._random, self._retry_random, self._limits = world, random, retry_random, limits
+        self._generate = old_names.method_of(world.workload, "generate", "draw")
         self._count = world.faults.clients
         self._number = 0
         self._target: dict[int, NodeId] = {}
@@ -148,7 +150,7 @@ class SimulatedClients:
         """Send a new operation of `client` to `node`."""
         world = self._world
         self._number = number = self._number + 1
-        step = world.workload.draw(self._random, number)
+        step = self._generate(self._random, number)
         request = ClientRequest(client, number, step, world.clock.now_us, world.ledger.acknowledged_index)
         self._open[number], self._target[client] = request, node
         if step.payload is not None and client < self._count and self._retry_random.random() < self._retry_share:

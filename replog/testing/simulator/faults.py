@@ -58,9 +58,9 @@ class FaultInjector(ABC):
 
     def repeat(self, rate: float, fault: Callable[[], object], after_us: int = 0) -> None:
         """Inject `fault` at random times, about `rate` times per second."""
-        drawn = self.random.random()  # also if it is disabled, so that the other faults do not move
+        roll = self.random.random()  # also if it is disabled, so that the other faults do not move
         if rate:
-            self.clock.after(after_us + int(drawn * 2 * SECOND / rate), self._inject, rate, fault)
+            self.clock.after(after_us + int(roll * 2 * SECOND / rate), self._inject, rate, fault)
 
     def _inject(self, rate: float, fault: Callable[[], object]) -> None:
         if self.clock.now_us < self.end_us:
@@ -121,9 +121,9 @@ class FaultInjector(ABC):
 
     def fill_disk(self, name: NodeId) -> None:
         disk = self.disk(name)
-        disk.room_bytes = self.random.choice((0, 100, 5000))
-        self.note("disks filled", f"the disk of {name} has {disk.room_bytes} bytes left")
-        self.clock.after(self.duration_us(100, 2000), setattr, disk, "room_bytes", None)
+        disk.free_bytes = self.random.choice((0, 100, 5000))
+        self.note("disks filled", f"the disk of {name} has {disk.free_bytes} bytes left")
+        self.clock.after(self.duration_us(100, 2000), setattr, disk, "free_bytes", None)
 
 
 class SimulatorFaults(FaultInjector):
@@ -145,7 +145,7 @@ class SimulatorFaults(FaultInjector):
         self.repeat(rates.slow_disks, self.on_a_node(self._slow_disk))
         self.repeat(rates.sync_failures, self.on_a_node(self.fail_disk))
         self.repeat(rates.full_disks, self.on_a_node(self.fill_disk))
-        self.repeat(rates.rot, self._flip_bits)
+        self.repeat(rates.bit_flips, self._flip_bits)
         self.repeat(rates.transfers, self._transfer)
         self.repeat(rates.changes, self._change)
         self.repeat(rates.replacements, self._replace)
@@ -193,7 +193,7 @@ class SimulatorFaults(FaultInjector):
 
     def _crash_soon(self, name: NodeId) -> None:
         if self.random.random() < 0.5:
-            self._nodes[name].doomed = partial(self._crash, name)
+            self._nodes[name].crash_in_write = partial(self._crash, name)
         else:
             self._crash(name)
 
@@ -268,7 +268,7 @@ class SimulatorFaults(FaultInjector):
         for _ in range(self.random.randint(1, 3)):
             if paths:
                 path = self.random.choice(paths)
-                node.disk.rot(path, self.random.randrange(node.disk.size(path)), 1 << self.random.randrange(8))
+                node.disk.flip_bits(path, self.random.randrange(node.disk.size(path)), 1 << self.random.randrange(8))
                 self.trace(f"a bit flips in {path}")
         node.may_refuse_start = node.record.corrupted = True
         self.coverage.add("rot")
@@ -295,13 +295,13 @@ class SimulatorFaults(FaultInjector):
             return
         membership = leader.core.membership
         voters, learners = list(membership.voters), list(membership.learners)
-        drawn = self.random.random()
+        roll = self.random.random()
         changes: list[MembershipChange]
-        if drawn < 0.35 and len(membership.nodes) < _VOTERS_MAX:
+        if roll < 0.35 and len(membership.nodes) < _VOTERS_MAX:
             changes = [self._new_learner()]
-        elif drawn < 0.7 and learners:
+        elif roll < 0.7 and learners:
             changes = [AddVoter(node=self.random.choice(learners))]
-        elif drawn < 0.85 and len(voters) > 1:
+        elif roll < 0.85 and len(voters) > 1:
             changes = [AddLearner(node=self.random.choice(voters))]
         elif len(voters) > 2:
             changes = [RemoveNode(node=self.random.choice(voters))]

@@ -173,7 +173,7 @@ class SimulatedNode:
         self.sync_us_max = world.faults.sync_us_max
         self.apply_us = 0
         """For how long a turn that applies entries blocks the event loop."""
-        self.doomed: Callable[[], None] | None = None
+        self.crash_in_write: Callable[[], None] | None = None
         """Crashes this node in the middle of its next write."""
         self.may_refuse_start = False
         """The disk was corrupted on purpose, so the node may refuse to start."""
@@ -222,7 +222,7 @@ class SimulatedNode:
         while index <= found.last_index:
             frames.append(storage.read_frames(index, found.last_index, 1 << 20))
             index = frames[-1].last_index + 1
-        record.corrupted |= self.disk.bytes_rotted > 0
+        record.corrupted |= self.disk.bytes_flipped > 0
         mirror = world.ledger.recovered(record, found, frames)
         world.properties.all.on_restart(record, found, mirror)
         if found.salvaged_upto:
@@ -362,8 +362,8 @@ class SimulatedNode:
     def _begin_write(self, replica: Replica, write: Write) -> None:
         self.world.properties.write(self.record, replica, write)
         self._storage.writing = write
-        if self.doomed is not None:
-            crash, self.doomed = self.doomed, None
+        if self.crash_in_write is not None:
+            crash, self.crash_in_write = self.crash_in_write, None
             crash()
             raise PowerCut
 

@@ -14,7 +14,10 @@ from dataclasses import asdict, dataclass, fields, replace
 from random import Random
 from typing import Final
 
+from replog.deprecated.aliases import renamed_fields
 
+
+@renamed_fields(rot="bit_flips")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultProfile:
     """How strong each kind of fault is. 0: off.
@@ -57,7 +60,7 @@ class FaultProfile:
     """A disk becomes slow for a while. A sync then takes up to two seconds."""
     sync_failures: float = 0.0
     full_disks: float = 0.0
-    rot: float = 0.0
+    bit_flips: float = 0.0
     corruption: float = 0.0
     """Files are corrupted on any number of nodes, as long as a good copy of everything is left."""
     fatal_corruption: bool = False
@@ -96,7 +99,7 @@ class FaultProfile:
 
 _NETWORK: Final = ("drop", "duplicate", "reorder", "replay", "delay_us_max", "partitions", "losses_noticed")
 _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
-_DISK: Final = ("slow_disks", "sync_failures", "full_disks", "rot")
+_DISK: Final = ("slow_disks", "sync_failures", "full_disks", "bit_flips")
 _ADMINISTRATION: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_ADMINISTRATION)
 _SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings")
@@ -137,7 +140,7 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
     "full-disks": FaultProfile(
         operations_per_second=500.0, full_disks=3.0, crashes=0.5, partitions=0.7, snapshots=1.0, restart_us_max=100_000
     ),
-    "rotting-disks": FaultProfile(operations_per_second=500.0, rot=2.0, crashes=0.5, restart_us_max=100_000),
+    "rotting-disks": FaultProfile(operations_per_second=500.0, bit_flips=2.0, crashes=0.5, restart_us_max=100_000),
     "corruption": FaultProfile(
         operations_per_second=150.0,
         corruption=6.0,
@@ -188,7 +191,7 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
         slow_disks=0.7,
         sync_failures=0.5,
         full_disks=0.5,
-        rot=0.2,
+        bit_flips=0.2,
         transfers=1.0,
         changes=2.0,
         replacements=0.3,
@@ -218,7 +221,7 @@ _ALWAYS: Final = {
 }
 _STRENGTHS: Final[dict[str, tuple[float, ...]]] = {
     **dict.fromkeys(("drop", "duplicate", "reorder"), (0.01, 0.05, 0.2)),
-    **dict.fromkeys(("rot", "replacements", "sync_failures", "full_disks"), (0.1, 0.3)),
+    **dict.fromkeys(("bit_flips", "replacements", "sync_failures", "full_disks"), (0.1, 0.3)),
     "replay": (0.005, 0.05),
     "delay_us_max": (3_000, 20_000, 60_000),
     "drift": (0.02, 0.05, 0.3),

@@ -260,7 +260,7 @@ class Simulator:
     def _restart_failed(self, name: NodeId) -> None:
         node = self.nodes[name]
         if not node.up and not node.retired:
-            node.disk.room_bytes = None
+            node.disk.free_bytes = None
             self.start_node(name)
 
     @property
@@ -358,7 +358,7 @@ class Simulator:
         self.network.heal()
         self.messages.rates = FaultProfile()
         for name, node in list(self.nodes.items()):
-            node.sync_us_max, node.apply_us, node.doomed = 400, 0, None
+            node.sync_us_max, node.apply_us, node.crash_in_write = 400, 0, None
             node.disk.heal()
             if node.config.node.cluster_version_max < NEWEST_VERSION:
                 node.stop(power=False)

@@ -15,6 +15,7 @@ from random import Random
 from typing import Any, BinaryIO, Protocol
 from zlib import crc32
 
+from replog.deprecated import testing as old_names
 from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
@@ -46,13 +47,13 @@ class Workload(Protocol):
     def machine(self) -> StateMachine:
         """A new, empty state machine."""
 
-    def draw(self, random: Random, number: int) -> Step:
+    def generate(self, random: Random, number: int) -> Step:
         """The next operation. `number` is never used twice."""
 
     def number(self, payload: bytes) -> int | None:
-        """The number that `draw` put into a command, to detect duplicates; or None."""
+        """The number that `generate` put into a command, to detect duplicates; or None."""
 
-    def result(self, step: Step, answer: bytes | CommandError) -> Any:
+    def result(self, step: Step, response: bytes | CommandError) -> Any:
         """The response as the history shows it."""
 
     def digest(self, machine: StateMachine) -> int | None:
@@ -160,6 +161,7 @@ class KvModel(RegisterModel):
         return super().step(state, operation)
 
 
+@old_names.of_workload
 @dataclass(slots=True, kw_only=True)
 class KvWorkload:
     """Puts, gets, cas and deletes over a few keys.
@@ -179,23 +181,23 @@ class KvWorkload:
     def machine(self) -> StateMachine:
         return KvMachine()
 
-    def draw(self, random: Random, number: int) -> Step:
+    def generate(self, random: Random, number: int) -> Step:
         key = f"k{int(random.random() * self.keys)}"
-        drawn = random.random()
-        if drawn < self.read_share:
+        roll = random.random()
+        if roll < self.read_share:
             return Step(key=key, kind="get", query=key.encode())
-        drawn = (drawn - self.read_share) / (1 - self.read_share)
+        roll = (roll - self.read_share) / (1 - self.read_share)
         value = f"v{number}" + "." * int(random.random() * self.padding_bytes)
-        if drawn < 0.6:
+        if roll < 0.6:
             return Step(key=key, kind="put", args=(value,), payload=f"{number} put {key} {value}".encode())
-        if drawn < 0.85:
+        if roll < 0.85:
             expected = f"v{max(0, number - 1 - int(random.random() * 8))}"
             return Step(
                 key=key, kind="cas", args=(expected, value), payload=f"{number} cas {key} {value} {expected}".encode()
             )
-        if drawn < 0.94:
+        if roll < 0.94:
             return Step(key=key, kind="delete", payload=f"{number} delete {key}".encode())
-        if drawn < 0.98:
+        if roll < 0.98:
             milliseconds = 20 + number * 37 % 700
             return Step(key="locks", kind="hold", payload=f"{number} hold lock-{key} {milliseconds}".encode())
         return Step(key="poison", kind="poison", payload=f"{number} poison {key}".encode())
@@ -203,12 +205,12 @@ class KvWorkload:
     def number(self, payload: bytes) -> int | None:
         return int(payload[: payload.index(b" ")])
 
-    def result(self, step: Step, answer: bytes | CommandError) -> Any:
-        if isinstance(answer, CommandError):
-            return answer.kind
+    def result(self, step: Step, response: bytes | CommandError) -> Any:
+        if isinstance(response, CommandError):
+            return response.kind
         if step.kind == "get":
-            return answer.decode() or None
-        return None if step.kind == "put" else answer == b"1"
+            return response.decode() or None
+        return None if step.kind == "put" else response == b"1"
 
     def digest(self, machine: StateMachine) -> int | None:
         return machine.digest if isinstance(machine, KvMachine) else None

@@ -5,9 +5,25 @@
 history.
 """
 
-from replog.testing.stores.access import Refused, Store, Unclear
-from replog.testing.stores.etcd import Channel, ChannelFailed, EtcdStore, Talk
+from typing import TYPE_CHECKING
+
+from replog.deprecated.imports import old_names
+from replog.testing.stores.access import NoResponse, Refused, Store
+from replog.testing.stores.etcd import CallStream, Channel, ChannelFailed, EtcdStore
 from replog.testing.stores.native import NativeStore
 from replog.testing.stores.shared_keys import SharedKeys
 
-__all__ = ["Channel", "ChannelFailed", "EtcdStore", "NativeStore", "Refused", "SharedKeys", "Store", "Talk", "Unclear"]
+__all__ = [
+    "CallStream",
+    "Channel",
+    "ChannelFailed",
+    "EtcdStore",
+    "NativeStore",
+    "NoResponse",
+    "Refused",
+    "SharedKeys",
+    "Store",
+]
+
+if not TYPE_CHECKING:
+    __getattr__ = old_names(__name__)

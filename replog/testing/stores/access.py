@@ -11,7 +11,7 @@ STATE_ERRORS: Final = ("LeaseUnknown",)
 """Errors that depend on the store's state, and so count as results."""
 
 
-class Unclear(Exception):
+class NoResponse(Exception):
     """No response: the operation may have taken effect, or may still do so."""
 
 
@@ -19,7 +19,7 @@ class Refused(Exception):
     """The operation certainly had no effect."""
 
 
-class Gone(Exception):
+class WatchCompacted(Exception):
     """The next revision of a watch has been compacted."""
 
 
@@ -27,7 +27,7 @@ class Store(Protocol):
     """One client's access to the store. `prefix` is added to keys, and stripped from responses."""
 
     async def do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
-        """The result of an operation. Raises `Refused` and `Unclear`."""
+        """The result of an operation. Raises `Refused` and `NoResponse`."""
 
     async def compact(self, revision: int, seconds: float) -> None:
         """Errors as in `do`."""
@@ -35,7 +35,7 @@ class Store(Protocol):
     def watch(self, since: int) -> AsyncIterator[tuple[int, list[Any]]]:
         """Everything that is written from the revision `since` on, until it is closed.
 
-        Each time up to which revision, and the items. Raises `Gone` and `Unclear`.
+        Each time up to which revision, and the items. Raises `WatchCompacted` and `NoResponse`.
         """
 
     async def close(self) -> None: ...

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
+from replog.deprecated import testing as old_names
 from replog.kv.commands import Item, end_of
 from replog.rpc.etcd import api_pb2 as pb
-from replog.testing.stores.access import Gone, Refused, Unclear, shown
+from replog.testing.stores.access import NoResponse, Refused, WatchCompacted, shown
 
 _M = TypeVar("_M", bound=Message)
 _LEASE_LOST: Final = "etcdserver: requested lease not found"
-_UNCLEAR: Final = frozenset({1, 2, 4, 13, 14})
+_OUTCOME_UNKNOWN: Final = frozenset({1, 2, 4, 13, 14})
 """Cancelled, unknown, deadline exceeded, internal, unavailable: it may have been done."""
 _TARGETS: Final = {
     "version": pb.Compare.VERSION,
@@ -40,7 +41,7 @@ class ChannelFailed(Exception):
         self.status, self.text = status, text
 
 
-class Talk(Protocol):
+class CallStream(Protocol):
     """A call with a stream in each direction."""
 
     async def write(self, data: bytes) -> None: ...
@@ -57,7 +58,7 @@ class Channel(Protocol):
     async def call(self, path: str, data: bytes, seconds: float) -> bytes:
         """Raises `ChannelFailed`."""
 
-    async def talk(self, path: str) -> Talk:
+    async def open_stream(self, path: str) -> CallStream:
         """Raises `ChannelFailed`."""
 
     async def close(self) -> None: ...
@@ -70,15 +71,19 @@ class EtcdStore:
         """Takes the channel over."""
         self._channel, self._prefix = channel, prefix
 
+    def _open_stream(self, path: str) -> Awaitable[CallStream]:
+        opening: Awaitable[CallStream] = old_names.method_of(self._channel, "open_stream", "talk")(path)
+        return opening
+
     async def do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
         try:
             return await self._do(kind, args, seconds)
         except ChannelFailed as error:
             if error.text == _LEASE_LOST:
                 return "LeaseUnknown"
-            raise (Unclear if error.status in _UNCLEAR else Refused)(str(error)) from error
+            raise (NoResponse if error.status in _OUTCOME_UNKNOWN else Refused)(str(error)) from error
 
-    async def _ask(self, method: str, request: Message, response: type[_M], seconds: float) -> _M:
+    async def _call(self, method: str, request: Message, response: type[_M], seconds: float) -> _M:
         return response.FromString(
             await self._channel.call(f"/etcdserverpb.{method}", request.SerializeToString(), seconds)
         )
@@ -86,71 +91,71 @@ class EtcdStore:
     async def _do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
         match kind, args:
             case "put", _:
-                put = await self._ask("KV/Put", self._put(args), pb.PutResponse, seconds)
+                put = await self._call("KV/Put", self._put(args), pb.PutResponse, seconds)
                 return put.header.revision
             case "delete", (key,):
                 name = self._key(key)
                 delete = pb.DeleteRangeRequest(key=name, range_end=name + b"\0")  # a range of one key
-                deleted = await self._ask("KV/DeleteRange", delete, pb.DeleteRangeResponse, seconds)
+                deleted = await self._call("KV/DeleteRange", delete, pb.DeleteRangeResponse, seconds)
                 return deleted.header.revision if deleted.deleted else 0
             case "txn", _:
-                done = await self._ask("KV/Txn", self._transaction(args), pb.TxnResponse, seconds)
+                done = await self._call("KV/Txn", self._transaction(args), pb.TxnResponse, seconds)
                 return [done.header.revision, *self._decided(done)]
             case "range", (wanted, *how):
                 read = self._range(wanted, stale=bool(how))
-                found = await self._ask("KV/Range", read, pb.RangeResponse, seconds)
+                found = await self._call("KV/Range", read, pb.RangeResponse, seconds)
                 return [found.header.revision, self._items(found)]
             case "grant", (lease, ttl):
                 grant = pb.LeaseGrantRequest(ID=lease, TTL=ttl)
-                return (await self._ask("Lease/LeaseGrant", grant, pb.LeaseGrantResponse, seconds)).header.revision
+                return (await self._call("Lease/LeaseGrant", grant, pb.LeaseGrantResponse, seconds)).header.revision
             case "renew", (lease,):
                 return await self._renew(lease, seconds)
             case "revoke", (lease,):
                 revoke = pb.LeaseRevokeRequest(ID=lease)
-                return (await self._ask("Lease/LeaseRevoke", revoke, pb.LeaseRevokeResponse, seconds)).header.revision
+                return (await self._call("Lease/LeaseRevoke", revoke, pb.LeaseRevokeResponse, seconds)).header.revision
         raise ValueError(kind)
 
     async def _renew(self, lease: int, seconds: float) -> int:
         async with asyncio.timeout(seconds):
-            talk = await self._channel.talk("/etcdserverpb.Lease/LeaseKeepAlive")
+            stream = await self._open_stream("/etcdserverpb.Lease/LeaseKeepAlive")
             try:
-                await talk.write(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString())
-                data = await talk.read()
+                await stream.write(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+                data = await stream.read()
             finally:
-                await talk.close()
+                await stream.close()
         if data is None:
             raise ChannelFailed(14, "the stream ended without a response")
         return pb.LeaseKeepAliveResponse.FromString(data).TTL
 
     async def compact(self, revision: int, seconds: float) -> None:
         try:
-            await self._ask("KV/Compact", pb.CompactionRequest(revision=revision), pb.CompactionResponse, seconds)
+            await self._call("KV/Compact", pb.CompactionRequest(revision=revision), pb.CompactionResponse, seconds)
         except ChannelFailed as error:
-            raise Unclear(str(error)) from error
+            raise NoResponse(str(error)) from error
 
     async def watch(self, since: int) -> AsyncIterator[tuple[int, list[Any]]]:
         create = pb.WatchCreateRequest(
             key=self._prefix, range_end=end_of(self._prefix), start_revision=since, progress_notify=True
         )
         try:
-            talk = await self._channel.talk("/etcdserverpb.Watch/Watch")
+            stream = await self._open_stream("/etcdserverpb.Watch/Watch")
             try:
-                await talk.write(pb.WatchRequest(create_request=create).SerializeToString())
-                while (data := await talk.read()) is not None:
-                    answer = pb.WatchResponse.FromString(data)
-                    if answer.compact_revision:
-                        raise Gone(f"the oldest revision is {answer.compact_revision}")
-                    if answer.canceled:
-                        raise Unclear(answer.cancel_reason)
-                    if answer.events:
-                        items = [self._item(event.kv) for event in answer.events]
+                await stream.write(pb.WatchRequest(create_request=create).SerializeToString())
+                while (data := await stream.read()) is not None:
+                    response = pb.WatchResponse.FromString(data)
+                    if response.compact_revision:
+                        raise WatchCompacted(f"the oldest revision is {response.compact_revision}")
+                    if response.canceled:
+                        raise NoResponse(response.cancel_reason)
+                    if response.events:
+                        items = [self._item(event.kv) for event in response.events]
                         yield items[-1][2], items
-                    elif not answer.created:
-                        yield answer.header.revision, []
+                    elif not response.created:
+                        yield response.header.revision, []
             finally:
-                await talk.close()
+                await stream.close()
         except ChannelFailed as error:
-            raise Unclear(str(error)) from error
+            raise NoResponse(str(error)) from error
 
     async def close(self) -> None:
         await self._channel.close()

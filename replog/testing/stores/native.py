@@ -6,35 +6,23 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
 
 from replog.errors import CommandFailed, DiskFull, OutcomeUnknown, QueryFailed, ReplogError, TryElsewhere, TryLater
+from replog.kv import commands as kv
 from replog.kv.client import KeyValueClient
-from replog.kv.commands import (
-    Compact,
-    Compare,
-    Decided,
-    Delete,
-    Deleted,
-    Field,
-    Found,
-    Grant,
-    Operation,
-    Put,
-    Range,
-    Relation,
-    Result,
-    Revoke,
-    Transaction,
-    end_of,
-)
-from replog.testing.stores.access import STATE_ERRORS, Gone, Refused, Unclear, shown
+from replog.testing.stores.access import STATE_ERRORS, NoResponse, Refused, WatchCompacted, shown
 
 FIELDS: Final = {
-    "version": Field.VERSION,
-    "created": Field.CREATED,
-    "revision": Field.REVISION,
-    "value": Field.VALUE,
-    "lease": Field.LEASE,
+    "version": kv.Field.VERSION,
+    "created": kv.Field.CREATED,
+    "revision": kv.Field.REVISION,
+    "value": kv.Field.VALUE,
+    "lease": kv.Field.LEASE,
 }
-RELATIONS: Final = {"=": Relation.EQUAL, ">": Relation.GREATER, "<": Relation.LESS, "!=": Relation.NOT_EQUAL}
+RELATIONS: Final = {
+    "=": kv.Relation.EQUAL,
+    ">": kv.Relation.GREATER,
+    "<": kv.Relation.LESS,
+    "!=": kv.Relation.NOT_EQUAL,
+}
 
 
 class NativeStore:
@@ -54,7 +42,7 @@ class NativeStore:
         except (TryLater, TryElsewhere, DiskFull) as error:
             raise Refused(str(error)) from error
         except OutcomeUnknown as error:
-            raise Unclear(str(error)) from error
+            raise NoResponse(str(error)) from error
 
     async def _do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
         client, timeout = self._client, seconds
@@ -64,77 +52,77 @@ class NativeStore:
             case "delete", (key,):
                 return await client.delete(self._key(key), timeout=timeout)
             case "txn", (conditions, then, otherwise):
-                answer = await client.execute(
+                response = await client.execute(
                     transaction_of(self._prefix, conditions, then, otherwise), timeout=timeout
                 )
-                return [answer.revision, *self._result(answer.result)]
+                return [response.revision, *self._result(response.result)]
             case "range", (wanted, *how):
                 page = await client.range(
                     range_of(self._prefix, wanted), consistency=how[0] if how else "linearizable", timeout=timeout
                 )
                 return [page.revision, self._result(page.result)]
             case "grant", (lease, ttl):
-                return (await client.execute(Grant(lease, ttl), timeout=timeout)).revision
+                return (await client.execute(kv.Grant(lease, ttl), timeout=timeout)).revision
             case "renew", (lease,):
                 return int(await client.renew(lease, timeout=timeout))
             case "revoke", (lease,):
-                return (await client.execute(Revoke(lease), timeout=timeout)).revision
+                return (await client.execute(kv.Revoke(lease), timeout=timeout)).revision
         raise ValueError(kind)
 
     def _key(self, key: str) -> bytes:
         return self._prefix + key.encode()
 
-    def _result(self, result: Result) -> Any:
+    def _result(self, result: kv.Result) -> Any:
         return result_of(result, self._prefix)
 
     async def compact(self, revision: int, seconds: float) -> None:
         try:
-            await self._client.execute(Compact(revision), timeout=seconds)
+            await self._client.execute(kv.Compact(revision), timeout=seconds)
         except ReplogError as error:
-            raise Unclear(str(error)) from error
+            raise NoResponse(str(error)) from error
 
     async def watch(self, since: int) -> AsyncIterator[tuple[int, list[Any]]]:
         """The client gives one item at a time. A revision is whole when a later one comes."""
         items: list[Any] = []
         try:
-            async for item in self._client.watch(self._prefix, end_of(self._prefix), since=since):
+            async for item in self._client.watch(self._prefix, kv.end_of(self._prefix), since=since):
                 if items and item.revision > items[-1][2]:
                     yield items[-1][2], items
                     items = []
                 items.append(shown(item, self._prefix))
         except QueryFailed as error:
             if error.kind == "RevisionCompacted":
-                raise Gone(str(error)) from error
+                raise WatchCompacted(str(error)) from error
             raise
 
     async def close(self) -> None:
         await self._client.close()
 
 
-def range_of(prefix: bytes, wanted: Sequence[Any]) -> Range:
+def range_of(prefix: bytes, wanted: Sequence[Any]) -> kv.Range:
     match wanted:
         case "get", key, *revision:
-            return Range(key=prefix + key.encode(), revision=revision[0] if revision else 0)
+            return kv.Range(key=prefix + key.encode(), revision=revision[0] if revision else 0)
         case "scan", *revision:
-            return Range(key=prefix, end=end_of(prefix), revision=revision[0] if revision else 0)
+            return kv.Range(key=prefix, end=kv.end_of(prefix), revision=revision[0] if revision else 0)
     raise ValueError(wanted)
 
 
 def transaction_of(
     prefix: bytes, conditions: Sequence[Any], then: Sequence[Any], otherwise: Sequence[Any]
-) -> Transaction:
-    def operation(wanted: Sequence[Any]) -> Operation:
+) -> kv.Transaction:
+    def operation(wanted: Sequence[Any]) -> kv.Operation:
         match wanted:
             case "put", key, value, *lease:
-                return Put(prefix + key.encode(), value.encode(), lease[0] if lease else 0)
+                return kv.Put(prefix + key.encode(), value.encode(), lease[0] if lease else 0)
             case "delete", key:
-                return Delete(prefix + key.encode(), prefix + key.encode() + b"\0")  # a range of one key
+                return kv.Delete(prefix + key.encode(), prefix + key.encode() + b"\0")  # a range of one key
             case "txn", *inner:
                 return transaction_of(prefix, *inner)
         return range_of(prefix, wanted)
 
     compares = [
-        Compare(
+        kv.Compare(
             prefix + key.encode(),
             RELATIONS[relation],
             FIELDS[field],
@@ -142,15 +130,15 @@ def transaction_of(
         )
         for key, field, relation, expected in conditions
     ]
-    return Transaction(compares, [*map(operation, then)], [*map(operation, otherwise)])
+    return kv.Transaction(compares, [*map(operation, then)], [*map(operation, otherwise)])
 
 
-def result_of(result: Result, prefix: bytes) -> Any:
+def result_of(result: kv.Result, prefix: bytes) -> Any:
     match result:
-        case Found(items):
+        case kv.Found(items):
             return [shown(item, prefix) for item in items]
-        case Deleted(count):
+        case kv.Deleted(count):
             return count
-        case Decided(succeeded, results):
+        case kv.Decided(succeeded, results):
             return [succeeded, [result_of(each, prefix) for each in results]]
     return None

@@ -21,7 +21,7 @@ from random import Random
 from typing import Any, Final
 
 from replog.testing.histories.history import NEVER, Operation, Outcome
-from replog.testing.stores.access import Gone, Refused, Store, Unclear
+from replog.testing.stores.access import NoResponse, Refused, Store, WatchCompacted
 
 KEYS: Final = "abcd"
 _END: Final = "end"
@@ -57,11 +57,11 @@ class SharedKeys:
     # -- operations -------------------------------------------------------------------------------
 
     async def begin(self, store: Store) -> None:
-        """Waits until the store answers."""
+        """Waits until the store responds."""
         while True:
             try:
                 revision, items = await store.do("range", (["scan"],), _READ_SECONDS_MAX)
-            except (Refused, Unclear):
+            except (Refused, NoResponse):
                 await asyncio.sleep(_PAUSE_SECONDS)
                 continue
             assert not items, f"another client writes to {self.prefix}"
@@ -72,12 +72,12 @@ class SharedKeys:
         """Generate one operation, run it, and record it."""
         if self._random.random() < 0.02:
             await self._compact(store, seconds)
-        kind, args = self._draw()
+        kind, args = self._generate()
         outcome, _ = await self._do(store, user, kind, args, seconds)
         return outcome
 
     async def _do(self, store: Store, user: str, kind: str, args: Sequence[Any], seconds: float) -> tuple[Outcome, Any]:
-        place, start = len(self.operations), self._clock()
+        position, start = len(self.operations), self._clock()
         self.operations.append(self._operation(user, kind, args, None, start, "unknown"))
         outcome: Outcome = "unknown"
         result: Any = None
@@ -86,13 +86,13 @@ class SharedKeys:
             outcome = "ok"
         except Refused:
             outcome = "refused"
-        except (Unclear, TimeoutError):
+        except (NoResponse, TimeoutError):
             pass
         finally:
             self.counts[kind, outcome] += 1
         if outcome == "ok" and kind == "range" and len(args) == 2:
             args = ([*args[0], result[0]],)  # a stale read is one of the revision that it names
-        self.operations[place] = self._operation(user, kind, args, result, start, outcome)
+        self.operations[position] = self._operation(user, kind, args, result, start, outcome)
         if outcome == "ok":
             self._learn(kind, args, result)
         return outcome, result
@@ -119,23 +119,23 @@ class SharedKeys:
         elif kind != "renew":
             self._newest = max(self._newest, result if isinstance(result, int) else result[0])
 
-    def _draw(self) -> tuple[str, Sequence[Any]]:
+    def _generate(self) -> tuple[str, Sequence[Any]]:
         random = self._random
-        key, drawn = random.choice(KEYS), random.random()
-        if drawn < 0.12:
+        key, roll = random.choice(KEYS), random.random()
+        if roll < 0.12:
             return "put", (key, self._value())
-        if drawn < 0.17:
+        if roll < 0.17:
             return "delete", (key,)
-        if drawn < 0.45:
+        if roll < 0.45:
             return "txn", self._transaction()
-        if drawn < 0.68:
+        if roll < 0.68:
             return "range", self._read()
-        if drawn < 0.74 or not self._leases:
+        if roll < 0.74 or not self._leases:
             return "grant", (random.getrandbits(62) + 1, random.randint(1, TTL_SECONDS_MAX))
         lease = random.choice(self._leases)
-        if drawn < 0.86:
+        if roll < 0.86:
             return "put", (key, self._value(), lease)
-        return ("renew" if drawn < 0.97 else "revoke"), (lease,)
+        return ("renew" if roll < 0.97 else "revoke"), (lease,)
 
     def _value(self) -> str:
         """A unique value."""
@@ -145,10 +145,10 @@ class SharedKeys:
     def _read(self) -> Sequence[Any]:
         random = self._random
         wanted: list[Any] = ["get", random.choice(KEYS)] if random.random() < 0.4 else ["scan"]
-        drawn = random.random()
-        if drawn < 0.3:
+        roll = random.random()
+        if roll < 0.3:
             return ([*wanted, random.randint(max(self.first, self._newest - 30), max(self.first, self._newest))],)
-        return (wanted, "stale") if drawn < 0.5 else (wanted,)
+        return (wanted, "stale") if roll < 0.5 else (wanted,)
 
     def _transaction(self, depth: int = 0) -> Sequence[Any]:
         random = self._random
@@ -168,11 +168,11 @@ class SharedKeys:
         random = self._random
         branch: list[Any] = []
         for key in random.sample(KEYS, random.randint(0, 3)):
-            drawn = random.random()
-            if drawn < 0.5:
+            roll = random.random()
+            if roll < 0.5:
                 lease = [random.choice(self._leases)] if self._leases and random.random() < 0.15 else []
                 branch.append(["put", key, self._value(), *lease])
-            elif drawn < 0.65:
+            elif roll < 0.65:
                 branch.append(["delete", key])
             else:
                 branch.append(["get", key])
@@ -188,7 +188,7 @@ class SharedKeys:
         if revision > self.first:
             try:
                 await store.compact(revision, seconds)
-            except (Refused, Unclear):
+            except (Refused, NoResponse):
                 return
             self.counts["compact", "ok"] += 1
 
@@ -214,12 +214,12 @@ class SharedKeys:
                         if since <= self._covered + 1:
                             self._covered = max(self._covered, upto)
                         self._positions[user], since = upto, upto + 1
-            except Gone:
+            except WatchCompacted:
                 self.counts["watch", "gone"] += 1
-                outcome, answer = await self._do(store, user, "range", (["scan"],), _READ_SECONDS_MAX)
+                outcome, response = await self._do(store, user, "range", (["scan"],), _READ_SECONDS_MAX)
                 if outcome == "ok":
-                    since = answer[0] + 1
-            except (Refused, Unclear, TimeoutError):
+                    since = response[0] + 1
+            except (Refused, NoResponse, TimeoutError):
                 self.counts["watch", "broken"] += 1
             await asyncio.sleep(_PAUSE_SECONDS)
 
@@ -253,9 +253,9 @@ class SharedKeys:
             await asyncio.sleep(TTL_SECONDS_MAX + seconds)
             outcome = ""
             while outcome != "ok":
-                outcome, answer = await self._do(store, "end", "range", (["scan"],), _READ_SECONDS_MAX)
+                outcome, response = await self._do(store, "end", "range", (["scan"],), _READ_SECONDS_MAX)
                 await asyncio.sleep(_PAUSE_SECONDS)
-            left = [item for item in answer[1] if item[5]]
+            left = [item for item in response[1] if item[5]]
             if not left:
                 return ""
         return f"keys outlive their leases: {left}"

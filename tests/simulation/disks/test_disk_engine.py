@@ -98,7 +98,7 @@ async def test_a_snapshot_without_space_keeps_no_files_from_being_deleted(step, 
         node = cluster.nodes["n1"]
         await node.propose(encode_put(b"k", bytes(500_000)))
         cluster.disks["n1"].space = lambda _: None
-        cluster.disks["n1"].room_bytes = 100_000
+        cluster.disks["n1"].free_bytes = 100_000
         with patch.object(RocksDatabase, "free_bytes", return_value=0 if step == "checkpoint" else 2**30):
             with pytest.raises(ReplogError, match="no space"):
                 await node.take_snapshot()

@@ -275,7 +275,7 @@ async def test_a_durable_index_machine_at_its_snapshot_is_not_restored():
         assert await cluster.nodes["n1"].query(b"k") == b"1"
 
 
-async def storm(seed):
+async def random_faults(seed):
     """Faults hit one node at a time, while four clients write."""
     random, results = Random(seed), []
     async with cluster_of(Journal, **SMALL) as cluster, cluster.client() as client:
@@ -309,7 +309,7 @@ async def storm(seed):
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3, 10))])
 def test_each_command_is_applied_exactly_once_under_faults(seed):
-    run(storm(seed), seed=seed)
+    run(random_faults(seed), seed=seed)
 
 
 @pytest.mark.long

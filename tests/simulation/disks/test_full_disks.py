@@ -23,7 +23,7 @@ VALUE = b"x" * (8 * KIB)
 
 def small(cluster, *names):
     for name in names or cluster.names:
-        cluster.disks[name].room_bytes = MIB
+        cluster.disks[name].free_bytes = MIB
     return cluster
 
 
@@ -73,7 +73,7 @@ async def test_full_disks_refuse_writes_and_recover_also_after_a_restart(count, 
             await store.compact(await store.delete(b"k001"))
         else:
             for disk in cluster.disks.values():
-                disk.room_bytes += MIB
+                disk.free_bytes += MIB
         await accepted(lambda: store.put(b"more", VALUE))
         await until(lambda: not any(node.status().disk_low for node in cluster.nodes.values()), "no disk is low")
         assert await store.get_value(b"k000") == VALUE
@@ -84,7 +84,7 @@ async def test_a_node_that_waits_for_space_can_be_stopped():
     async with cluster_of(count=1) as cluster:
         await whole(cluster)
         disk = cluster.disks["n1"]
-        disk.space, disk.room_bytes = lambda _: None, 0
+        disk.space, disk.free_bytes = lambda _: None, 0
         pending = cluster.nodes["n1"].submit(b"a=1")
         await asyncio.sleep(0.1)
         async with asyncio.timeout(5):
@@ -142,13 +142,13 @@ async def test_one_full_disk_does_not_stop_the_cluster(role):
         assert not node.status().disk_stalls
         assert repairs(node)["disk_low"]
         assert node.status().disk_free_bytes < 64 * KIB
-        cluster.disks[victim].room_bytes = None
+        cluster.disks[victim].free_bytes = None
         await whole(cluster)
         assert len(node.state_machine.pairs) == 200
 
 
 @virtual
-async def test_a_leader_with_room_refuses_writes_that_no_quorum_could_store():
+async def test_a_leader_with_space_refuses_writes_that_no_quorum_could_store():
     async with cluster_of() as cluster:
         leader, *followers = await whole(cluster)
         node = small(cluster, *followers).nodes[leader]
@@ -168,7 +168,7 @@ async def test_the_reserve_pays_for_an_election_and_deletions_when_another_progr
         await whole(cluster)
         for name in cluster.names:
             cluster.kill(name)
-            cluster.disks[name].room_bytes = 0
+            cluster.disks[name].free_bytes = 0
         await cluster.start()
         await whole(cluster)
         with pytest.raises(DiskFull):
@@ -187,14 +187,14 @@ async def test_a_write_that_fails_without_warning_waits_for_space(sync_mode):
         node, disk = cluster.nodes["n1"], cluster.disks["n1"]
         disk.space = lambda _: None
         await node.propose(b"a=1")
-        disk.room_bytes = 10
+        disk.free_bytes = 10
         pending = node.submit(b"b=1")
         await asyncio.sleep(3)
         assert "no space left" in node.status().disk_low
         assert "disk full" in node.not_ready_reason()
         assert await node.query(b"a", "stale") == b"1"
         assert isinstance((await asyncio.gather(pending, return_exceptions=True))[0], Exception)
-        disk.room_bytes = None
+        disk.free_bytes = None
         await whole(cluster)
         await node.propose(b"c=1")
         assert repairs(node) == {"disk_full": 1}
@@ -208,8 +208,8 @@ async def test_a_write_that_fails_without_warning_waits_for_space(sync_mode):
 async def test_a_small_state_starts_and_grows_in_the_last_space_of_a_large_disk():
     cluster = cluster_of(KeyValueStore, 1, segment_bytes_max=64 * MIB, disk_reserve_bytes=16 * MIB, preallocate=False)
     disk = cluster.disks["n1"]
-    disk.room_bytes = 20 * MIB
-    disk.space = lambda _: (disk.room_bytes, 200_000 * MIB)
+    disk.free_bytes = 20 * MIB
+    disk.space = lambda _: (disk.free_bytes, 200_000 * MIB)
     async with cluster, KeyValueClient(cluster.client()) as store:
         await whole(cluster)
         for number in range(20):
@@ -223,8 +223,8 @@ async def test_etcd_lists_a_low_disk_as_an_alarm_until_there_is_space():
         await whole(cluster)
         client = GrpcClient(["n1"], PORT)
 
-        async def alarms(room_bytes):
-            cluster.disks["n1"].space = lambda _: (room_bytes, 2 * MIB)
+        async def alarms(free_bytes):
+            cluster.disks["n1"].space = lambda _: (free_bytes, 2 * MIB)
             await asyncio.sleep(1)
             response = pb.AlarmResponse.FromString(await client.call("/etcdserverpb.Maintenance/Alarm", b"", 30.0))
             return [(each.memberID == response.header.member_id, each.alarm) for each in response.alarms]

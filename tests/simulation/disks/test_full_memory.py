@@ -33,7 +33,7 @@ class Heap:
 def limited(monkeypatch, count=3, **options):
     cluster = cluster_of(count=count, **options)
     for disk in cluster.disks.values():
-        disk.room_bytes = 1024 * MIB
+        disk.free_bytes = 1024 * MIB
     heaps = {name: Heap(cluster, name) for name in cluster.names}
     monkeypatch.setattr("replog.node.group.MemoryMeter", lambda *_, **__: heaps[HOST.get().name])
     return cluster, heaps

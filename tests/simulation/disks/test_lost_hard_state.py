@@ -154,7 +154,7 @@ async def a_majority_without_its_votes_elects_no_leader():
             lose_hard_state(cluster, name)
             path = scene.paths(name, ".wal")[0]
             head = struct.pack("<QQ", 1, index)  # its term and index
-            cluster.disks[name].rot(path, scene.read(name, path).index(head, 45 * (index - 1)), 1)
+            cluster.disks[name].flip_bits(path, scene.read(name, path).index(head, 45 * (index - 1)), 1)
             await cluster.start(name)
         await asyncio.sleep(10)
         assert not cluster.leaders(), "a node that forgot its promises has voted"

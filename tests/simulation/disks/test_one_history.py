@@ -186,7 +186,7 @@ async def corrupt_survivor():
         await write(cluster, survivor, "old=1")
         await cluster.stop()
         disk = cluster.disks[survivor]
-        disk.rot(next(path for path in disk.paths() if path.endswith(".wal")), 40, 1)
+        disk.flip_bits(next(path for path in disk.paths() if path.endswith(".wal")), 40, 1)
         for name in wiped:
             wipe(cluster, name)
         await cluster.start()
@@ -648,7 +648,7 @@ async def test_a_voter_that_was_repaired_counts_as_intact():
         data = disk.files()[path]
         sector = (data.rfind(b"k2=") + 1500) // 512 * 512
         for offset in range(sector, sector + 512):
-            disk.rot(path, offset, data[offset])
+            disk.flip_bits(path, offset, data[offset])
         await cluster.start(repaired)
         await asyncio.sleep(3)
         other, *wiped = (name for name in await whole(cluster) if name != repaired)
@@ -668,7 +668,7 @@ async def test_a_voter_that_is_repaired_without_a_leader_counts_as_intact():
         await cluster.stop()
         disk = cluster.disks[repaired]
         path = max(path for path in disk.paths() if path.endswith(".wal"))
-        disk.rot(path, disk.files()[path].rfind(b"k1=") + 100, 1)
+        disk.flip_bits(path, disk.files()[path].rfind(b"k1=") + 100, 1)
         for name in wiped:
             wipe(cluster, name)
         await cluster.start()

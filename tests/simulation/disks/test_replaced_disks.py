@@ -230,7 +230,7 @@ async def test_a_flipped_bit_in_every_hard_state_is_repaired_from_the_second_rec
         before = cluster.nodes[leader].status().membership
         for name in cluster.names:
             cluster.kill(name)
-            cluster.disks[name].rot("data/hard_state", offset, 1)
+            cluster.disks[name].flip_bits("data/hard_state", offset, 1)
         await cluster.start()
         await whole(cluster)
         for node in cluster.nodes.values():

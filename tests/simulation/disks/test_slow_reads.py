@@ -94,7 +94,7 @@ async def etcd_range(on, **fields):
 
 
 async def etcd_watch(on, **fields):
-    call = await on.etcd.talk("/etcdserverpb.Watch/Watch")
+    call = await on.etcd.open_stream("/etcdserverpb.Watch/Watch")
     create = pb.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True, **fields)
     await call.write(pb.WatchRequest(create_request=create).SerializeToString())
     assert pb.WatchResponse.FromString(await call.read()).created

@@ -26,7 +26,7 @@ async def fill_a_database():
             await asyncio.sleep(0.05)
 
         assert await fill(write) * len(ROW) > MIB // 4
-        cluster.disks["n1"].room_bytes -= MIB // 4
+        cluster.disks["n1"].free_bytes -= MIB // 4
         await until(lambda: "disk_reserve_for_state" in cluster.nodes["n1"].status().disk_low, "the status says why")
 
 

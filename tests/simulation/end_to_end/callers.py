@@ -21,7 +21,7 @@ _NOTHING_APPENDED: Final = (DiskFull, TryElsewhere, TryLater, NodeStopped)
 
 
 class Callers:
-    """Draws operations, and tells the ledger how each of them ended."""
+    """Generates operations, and tells the ledger how each of them ended."""
 
     def __init__(self, cluster: VirtualCluster, ledger: CallRecorder, random: Random) -> None:
         self._cluster, self._ledger, self._random = cluster, ledger, random
@@ -52,7 +52,7 @@ class Callers:
         """One operation; see that it ends in time, and how."""
         ledger, random = self._ledger, self._random
         self._numbers += 1
-        step = ledger.workload.draw(random, self._numbers)
+        step = ledger.workload.generate(random, self._numbers)
         asked = ledger.ask(caller, step, self._numbers)
         seconds = timeout if timeout is not None else random.choice(TIMEOUTS)
         with machine:

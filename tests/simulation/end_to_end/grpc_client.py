@@ -21,7 +21,7 @@ KEEPALIVE_SECONDS = 1.0
 
 
 class Call:
-    """One stream. It has a Talk's methods."""
+    """One stream. It has a CallStream's methods."""
 
     def __init__(self, connection: Connection, number: int) -> None:
         self._connection, self._number = connection, number
@@ -172,7 +172,7 @@ class GrpcClient:
             raise ChannelFailed(UNAVAILABLE, "no answer")
         return answer
 
-    async def talk(self, path: str) -> Call:
+    async def open_stream(self, path: str) -> Call:
         return (await self._connected()).begin(path)
 
     async def close(self) -> None:

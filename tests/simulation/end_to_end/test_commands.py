@@ -48,7 +48,7 @@ def run_seeds(first_seed: int, count: int) -> None:
         run_commands(seed)
 
 
-def answer_at_once(self: EmbeddedQueries, request: bytes) -> asyncio.Future[bytes]:
+def respond_immediately(self: EmbeddedQueries, request: bytes) -> asyncio.Future[bytes]:
     batch = QueryBatch(self, asyncio.get_running_loop(), self._state_machine, [request], [self._create_future()])
     batch.set_result(0)
     return batch._futures[0]
@@ -62,7 +62,13 @@ PLANTED: dict[str, tuple[object, str, object, str, int]] = {
         "and again at",
         6,
     ),
-    "reads are answered without asking the others": (EmbeddedQueries, "ask", answer_at_once, "no order explains", 1),
+    "reads are answered without asking the others": (
+        EmbeddedQueries,
+        "ask",
+        respond_immediately,
+        "no order explains",
+        1,
+    ),
     "a call's deadline is forgotten": (Call, "time_is_up", lambda _: None, "had not ended after", 0),
     "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 1),
     "nobody looks for silence": (FramedConnection, "_schedule_check", lambda _: None, "after the faults", 5),

@@ -49,7 +49,7 @@ def run_seeds(first_seed: int, count: int) -> None:
         run_store(seed)
 
 
-async def ask_nobody(self: VirtualNode, **_: Any) -> int:
+async def skip_the_quorum(self: VirtualNode, **_: Any) -> int:
     return self.applied_index
 
 
@@ -85,7 +85,7 @@ def keep_what_is_queued(self: WatchQueue, watch: Watch, version: Version) -> Non
 
 
 PLANTED: dict[str, tuple[type, str, object, int]] = {
-    "reads are answered without asking the others": (VirtualNode, "read_barrier", ask_nobody, 23),
+    "reads are answered without asking the others": (VirtualNode, "read_barrier", skip_the_quorum, 23),
     "every node takes itself for a leader with a lease": (Group, "has_newest_state", always, 37),
     "leases end a little early": (Leases, "grant", end_early, 16),
     "a renewal is answered and does nothing": (Leases, "renew", do_not_renew, 5),

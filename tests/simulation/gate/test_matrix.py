@@ -82,7 +82,7 @@ def test_each_entry_point_serves_or_refuses_as_the_state_of_its_node_demands(sta
     async def main():
         wrong = []
 
-        async def judge(when, begun):
+        async def verify(when, begun):
             for entry, task in begun:
                 outcome = await outcome_of(entry, task)
                 if when and outcome not in allowed(state, entry):
@@ -98,10 +98,10 @@ def test_each_entry_point_serves_or_refuses_as_the_state_of_its_node_demands(sta
             await state(scene)
             await asyncio.sleep(SETTLED_SECONDS)
 
-            await judge("before" if scene.node is process else "", streams)
+            await verify("before" if scene.node is process else "", streams)
             requests = begin(scene, entries)
             await asyncio.sleep(ANSWER_SECONDS)
-            await judge("after", requests)
+            await verify("after", requests)
         return wrong
 
     assert run(main(), may_leave=True) == []

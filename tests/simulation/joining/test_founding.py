@@ -151,7 +151,7 @@ async def corrupt_record_forbids_founding():
     cluster = SeededCluster(3, expected_size=2)
     await founder_is_cut_off(cluster)
     await cluster.stop("n2")
-    cluster.disks["n2"].rot("data/joining", 70, 1)
+    cluster.disks["n2"].flip_bits("data/joining", 70, 1)
     await cluster.start("n2", "n3")
     await cluster.says("n2", "the corrupt file data/joining")
     await cluster.stays_empty("n2", "n3")

@@ -101,11 +101,11 @@ class Scene:
 
     def flip(self, name, number):
         path, at = self.find(name, number)
-        self.cluster.disks[name].rot(path, at + 20, 1)
+        self.cluster.disks[name].flip_bits(path, at + 20, 1)
 
     def flip_snapshot(self, name):
         path = self.paths(name, ".snap")[-1]
-        self.cluster.disks[name].rot(path, len(self.read(name, path)) - 5, 1)
+        self.cluster.disks[name].flip_bits(path, len(self.read(name, path)) - 5, 1)
 
 
 @asynccontextmanager
@@ -120,12 +120,12 @@ async def scene_with(commands=120, count=3, **options):
 
 _HEAD_BYTES = 45
 CORRUPTIONS = {
-    "flipped bit": lambda scene, name, path, at: scene.cluster.disks[name].rot(path, at + 20, 1),
-    "flipped length": lambda scene, name, path, at: scene.cluster.disks[name].rot(path, at - _HEAD_BYTES + 1, 4),
+    "flipped bit": lambda scene, name, path, at: scene.cluster.disks[name].flip_bits(path, at + 20, 1),
+    "flipped length": lambda scene, name, path, at: scene.cluster.disks[name].flip_bits(path, at - _HEAD_BYTES + 1, 4),
     "zeroed block": lambda scene, name, path, at: scene.overwrite(name, path, at // 512 * 512, bytes(512)),
     "garbage block": lambda scene, name, path, at: scene.overwrite(name, path, at // 512 * 512, b"\xa7\x13" * 256),
     "segment header": lambda scene, name, path, _: scene.overwrite(name, path, 0, b"\xff" * 16),
-    "other encoding": lambda scene, name, path, _: scene.cluster.disks[name].rot(path, 6, 1),
+    "other encoding": lambda scene, name, path, _: scene.cluster.disks[name].flip_bits(path, 6, 1),
     "truncated segment": lambda scene, name, path, at: scene.truncate(name, path, at),
     "missing segment": lambda scene, name, path, _: scene.remove(name, path),
 }

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from replog.config import NodeConfig
-from replog.errors import Unavailable, WalDamaged
+from replog.errors import Unavailable, WalCorrupt
 from replog.replica.replica import ReplicaConfig
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.memory_files import MemoryFile
@@ -118,7 +118,7 @@ def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(numbe
             await cluster.stop("n3")
             for path in scene.paths("n3", "salvage"):
                 if (at := scene.read("n3", path).find(b"<command %04d>" % number)) >= 0:
-                    cluster.disks["n3"].rot(path, at + 20, 1)
+                    cluster.disks["n3"].flip_bits(path, at + 20, 1)
             await cluster.start("n3")
             await scene.check_everything_is_served()
 
@@ -158,7 +158,7 @@ def test_a_corrupt_entry_that_was_never_committed_is_overwritten():
             cluster.kill(old)
             doomed.exception()
             path = scene.paths(old, ".wal")[-1]
-            cluster.disks[old].rot(path, scene.read(old, path).index(b"never committed"), 1)
+            cluster.disks[old].flip_bits(path, scene.read(old, path).index(b"never committed"), 1)
             cluster.heal()
 
             await cluster.start(old)
@@ -246,7 +246,7 @@ def test_a_single_node_repairs_what_its_snapshot_covers_and_refuses_the_rest_unc
             await cluster.stop()
             scene.flip("n1", 122)
             before = {path: scene.read("n1", path) for path in disk.paths()}
-            with pytest.raises(WalDamaged, match="nothing was changed"):
+            with pytest.raises(WalCorrupt, match="nothing was changed"):
                 await cluster.start()
             assert {path: scene.read("n1", path) for path in disk.paths()} == before
 
@@ -259,18 +259,18 @@ def test_a_node_that_is_corrupt_and_full_spends_its_reserve_on_the_repair(how):
         options = {"segment_bytes_max": 1 << 20, "preallocate": how == "segment header", "disk_reserve_bytes": 1 << 18}
         async with VirtualCluster(Commands, node_options=OPTIONS | options) as cluster:
             scene, disk = Scene(cluster), cluster.disks["n1"]
-            disk.room_bytes = 64 << 20
+            disk.free_bytes = 64 << 20
             await scene.write(1)
             await scene.write(400)
             await until(lambda: scene.paths("n1", "reserve") and len(scene.read("n1", "data/reserve")) == 1 << 18)
             await cluster.stop("n1")
             CORRUPTIONS[how](scene, "n1", *scene.find("n1", 300))
-            disk.room_bytes = 0
+            disk.free_bytes = 0
 
             await cluster.start("n1")
 
             await until(lambda: scene.said("n1", "log_repaired"))
-            disk.room_bytes = None
+            disk.free_bytes = None
             await scene.check_everything_is_served()
 
     run(main())
@@ -281,7 +281,7 @@ def test_preallocated_space_is_spent_on_the_repair_too():
         async with scene_with(400, segment_bytes_max=1 << 18, preallocate=True, disk_reserve_bytes=0) as scene:
             await scene.cluster.stop("n1")
             scene.flip("n1", 300)
-            scene.cluster.disks["n1"].room_bytes = 16_384
+            scene.cluster.disks["n1"].free_bytes = 16_384
 
             await scene.cluster.start("n1")
 
@@ -297,7 +297,7 @@ def test_before_cluster_version_4_a_corrupt_log_is_refused():
             await scene.write(20)
             await cluster.stop("n1")
             scene.flip("n1", 10)
-            with pytest.raises(WalDamaged):
+            with pytest.raises(WalCorrupt):
                 await cluster.start("n1")
 
     run(main())

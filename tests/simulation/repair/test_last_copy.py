@@ -167,7 +167,7 @@ def test_the_copy_survives_a_cluster_that_wiped_nodes_have_founded(has_hard_stat
         async with scene_with(commands=20, corrupt_bytes_max=0) as scene:
             cluster = scene.cluster
             await cluster.stop()
-            cluster.disks["n3"].rot(scene.paths("n3", ".wal")[0], 40, 1)
+            cluster.disks["n3"].flip_bits(scene.paths("n3", ".wal")[0], 40, 1)
             if not has_hard_state:
                 scene.remove("n3", "data/hard_state")
             for name in ("n1", "n2"):
@@ -261,7 +261,7 @@ def test_a_later_salvage_does_not_overwrite_a_kept_one():
     storage.repairer.salvages[0].keep()
     storage.close()
     kept = {path: data for path, data in disk.files().items() if "broken-" in path}
-    disk.rot(next(path for path in disk.paths() if path.endswith(".wal")), 300, 1)
+    disk.flip_bits(next(path for path in disk.paths() if path.endswith(".wal")), 300, 1)
 
     open_virtual_storage(disk, config).repairer.salvages[0].keep()
 

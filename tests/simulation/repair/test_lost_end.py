@@ -6,7 +6,7 @@ import re
 import pytest
 
 from replog import wal
-from replog.errors import CommittedEntriesLost, HardStateDamaged, WalDamaged
+from replog.errors import CommittedEntriesLost, HardStateDamaged, WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
@@ -88,7 +88,7 @@ def follow_the_remedy(disk, address=None):
     """Return what `replog recover` has said."""
     try:
         plan = plan_lost_quorum_recovery("data", address=address, fs=disk)
-    except WalDamaged as error:
+    except WalCorrupt as error:
         if "replog wal repair data/wal --yes" not in str(error):
             raise
         repair(disk, plan_repair(disk, wal.inspect(disk, "data/wal", wal.WalOptions())), wal.WalOptions())

@@ -150,7 +150,7 @@ def test_the_background_scrub_is_throttled_and_repairs_every_kind_of_file():
             await node.take_snapshot()
             scene.flip_snapshot("n1")
             scene.flip("n1", 100)
-            scene.cluster.disks["n1"].rot("data/hard_state", 9, 1)
+            scene.cluster.disks["n1"].flip_bits("data/hard_state", 9, 1)
             scene.remove("n2", "data/hard_state")
             size_bytes, began = node.status().log_bytes, asyncio.get_running_loop().time()
 

@@ -383,11 +383,11 @@ class World:
             file.sync()
 
     def _flip(self, name: str) -> None:
-        self.cluster.disks[name].rot(*self._to_damage(name, "lost its end"), 1)
+        self.cluster.disks[name].flip_bits(*self._to_damage(name, "lost its end"), 1)
 
     def _corrupt(self, name: str) -> None:
         self._to_damage(name, "corrupt")
-        self.cluster.disks[name].rot(min(self._segments(name)), _FIRST_ENTRY_OFFSET, 1)
+        self.cluster.disks[name].flip_bits(min(self._segments(name)), _FIRST_ENTRY_OFFSET, 1)
 
     def _restore(self, names: tuple[str, ...]) -> None:
         plan, history = self.backup

@@ -42,9 +42,9 @@ def test_compaction_needs_no_room_for_the_hard_state():
     storage = used(disk)
     storage.persist(Write(frames=(entries(31, 1),)))
     snapshot(storage, 31)
-    disk.room_bytes = 0
+    disk.free_bytes = 0
     assert storage.compact(31) > 20
-    assert disk.room_bytes > 8192
+    assert disk.free_bytes > 8192
 
 
 def test_a_start_on_a_full_disk_records_its_run_with_the_reserve():
@@ -52,7 +52,7 @@ def test_a_start_on_a_full_disk_records_its_run_with_the_reserve():
     storage = used(disk)
     storage.space.hold(64 * 1024)
     storage.close()
-    disk.room_bytes = 0
+    disk.free_bytes = 0
     assert open_virtual_storage(disk, CONFIG).recovered.run.number == storage.recovered.run.number + 1
 
 
@@ -69,7 +69,7 @@ def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
             storage.receive_chunk(meta, 0, b"state", checksum=checksum, body_checksum=checksum, done=True)
         frames = entries(first, 24, term=2)
         write = Write(hard_state=HardState(term=2), install=meta, discard_from=first, frames=(frames,))
-        disk.room_bytes = room_bytes
+        disk.free_bytes = room_bytes
         try:
             storage.persist(write)
         except DiskFull:
@@ -77,12 +77,12 @@ def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
             with suppress(DiskFull):
                 storage.resume(write)
                 storage.persist(write)
-            disk.room_bytes = None
+            disk.free_bytes = None
             if storage.last_index != frames.last_index:
                 storage.resume(write)
                 storage.persist(write)
         disk.power_cut()
-        disk.room_bytes = None
+        disk.free_bytes = None
         found = open_virtual_storage(disk, CONFIG).recovered
         assert (found.hard_state.term, found.last_index, found.terms[-1]) == (2, frames.last_index, (first, 2))
     assert interrupted > 20
@@ -110,6 +110,6 @@ def test_a_corrupt_file_of_suspects_counts_as_empty():
     file.store(9)
     assert file.load() == 9
     for offset in range(20):
-        disk.rot("data/suspects", offset, 1)
+        disk.flip_bits("data/suspects", offset, 1)
         assert file.load() == 0
-        disk.rot("data/suspects", offset, 1)
+        disk.flip_bits("data/suspects", offset, 1)

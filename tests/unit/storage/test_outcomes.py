@@ -38,8 +38,8 @@ def test_corruption_loses_one_mark_and_invents_none():
     for mark in marks:
         file.add(mark)
     for offset in range(disk.size("data/outcomes")):
-        disk.rot("data/outcomes", offset, 1)
+        disk.flip_bits("data/outcomes", offset, 1)
         found = file.load()
         assert len(found) >= 2
         assert all(each in marks for each in found)
-        disk.rot("data/outcomes", offset, 1)
+        disk.flip_bits("data/outcomes", offset, 1)

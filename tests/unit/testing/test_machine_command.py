@@ -53,7 +53,7 @@ def test_the_command_line_names_the_rule_that_is_broken(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "code"), [("Teams", 0), ("Hashes", 1)])
-def test_the_command_line_compares_processes_alone_with_drawn_commands(name: str, code: int) -> None:
+def test_the_command_line_compares_processes_alone_with_generated_commands(name: str, code: int) -> None:
     out = StringIO()
 
     assert main(["determinism", f"{HERE}:{name}", f"{HERE}:draw"], out) == code

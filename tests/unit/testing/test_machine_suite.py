@@ -60,7 +60,7 @@ def test_a_sound_state_machine_passes_and_the_report_says_what_was_tried() -> No
 
 
 @pytest.mark.slow
-def test_commands_may_be_drawn_by_a_function_and_the_state_machine_be_named() -> None:
+def test_commands_may_be_generated_by_a_function_and_the_state_machine_be_named() -> None:
     report = check_state_machine(f"{HERE}:Teams", machines.draw, queries=QUERIES, seeds=1)
 
     assert report.commands == 204
@@ -280,7 +280,7 @@ def test_a_state_machine_none_of_whose_commands_raises_is_noted() -> None:
 
 
 @pytest.mark.slow
-def test_a_state_machine_that_acts_when_time_passes_is_judged_by_the_same_time() -> None:
+def test_a_state_machine_that_acts_when_time_passes_is_checked_by_the_same_time() -> None:
     check_state_machine(Reminds, [b"a", b"b"], queries=[b""], seeds=1, processes=False)
 
 

@@ -74,7 +74,7 @@ def test_a_failure_is_shrunk_to_less_that_breaks_the_same_property(name: str) ->
     assert run(short.plan).broken is None, "and it is the bug that breaks it"
 
 
-def test_a_failure_that_does_not_need_all_of_the_storm_gets_a_shorter_one() -> None:
+def test_a_failure_that_does_not_need_all_of_the_fault_phase_gets_a_shorter_one() -> None:
     """Like a failure that shows only after healing. The time with faults can still get shorter."""
     mutant = BY_NAME["match goes back"]
     with planted(mutant):

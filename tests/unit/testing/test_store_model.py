@@ -34,9 +34,9 @@ SEEN = watch(3, A1, A2, B2)
 
 
 def is_explained(*history: Operation) -> bool:
-    judged = check_store(history)
-    assert judged.verdict is not Verdict.UNDECIDED
-    return judged.verdict is Verdict.LINEARIZABLE
+    checked = check_store(history)
+    assert checked.verdict is not Verdict.UNDECIDED
+    return checked.verdict is Verdict.LINEARIZABLE
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_a_renewal_gives_a_lease_its_full_time_again() -> None:
         op("revoke", [7], "LeaseUnknown", 5, 6),
     ],
 )
-def test_nobody_is_told_that_a_lease_has_ended_while_it_lives(missed: Operation) -> None:
+def test_no_client_is_told_that_a_lease_has_ended_while_it_lives(missed: Operation) -> None:
     assert not is_explained(GRANT, watch(1, since=1), missed)
     assert is_explained(GRANT, watch(1, since=1), replace(missed, start=11, end=12))
     assert is_explained(GRANT, watch(1, since=1), op("revoke", [7], 1, 2, 3), missed)
@@ -156,12 +156,12 @@ def test_nobody_is_told_that_a_lease_has_ended_while_it_lives(missed: Operation)
         ([SEEN, op("put", ["a"], 2, 0, 1)], "does not match the store model"),
     ],
 )
-def test_a_history_that_cannot_be_judged_is_refused(history: list[Operation], says: str) -> None:
+def test_a_history_that_cannot_be_checked_is_refused(history: list[Operation], says: str) -> None:
     with pytest.raises(HistoryMalformed, match=says):
         check_store(history)
 
 
-def test_the_command_judges_such_a_history_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_checks_such_a_history_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "history.jsonl"
     history = [GRANT, HOLD, op("put", ["b", "1", 7], "LeaseUnknown", 12, 13), op("delete", ["a"], 0, 12, 13)]
 

@@ -1,4 +1,4 @@
-"""What a test of somebody's program does with a cluster."""
+"""What a test of an application does with a cluster."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def servers() -> Iterator[Cluster]:
         yield running
 
 
-def test_a_plain_test_kills_the_leader_and_an_hour_is_over_at_once(servers: Cluster) -> None:
+def test_a_plain_test_kills_the_leader_and_an_hour_is_over_immediately(servers: Cluster) -> None:
     assert servers.call(FLAGS.put, "dark", True) is False
     leader = servers.leader()
     servers.kill(leader, power=True)
@@ -91,7 +91,7 @@ async def test_whatever_is_awaited_of_a_node_ends_with_it(end: str, leads: bool)
         with pytest.raises(replog.NodeStopped):  # noqa: PT012 - the end of the block is what raises
             async with node.job(jobs, ttl=3):
                 servers.cut(name)
-                under_way = [asyncio.ensure_future(each) for each in calls()]
+                in_flight = [asyncio.ensure_future(each) for each in calls()]
                 await asyncio.sleep(0.01)
                 if end == "kill":
                     servers.kill(name)
@@ -100,7 +100,7 @@ async def test_whatever_is_awaited_of_a_node_ends_with_it(end: str, leads: bool)
                 await asyncio.sleep(20)
 
         async with asyncio.timeout(1):
-            ended = await asyncio.gather(*under_way, *calls(), return_exceptions=True)
+            ended = await asyncio.gather(*in_flight, *calls(), return_exceptions=True)
             await node.stop()
             await node.wait_stopped()
 

@@ -17,7 +17,7 @@ from replog.testing.disks.enumerator import (
     record_run,
     thirds_of,
 )
-from replog.testing.disks.memory_files import Created, Written
+from replog.testing.disks.memory_files import Created, FileWritten
 
 DATA = bytes(range(1, 256)) * 5
 
@@ -51,7 +51,14 @@ def test_a_program_that_syncs_everything_in_order_passes() -> None:
     coverage = enumerate_crashes(save, holds_whole_file)
 
     assert coverage.opened == coverage.checked > 10
-    assert coverage.kinds == {"Created": 1, "Written": 1, "Synced": 1, "Renamed": 1, "DirectorySynced": 1, "Marked": 1}
+    assert coverage.kinds == {
+        "Created": 1,
+        "FileWritten": 1,
+        "Synced": 1,
+        "Renamed": 1,
+        "DirectorySynced": 1,
+        "Marked": 1,
+    }
 
 
 @pytest.mark.parametrize("mistake", ["sync", "sync_dir", "rename"])
@@ -105,7 +112,7 @@ def test_a_rename_that_reached_the_disk_brings_the_file_whose_create_did_not() -
 
 
 def test_a_pending_write_is_split_at_the_sectors_of_the_file_and_not_of_the_write() -> None:
-    write = Written("a", 1, 500, bytes(1100))
+    write = FileWritten("a", 1, 500, bytes(1100))
 
     assert write.pieces() == [(0, 12), (12, 524), (524, 1036), (1036, 1100)]
     assert write.pieces(4096) == [(0, 1100)]

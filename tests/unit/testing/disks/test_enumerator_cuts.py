@@ -13,7 +13,7 @@ from itertools import cycle, product
 import pytest
 
 from replog import wal
-from replog.errors import WalDamaged, WalEntryDamaged, WalFormatUnknown, WalHeaderDamaged, WalLengthDamaged
+from replog.errors import WalCorrupt, WalEntryDamaged, WalFormatUnknown, WalHeaderDamaged, WalLengthDamaged
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from tests.log_workloads import payload, read_all, small_options
@@ -64,11 +64,11 @@ class Written:
     def entry_start(self, sequence: int) -> int:
         return self.ends[sequence - 1] if sequence else 16
 
-    def open_or_refuse(self, content: bytes) -> list[bytes] | WalDamaged:
+    def open_or_refuse(self, content: bytes) -> list[bytes] | WalCorrupt:
         """`open`, with its refusal as a value."""
         try:
             return self.open(content)
-        except WalDamaged as damage:
+        except WalCorrupt as damage:
             return damage
 
     def open(self, content: bytes) -> list[bytes]:
@@ -79,7 +79,7 @@ class Written:
         files = MemoryFileSystem({NAME: content})
         try:
             log = wal.open("log", self.options, sync=wal.NoSync(), fs=files)
-        except WalDamaged:
+        except WalCorrupt:
             assert files.files() == {NAME: content}
             raise
         with log:
@@ -117,7 +117,7 @@ def test_zeros_from_any_byte_of_the_last_batch_on_recover_to_the_entries_before_
             content[:end] == written.content[:end] for end in written.ends
         )  # the end of an entry may be zeros by itself
         found = written.open_or_refuse(content)
-        if isinstance(found, WalDamaged):
+        if isinstance(found, WalCorrupt):
             # One byte differs from a good entry. That looks like rot and not like a lost sector,
             # and must not be cut off in silence.
             assert cut % 512, f"zeros from {cut} on"
@@ -210,7 +210,7 @@ def test_a_header_that_names_another_known_encoding_or_checksum_does_not_open_as
         content = bytearray(written.content)
         content[6:8] = bytes((other, sums))
         found = written.open_or_refuse(bytes(content))
-        assert isinstance(found, WalDamaged), (
+        assert isinstance(found, WalCorrupt), (
             f"{encoding.label}/{checksum.label} opened as {other.label}/{sums.label} with {len(found)} entries"
         )
         assert found.sequence == 0
@@ -233,7 +233,7 @@ def test_a_flip_or_a_cut_in_a_sealed_segment_is_damage(encoding: LengthEncoding,
         flipped[offset] ^= 0x10
         for damaged in (bytes(flipped), content[:offset]):
             copy = MemoryFileSystem({**files.files(), sealed.path: damaged})
-            with pytest.raises(WalDamaged) as caught:
+            with pytest.raises(WalCorrupt) as caught:
                 wal.open("log", options, fs=copy)
             assert caught.value.sequence is not None
             assert caught.value.sequence < sealed.next_sequence

@@ -125,7 +125,7 @@ def test_a_disk_that_is_full_at_any_byte_takes_nothing_that_was_acknowledged() -
         assert case.check(image, marks)
 
 
-def test_a_full_disk_is_called_that_and_the_log_goes_on_after_a_reopen_when_there_is_room() -> None:
+def test_a_full_disk_is_called_that_and_the_log_goes_on_after_a_reopen_when_there_is_space() -> None:
     options = small_options(LengthEncoding.UINT32, ChecksumType.CRC32, preallocate=False)
     files = FaultyFileSystem(RecordingFileSystem(), room_bytes=100)
     wal.create("log", options, fs=files)

@@ -73,7 +73,7 @@ def test_no_crash_takes_what_was_synced_or_brings_what_was_not_written(
 
     coverage = enumerate_crashes(case.run, case.check)
 
-    assert_met(coverage, "Created", "Written", "Renamed", "DirectorySynced", "Synced", "Truncated")
+    assert_met(coverage, "Created", "FileWritten", "Renamed", "DirectorySynced", "Synced", "Truncated")
 
 
 @pytest.mark.slow
@@ -86,7 +86,7 @@ def test_no_crash_takes_what_an_append_that_waits_for_its_sync_acknowledged(
 
     coverage = enumerate_crashes(case.run, case.check)
 
-    assert_met(coverage, "Written", "Synced")
+    assert_met(coverage, "FileWritten", "Synced")
 
 
 @pytest.mark.slow
@@ -96,7 +96,7 @@ def test_a_log_without_preallocation_survives_every_crash(name: str) -> None:
 
     coverage = enumerate_crashes(case.run, case.check)
 
-    assert_met(coverage, "Written", "Synced")
+    assert_met(coverage, "FileWritten", "Synced")
 
 
 @pytest.mark.slow
@@ -105,7 +105,7 @@ def test_a_log_that_is_closed_and_opened_again_survives_every_crash() -> None:
 
     coverage = enumerate_crashes(case.run, case.check, images_max=1500)
 
-    assert_met(coverage, "Written", "Synced")
+    assert_met(coverage, "FileWritten", "Synced")
 
 
 @pytest.mark.slow
@@ -115,7 +115,7 @@ def test_a_log_whose_next_segment_is_prepared_by_a_thread_survives_every_crash()
 
     coverage = enumerate_crashes(case.run, case.check, images_max=1500)
 
-    assert_met(coverage, "Written", "Renamed")
+    assert_met(coverage, "FileWritten", "Renamed")
 
 
 class Reopening:
@@ -207,4 +207,4 @@ def test_sweep_for_a_crash_that_breaks_a_promise() -> None:
         except AssertionError as error:
             raise AssertionError(f"REPLOG_SWEEP_SEED={seed}, {case}: {error}") from error
         seed += 1
-    assert_met(total, "Created", "Written", "Renamed", "DirectorySynced", "Synced")
+    assert_met(total, "Created", "FileWritten", "Renamed", "DirectorySynced", "Synced")

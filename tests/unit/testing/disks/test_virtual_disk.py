@@ -116,7 +116,7 @@ def test_a_failed_sync_loses_for_good_what_a_later_one_cannot_bring_back() -> No
 def test_a_full_disk_takes_what_fits_and_then_says_so() -> None:
     disk = new_disk()
     file = disk.create("d/a")
-    disk.room_bytes = 10
+    disk.free_bytes = 10
 
     assert file.pwrite(b"x" * 16, 0) == 10
     with pytest.raises(OSError, match="no space") as raised:
@@ -128,7 +128,7 @@ def test_a_full_disk_takes_what_fits_and_then_says_so() -> None:
         disk.create("d/b")
     assert file.pwrite(b"z" * 10, 0) == 10
     disk.remove("d/a")
-    assert disk.room_bytes == 10
+    assert disk.free_bytes == 10
 
 
 def test_the_fuse_cuts_the_power_inside_an_operation_and_kills_open_files() -> None:
@@ -172,14 +172,14 @@ def test_the_same_seed_gives_the_same_damage() -> None:
     assert damaged() == damaged()
 
 
-def test_rot_flips_what_is_stored() -> None:
+def test_a_bit_flip_changes_what_is_stored() -> None:
     disk = new_disk()
     file = disk.create("d/a")
     file.pwrite(b"\0\0", 0)
     file.sync()
     disk.sync_dir("d")
 
-    disk.rot("d/a", 1, 0x10)
+    disk.flip_bits("d/a", 1, 0x10)
     disk.power_cut(0.0)
 
     assert content(disk, "d/a") == b"\0\x10"

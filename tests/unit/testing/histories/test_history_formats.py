@@ -69,7 +69,7 @@ JSON_EVENTS = """{"process":0,"type":"invoke","f":"write","value":1,"time":1}
     ],
     ids=["native", "kv-events", "jepsen-util", "independent", "porcupine", "json-events"],
 )
-def test_each_form_is_read_and_judged(text: str, good: str, bad: str, tmp_path: Path) -> None:
+def test_each_form_is_read_and_checked(text: str, good: str, bad: str, tmp_path: Path) -> None:
     for answer, code in ((good, 0), (bad, 1)):
         file = tmp_path / f"{code}.history"
         file.write_text(text.replace("RESULT", answer))

@@ -120,7 +120,7 @@ def test_a_write_of_the_value_that_is_there_may_still_be_needed_later() -> None:
     assert check(history).verdict is Verdict.LINEARIZABLE
 
 
-def test_an_unknown_write_explains_a_failed_cas_although_nobody_reads_it() -> None:
+def test_an_unknown_write_explains_a_failed_cas_although_it_is_never_read() -> None:
     history = [
         op("b", "put", (1,), None, 0, 1),
         op("a", "put", (7,), None, 2, outcome="unknown"),
@@ -131,7 +131,7 @@ def test_an_unknown_write_explains_a_failed_cas_although_nobody_reads_it() -> No
     assert check(history[:1] + history[2:]).verdict is Verdict.NOT_LINEARIZABLE
 
 
-def test_keys_are_judged_apart_and_the_bad_one_is_named() -> None:
+def test_keys_are_checked_apart_and_the_bad_one_is_named() -> None:
     good = [Operation(client="a", key="good", kind="put", args=(1,), start=0, end=1)]
     bad = [Operation(client="a", key="bad", kind="get", args=(), result=1, start=2, end=3)]
 

@@ -148,7 +148,7 @@ def test_a_sender_that_hears_nothing_gives_up_after_its_user_timeout(cut: tuple[
     assert waited == pytest.approx(5, abs=0.01)
 
 
-def test_nobody_connects_over_a_cut_or_a_refusing_link() -> None:
+def test_no_client_connects_over_a_cut_or_a_refusing_link() -> None:
     async def client(_: asyncio.StreamReader, __: asyncio.StreamWriter) -> list[Any]:
         link, found = network().link("n2", "n1"), list[Any]()
         for fault in ("refuse", "cut"):
@@ -303,7 +303,7 @@ def test_a_process_without_descriptors_neither_connects_nor_accepts() -> None:
     run(with_echo(client))
 
 
-def test_a_connection_that_nobody_closes_is_found() -> None:
+def test_a_connection_that_is_never_closed_is_found() -> None:
     async def main() -> Any:
         async def client(_: asyncio.StreamReader, __: asyncio.StreamWriter) -> Any:
             with network().host("n2"):

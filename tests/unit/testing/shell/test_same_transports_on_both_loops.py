@@ -119,7 +119,7 @@ def test_a_large_message_arrives_whole_through_small_buffers(on_loop: Run) -> No
     assert on_loop(main()) == message
 
 
-def test_nobody_listens_and_the_address_is_taken(on_loop: Run) -> None:
+def test_no_server_listens_and_the_address_is_taken(on_loop: Run) -> None:
     async def main() -> list[int | None]:
         found = []
         async with await asyncio.start_server(echo, "127.0.0.1", 0) as server:
@@ -254,7 +254,7 @@ def test_abort_drops_what_was_not_sent(on_loop: Run) -> None:
     assert on_loop(main()) == (["made", "pause", "lost"], None)
 
 
-def test_whoever_writes_to_a_closed_peer_loses_the_connection_with_an_error(on_loop: Run) -> None:
+def test_a_client_that_writes_to_a_closed_peer_loses_the_connection_with_an_error(on_loop: Run) -> None:
     class Deaf(Recorder):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)

@@ -220,7 +220,7 @@ def test_a_task_that_never_began_when_its_process_crashed_is_ended_with_the_run(
     assert tasks[0].cancelled()
 
 
-def test_code_that_takes_long_holds_up_its_own_host_and_nobody_else() -> None:
+def test_code_that_takes_long_holds_up_its_own_host_and_no_other() -> None:
     async def main() -> tuple[float, list[tuple[str, float]]]:
         loop, ticks = virtual_loop(), list[tuple[str, float]]()
         began = loop.time()

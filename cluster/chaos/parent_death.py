@@ -16,7 +16,7 @@ from typing import Final
 _PR_SET_PDEATHSIG: Final = 1
 
 
-def leash() -> tuple[str, ...]:
+def dies_with_parent() -> tuple[str, ...]:
     """The prefix for a command, which then runs in the same process."""
     return (sys.executable, "-IS", os.path.abspath(__file__), str(os.getpid()))
 

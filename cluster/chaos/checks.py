@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from cluster.chaos.leash import leash
+from cluster.chaos.parent_death import dies_with_parent
 from cluster.chaos.users.clients import Kept, Workload
 from cluster.writers import judge
 from replog.client.client import ReplogClient
@@ -127,7 +127,7 @@ def _start_checker(path: Path, picture: Path) -> subprocess.Popen[bytes]:
     nice = shutil.which("nice")
     return subprocess.Popen(
         [
-            *leash(),
+            *dies_with_parent(),
             *((nice, "-n", "10") if nice else ()),
             sys.executable,
             "-m",
@@ -181,7 +181,7 @@ async def read_state(of_one_node: ReplogClient) -> State:
             begin = answer.result.items[-1].key + b"\0"
 
 
-def judge_states(states: Mapping[NodeId, State], workload: Workload) -> list[str]:
+def check_states(states: Mapping[NodeId, State], workload: Workload) -> list[str]:
     """Compare the nodes' states with the responses that clients got, and return the violations."""
     findings: list[str] = []
     for node_id, state in states.items():
@@ -191,7 +191,7 @@ def judge_states(states: Mapping[NodeId, State], workload: Workload) -> list[str
                 f"{node_id}: {verdict.lost} acknowledged writes are lost and {verdict.changed} changed,"
                 f" {verdict.invented} items were never written ({verdict.example})"
             )
-        findings += [f"{node_id}: {reason}" for reason in _judge_shared(state, workload.kept)[:3]]
+        findings += [f"{node_id}: {reason}" for reason in _check_shared(state, workload.kept)[:3]]
     digests = {node_id: (state.revision, state.digest()) for node_id, state in states.items()}
     if len(set(digests.values())) > 1:
         found = ", ".join(
@@ -201,7 +201,7 @@ def judge_states(states: Mapping[NodeId, State], workload: Workload) -> list[str
     return findings
 
 
-def _judge_shared(state: State, kept: Mapping[str, Kept]) -> list[str]:
+def _check_shared(state: State, kept: Mapping[str, Kept]) -> list[str]:
     findings: list[str] = []
     for key, expected in kept.items():
         item = state.items.get(key.encode())

@@ -22,7 +22,7 @@ from tests.simulation.disks.support import FAST, Pairs, image_of, local_failure,
 from tests.sweeps import sweep
 
 
-class Storm:
+class DiskFaults:
     def __init__(self, seed):
         self.random = Random(seed)
         self.errors, self.leaders, self.acknowledged, self.met = {}, {}, set(), Counter()
@@ -45,7 +45,7 @@ class Storm:
         async with self.cluster as cluster, cluster.client(timeout=2) as client:
             await whole(cluster)
             for disk in cluster.disks.values():
-                disk.room_bytes = 512 * KIB
+                disk.free_bytes = 512 * KIB
             writing = asyncio.create_task(self.write(client))
             for _ in range(3):
                 await self.lose_data(self.random.choice(cluster.names))
@@ -134,7 +134,7 @@ class Storm:
 
     def fill(self, _):
         for name in self.random.sample(self.cluster.names, self.random.randint(1, len(self.cluster.names))):
-            self.cluster.disks[name].room_bytes = self.random.choice((0, 100, 5 * KIB))
+            self.cluster.disks[name].free_bytes = self.random.choice((0, 100, 5 * KIB))
 
     def fail_apply(self, name):
         self.errors[name] = local_failure()
@@ -146,7 +146,7 @@ class Storm:
             for path in ("data/applied", "data/suspects", "data/hard_state"):
                 if disk.exists(path) and disk.size(path) and (path, name) not in self.flipped:
                     self.flipped.add((path, name))  # a second flip could hit the other record
-                    disk.rot(path, self.random.randrange(disk.size(path)), 1 << self.random.randrange(8))
+                    disk.flip_bits(path, self.random.randrange(disk.size(path)), 1 << self.random.randrange(8))
 
     async def supervise(self):
         """Restart the nodes that have ended. Only a failed state machine may end one."""
@@ -165,16 +165,16 @@ class Storm:
         self.cluster.heal()
         self.errors.clear()
         for disk in self.cluster.disks.values():
-            disk.room_bytes = 512 * KIB
+            disk.free_bytes = 512 * KIB
         await self.supervise()
         await whole(self.cluster)
 
 
 def play(seed):
     async def main():
-        storm = Storm(seed)
-        await storm.play()
-        return storm.met
+        faults = DiskFaults(seed)
+        await faults.play()
+        return faults.met
 
     return run(main(), seed=seed)
 

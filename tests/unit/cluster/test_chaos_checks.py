@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from cluster.chaos.judge import HistoryChecker, State, judge_states
+from cluster.chaos.checks import HistoryChecker, State, check_states
 from cluster.chaos.users.clients import Kept, Workload
 from replog.kv.commands import Item
 from replog.testing.histories.history import Operation, dump
@@ -37,12 +37,12 @@ def test_equal_states_with_all_that_was_acknowledged_hold(workload: Workload) ->
     full = state(OWN, SHARED)
     also_what_may_be = state(OWN, SHARED, Item(b"own/2", 8, b"perhaps"))
 
-    assert judge_states({"n1": full, "n2": full}, workload) == []
-    assert judge_states({"n1": also_what_may_be, "n2": also_what_may_be}, workload) == []
+    assert check_states({"n1": full, "n2": full}, workload) == []
+    assert check_states({"n1": also_what_may_be, "n2": also_what_may_be}, workload) == []
 
 
 def test_a_lost_write_is_named_with_its_node(workload: Workload) -> None:
-    (lost, differ) = judge_states({"n1": state(OWN, SHARED), "n2": state(SHARED)}, workload)
+    (lost, differ) = check_states({"n1": state(OWN, SHARED), "n2": state(SHARED)}, workload)
 
     assert lost.startswith("n2: 1 acknowledged writes are lost")
     assert "own/1" in lost
@@ -53,18 +53,18 @@ def test_a_shared_key_that_went_back_or_away_is_named(workload: Workload) -> Non
     old = state(OWN, Item(b"shared/1/0", 4, b"older"))
     gone = state(OWN)
 
-    assert "older than its acknowledged write at revision 9" in judge_states({"n1": old}, workload)[0]
-    assert "is missing, although" in judge_states({"n1": gone}, workload)[0]
+    assert "older than its acknowledged write at revision 9" in check_states({"n1": old}, workload)[0]
+    assert "is missing, although" in check_states({"n1": gone}, workload)[0]
 
 
 def test_a_shared_key_that_a_late_delete_may_have_removed_may_be_gone(workload: Workload) -> None:
     workload.kept["shared/1/0"].deleted = 6.0
 
-    assert judge_states({"n1": state(OWN)}, workload) == []
+    assert check_states({"n1": state(OWN)}, workload) == []
 
 
 def test_the_same_items_at_another_revision_are_another_state(workload: Workload) -> None:
-    assert "differ" in judge_states({"n1": state(OWN, SHARED), "n2": state(OWN, SHARED, revision=21)}, workload)[0]
+    assert "differ" in check_states({"n1": state(OWN, SHARED), "n2": state(OWN, SHARED, revision=21)}, workload)[0]
 
 
 @pytest.fixture
