@@ -11,6 +11,7 @@ from replog.config import MIB
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing.shell import VirtualCluster, run
+from tests.sweeps import sweep
 
 CHANGES = {
     "shorter": {
@@ -31,7 +32,7 @@ async def restart(cluster, name, **settings):
     await cluster.advance(2.0)
 
 
-@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("change", sweep(CHANGES))
 def test_a_rolling_restart_changes_settings_without_a_failed_write(change, caplog):
     async def main():
         options = {"state_digest_entries": 8}

@@ -16,7 +16,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
 from tests.simulation.end_to_end.grpc_client import GrpcClient
-from tests.sweeps import exhaustive
+from tests.sweeps import exhaustive, sweep
 
 PUT = encode_put(b"k", b"v")
 
@@ -82,7 +82,7 @@ async def pause_after_kill(kind, count, seed):
 
 
 @pytest.mark.parametrize("kind", ["native", "embedded", "etcd"])
-@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("count", sweep([3, 5]))
 @pytest.mark.parametrize("seeds", [range(2), exhaustive(range(2, 14))], ids=["few", "many"])
 def test_writes_resume_without_an_election_timeout(kind, count, seeds):
     pauses = [run(pause_after_kill(kind, count, seed), seed=seed) for seed in seeds]
@@ -90,7 +90,7 @@ def test_writes_resume_without_an_election_timeout(kind, count, seeds):
     assert max(pauses) < (0.06 if count == 3 else 0.15), pauses
 
 
-@pytest.mark.parametrize("kind", ["native", "embedded"])
+@pytest.mark.parametrize("kind", sweep(["native", "embedded"]))
 def test_a_waiting_writer_is_told_of_the_new_leader(kind):
     """The lease delays the election for so long that the backoff has reached its cap."""
 
@@ -124,7 +124,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", sweep(FAULTS))
 def test_a_broken_link_or_a_restarting_proxy_causes_no_election(fault):
     async def main():
         async with settled() as (cluster, leader, followers):

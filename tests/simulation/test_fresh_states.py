@@ -63,18 +63,16 @@ class Ages(Monitor):
 @pytest.mark.parametrize(
     "profile", sweep(["network", "membership", "snapshots", "crash", "stale-messages"], always=["crash"])
 )
-def test_no_state_is_older_than_its_node_says(profile: str) -> None:
-    for seed in range(1, 3):
-        simulator = Started(Plan(seed=seed, profile=profile))
-        simulator.properties = ages = Ages(simulator)
-        for number in range(1, simulator.faults.nodes + 1):
-            simulator.add_node(f"n{number}")
-            simulator.start_node(f"n{number}")
-        simulator.clients.begin()
-        SimulatorFaults(simulator, FAULT_SECONDS * SECOND).begin()
+@pytest.mark.parametrize("seed", sweep([1, 2]))
+def test_no_state_is_older_than_its_node_says(profile: str, seed: int) -> None:
+    simulator = Started(Plan(seed=seed, profile=profile))
+    simulator.properties = ages = Ages(simulator)
+    simulator.start_cluster()
+    simulator.clients.begin()
+    SimulatorFaults(simulator, FAULT_SECONDS * SECOND).begin()
 
-        simulator.seconds(FAULT_SECONDS)
-        simulator.heal()
-        simulator.seconds(1)
+    simulator.seconds(FAULT_SECONDS)
+    simulator.heal()
+    simulator.seconds(1)
 
-        assert ages.known > ages.looks / 2, "most of the time something is known"
+    assert ages.known > ages.looks / 2, "most of the time something is known"

@@ -7,7 +7,7 @@ import pytest
 
 from replog.testing.mutants.planting import Edit, Mutant
 from tests.simulation.evolution.classes import ObjectCase
-from tests.simulation.evolution.deployment import MUTANTS, check, check_all, is_found
+from tests.simulation.evolution.deployment import MUTANTS, Ending, check, check_all, is_found
 
 _DIGEST = "replog.objects.digest"
 OBJECT_MUTANTS = tuple(
@@ -53,6 +53,11 @@ def check_seed(seed):
 
 @pytest.mark.slow
 def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
+    assert check_seed(4) in Ending
+
+
+@pytest.mark.long
+def test_code_changes_reach_every_kind_of_ending():
     check_all(check_seed, (4, 7, 14, 17, 18, 19, 21, 22, 36))
 
 

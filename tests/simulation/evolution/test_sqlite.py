@@ -6,7 +6,7 @@
 import pytest
 
 from tests.simulation.evolution.databases import SQLiteCase
-from tests.simulation.evolution.deployment import MUTANTS, check, check_all, is_found
+from tests.simulation.evolution.deployment import MUTANTS, Ending, check, check_all, is_found
 
 MUTANT_SEEDS = {"no_replay_check": (14, 24, 25), "no_state_check": (14, 62, 72), "never_late": (28, 11, 38)}
 
@@ -17,6 +17,11 @@ def check_seed(seed):
 
 @pytest.mark.slow
 def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
+    assert check_seed(1) in Ending
+
+
+@pytest.mark.long
+def test_code_changes_reach_every_kind_of_ending():
     check_all(check_seed, (1, 2, 3, 14, 22, 26, 28, 49, 67))
 
 

@@ -19,6 +19,7 @@ from replog.testing.shell import run
 from tests.simulation.gate import states
 from tests.simulation.gate.entry_points import EXEMPT, HELD, OTHERS, Refused, etcd_entries
 from tests.simulation.gate.states import LOCKS, Scene
+from tests.sweeps import sweep
 
 SETTLED_SECONDS = 8
 """Then a node knows its state, and every grace period is over."""
@@ -76,7 +77,12 @@ def allowed(state, entry):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["store", pytest.param("objects", marks=pytest.mark.long)])
 @pytest.mark.parametrize(
-    "state", [*states.SERVING, *states.WITHOUT_QUORUM, *states.BEHIND, *states.GONE], ids=lambda state: state.__name__
+    "state",
+    sweep(
+        [*states.SERVING, *states.WITHOUT_QUORUM, *states.BEHIND, *states.GONE],
+        always=[states.healthy, states.cut_off, states.joining, states.failed],
+    ),
+    ids=lambda state: state.__name__,
 )
 def test_each_entry_point_serves_or_refuses_as_the_state_of_its_node_demands(state, kind):
     async def main():

@@ -125,6 +125,7 @@ def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(numbe
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_does_not_help_a_lagging_one_to_lose_what_only_a_stopped_one_has():
     async def main():
         async with scene_with(commands=10) as scene:
@@ -303,7 +304,7 @@ def test_before_cluster_version_4_a_corrupt_log_is_refused():
     run(main())
 
 
-@pytest.mark.parametrize("corrupt", ["flipped bit", "segment header"])
+@pytest.mark.parametrize("corrupt", sweep(["flipped bit", "segment header"]))
 def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
     async def main():
         async with scene_with() as scene:
@@ -335,7 +336,7 @@ def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
     assert fuse > 15
 
 
-@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize("has_snapshot", sweep([False, True]))
 def test_a_durable_state_machine_waits_for_the_log_and_applies_nothing_twice(has_snapshot):
     kept = {}
 
@@ -435,6 +436,7 @@ def test_after_a_crash_of_all_nodes_the_last_leader_bounds_what_the_others_have_
     run(main())
 
 
+@pytest.mark.long
 def test_a_follower_cannot_do_that_so_the_status_names_the_command():
     async def main():
         async with scene_with() as scene:
@@ -468,6 +470,7 @@ def test_corruption_before_a_quorum_recovery_is_covered_by_a_snapshot():
     run(main())
 
 
+@pytest.mark.long
 def test_a_leader_that_has_lost_its_end_unnoticed_does_not_bound_a_log_that_reaches_further():
     async def main():
         async with scene_with(segment_bytes_max=65_536) as scene:
@@ -490,6 +493,7 @@ def test_a_leader_that_has_lost_its_end_unnoticed_does_not_bound_a_log_that_reac
     run(main())
 
 
+@pytest.mark.long
 def test_a_crashed_leader_bounds_nothing_until_every_member_has_answered():
     async def main():
         async with scene_with(segment_bytes_max=65_536) as scene:

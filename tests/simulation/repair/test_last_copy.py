@@ -149,7 +149,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("scenario", MUTANTS)
+@pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_entries_that_the_log_lacks_are_kept(scenario):
     run(scenario())
 
@@ -161,7 +161,7 @@ def test_the_scenario_finds_its_mutant(scenario):
 
 
 @pytest.mark.parametrize("writes", sweep([3, 60]))
-@pytest.mark.parametrize("has_hard_state", [True, False])
+@pytest.mark.parametrize("has_hard_state", sweep([False, True]))
 def test_the_copy_survives_a_cluster_that_wiped_nodes_have_founded(has_hard_state, writes):
     async def main():
         async with scene_with(commands=20, corrupt_bytes_max=0) as scene:
@@ -208,6 +208,7 @@ def test_a_snapshot_proves_that_it_has_the_entries_by_their_nonce(version, numbe
     run(main())
 
 
+@pytest.mark.long
 def test_overwritten_tails_do_not_accumulate():
     async def main():
         async with scene_with(corrupt_bytes_max=0) as scene:

@@ -49,7 +49,7 @@ async def shrunken_follower(cut="within an entry"):
         await scene.check_everything_is_served()
 
 
-@pytest.mark.parametrize("cut", sweep(CUTS, always=["within an entry", "between entries"]))
+@pytest.mark.parametrize("cut", sweep(CUTS, always=["within an entry"]))
 def test_a_node_whose_segment_has_shrunk_waits_for_the_good_copy(cut):
     run(shrunken_follower(cut))
 
@@ -129,7 +129,7 @@ async def known_loss(situation="a single node", witness="applied"):
             cluster.kill("n1")
 
 
-@pytest.mark.parametrize("witness", ["applied", "extent"])
+@pytest.mark.parametrize("witness", sweep(["applied", "extent"]))
 @pytest.mark.parametrize("situation", SITUATIONS)
 def test_a_node_that_no_peer_can_repair_refuses_to_start_and_its_remedy_works(situation, witness):
     run(known_loss(situation, witness))
@@ -210,7 +210,7 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("scenario", sweep(MUTANTS))
+@pytest.mark.parametrize("scenario", sweep(MUTANTS, always=()))
 def test_the_scenario_finds_its_mutant(scenario):
     with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
         run(scenario())

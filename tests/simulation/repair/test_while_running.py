@@ -94,7 +94,7 @@ def test_an_unapplied_entry_that_the_peers_have_compacted_comes_in_a_snapshot():
     run(main())
 
 
-@pytest.mark.parametrize("how", ["flipped", "truncated", "missing"])
+@pytest.mark.parametrize("how", sweep(["flipped", "truncated", "missing"]))
 def test_a_leader_replaces_a_corrupt_snapshot_that_a_follower_needs(how):
     async def main():
         async with scene_with(commands=1) as scene:
@@ -142,6 +142,7 @@ def test_a_snapshot_that_is_corrupted_as_it_is_received_is_never_restored():
     run(main())
 
 
+@pytest.mark.long
 def test_the_background_scrub_is_throttled_and_repairs_every_kind_of_file():
     async def main():
         options = {"scrub_interval_seconds": 5, "scrub_bytes_per_second": KIB, "trailing_entries": 1000}

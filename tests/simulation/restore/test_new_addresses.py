@@ -12,6 +12,7 @@ from replog.raft.rules.membership import UpdateMember
 from replog.storage.quorum_recovery import record_move
 from replog.testing.shell import run
 from tests.simulation.gate.states import Scene, until
+from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 
@@ -31,7 +32,7 @@ async def settled(cluster):
     await until(lambda: all(map(is_settled, cluster.nodes)))
 
 
-@pytest.mark.parametrize("edits_settings", [False, True])
+@pytest.mark.parametrize("edits_settings", sweep([False, True]))
 def test_logs_of_different_lengths_keep_every_write_and_the_revision(edits_settings):
     async def main():
         async with Scene("store") as scene:

@@ -20,6 +20,7 @@ from replog.testing.shell.running import virtual_loop
 from tests.simulation.gate.entry_points import grpc
 from tests.simulation.gate.states import COUNTER, KEY, Scene, until
 from tests.simulation.restore.history import History
+from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +65,7 @@ def refusal(scene, node, peer):
     return scene.cluster.nodes[node]._endpoints.peer_errors().get(peer, "")
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sweep(range(3)))
 def test_nodes_that_are_restored_at_different_times_agree_on_one_revision(seed):
     async def main():
         async with Scene("store", auto_readmit=True) as scene:
@@ -122,7 +123,7 @@ def test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluste
     run(main())
 
 
-@pytest.mark.parametrize("was_restored", [False, True])
+@pytest.mark.parametrize("was_restored", sweep([False, True]))
 def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
     async def main():
         async with Scene("store", auto_readmit=True) as scene:
@@ -312,7 +313,7 @@ GUARDS = {
 }
 
 
-@pytest.mark.parametrize("name", GUARDS)
+@pytest.mark.parametrize("name", sweep(GUARDS))
 def test_a_scenario_finds_the_mutant_of_each_guard(name):
     edit, scenario, failure = GUARDS[name]
     with edited(edit), pytest.raises(failure):

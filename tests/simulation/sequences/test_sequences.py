@@ -17,11 +17,11 @@ from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 
+# Sequences of one enumerated step need no entry.
 REGRESSIONS = {
     "a wiped founder splits the cluster that grew from it": "1: grow n2, wipe n1",
     "a rolled-back founder continues alone": "1: grow n2, crash n1, rollback n1",
     "refused nodes found a second cluster": "3: shrink n2 n3, wipe n2 n3",
-    "two rolled-back disks outvote the third": "3: rollback n1 n2",
     "two rolled-back followers outvote their leader": "3: crash n2 n3, rollback n2 n3",
     "a corrupt survivor is overwritten": "2: corrupt n1 n2, wipe n1",
     "a restored node overwrites a corrupt one": "2: restore n1, corrupt n2",
@@ -32,7 +32,6 @@ REGRESSIONS = {
     "a recovered segment is truncated again": "1/5011: shorten n1, recover n1, snapshot n1, truncate n1",
     "a disk from before its own recovery keeps serving": "1: recover n1, grow n2, rewind n1",
     "a repeated restore diverges": "3: restore n1 n3, crash n3, restore n1 n2",
-    "a wiped node of two never rejoins": "2: wipe n2",
     "only one wiped node of four rejoins": "3: grow n4, wipe n1 n4",
     "a removed node blocks a resumption": "3: shrink n1, rollback n1 n3",
     "a removed node blocks a repair": "3: shrink n1, truncate n1 n2",
@@ -46,6 +45,7 @@ REGRESSIONS = {
         "1/1014: grow n2, rollback n1, wipe n2, rollback n1 n2, rollback n1"
     ),
     "a wiped node refuses a rolled-back leader forever": "3/5035: wipe n2 n3, truncate n1, rewind n1 n2",
+    "an image of a truncated disk passes for intact": "2: crash n2, truncate n1, restore n1, rollback n1, recover n1",
     "a member that was recovered twice is not recognised": (
         "3: wipe n1, partition n1, rollback n1, recover n1, recover n1, heal"
     ),
@@ -77,7 +77,9 @@ NEEDING_RULES = {
 }
 
 
-@pytest.mark.parametrize("name", REGRESSIONS)
+@pytest.mark.parametrize(
+    "name", sweep(REGRESSIONS, always=[name for name in REGRESSIONS if REGRESSIONS[name][0] == "1"])
+)
 def test_a_former_defect_is_gone(name):
     outcome = replay(Sequence.parse(REGRESSIONS[name]))
     assert (outcome.violation, outcome.has_effect) == ("", True)
@@ -90,19 +92,20 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
     assert exception in outcome.exceptions
 
 
-@pytest.mark.parametrize("name", RIVAL_RECOVERIES)
+@pytest.mark.parametrize("name", sweep(RIVAL_RECOVERIES, always=["a former cluster's disk is recovered"]))
 def test_a_recovery_from_another_history_is_reported_by_both_sides(name):
     outcome = replay(Sequence.parse(RIVAL_RECOVERIES[name]))
     assert outcome.violation == ""
     assert "recovered from another history" in outcome.exceptions
 
 
-@pytest.mark.parametrize("name", sweep(RIVAL_RECOVERIES))
+@pytest.mark.parametrize("name", sweep(RIVAL_RECOVERIES, always=(), in_ci=1))
 def test_the_oracle_notices_a_conflict_that_is_not_reported(name, monkeypatch):
     monkeypatch.setattr(Admission, "conflicts", lambda _self: {})
     assert replay(Sequence.parse(RIVAL_RECOVERIES[name])).violation.startswith("conflict not reported")
 
 
+@pytest.mark.long
 def test_the_oracle_notices_if_a_forgotten_member_passes_for_a_removed_one():
     edit = Edit("replog.replica.admission.admission", "Admission._was_removed", " and not is_ahead", "")
     with edited(edit):
@@ -119,8 +122,8 @@ def test_the_oracle_notices_a_missing_rule(rules, monkeypatch):
     "options",
     sweep(
         [
-            "--sizes 1,2 --depth 1 --sample 0",
-            "--sizes 3 --depth 1 --sample 0",
+            "--sizes 1 --depth 1 --sample 0",
+            "--sizes 2,3 --depth 1 --sample 0",
             "--sizes 3,5 --depth 0 --sample 10 --length 5",
             "--sizes 1 --depth 2 --sample 20",
             "--sizes 2 --depth 2 --sample 0 --merge",
@@ -136,12 +139,7 @@ def test_no_sequence_violates_a_rule(options):
     assert "total: 0 " not in done.stdout
 
 
-def test_an_image_of_a_truncated_disk_is_still_truncated():
-    sequence = Sequence.parse("2: crash n2, truncate n1, restore n1, rollback n1, recover n1")
-    outcome = replay(sequence)
-    assert (outcome.violation, outcome.has_effect) == ("", True)
-
-
+@pytest.mark.long
 def test_a_sequence_repeats_exactly():
     sequence = Sequence.parse("2/5: restore n1 n2, wipe n1")
     first, second = [], []
