@@ -17,6 +17,7 @@ All randomness comes from the given `random`, so the same seed loses the same da
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 from random import Random
 from weakref import WeakKeyDictionary
 
@@ -198,6 +199,19 @@ class VirtualDisk(MemoryFileSystem):
         for content in (inode.content, self._durable[inode].content):
             if offset < len(content):
                 content[offset] ^= flip
+
+    def tamper(self, path: str, content: bytes | None) -> None:
+        """Durably replace the content of a file. None removes it."""
+        fuse, self.fuse = self.fuse, None
+        if content is None:
+            self.remove(path)
+            self.sync_dir(directory_of(path))
+        else:
+            with closing(self.open(path, writable=True)) as file:
+                file.truncate(len(content))
+                file.pwrite(content, 0)
+                file.sync()
+        self.fuse = fuse
 
     def wipe(self) -> None:
         """Replace the disk with an empty one."""

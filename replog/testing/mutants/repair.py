@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import closing
 from typing import Final
 
 from replog.raft.rules import repair
@@ -113,9 +112,7 @@ def _cut(node: SimulatedNode, number: int) -> None:
         if path.endswith((f"/{applied_mark.FILE_NAME}", f"/{extent.FILE_NAME}")):
             node.disk.remove(path)
         elif (at := node.disk.inodes[path].content.find(b"value%d" % number)) >= 0:
-            with closing(node.disk.open(path, writable=True)) as file:
-                file.truncate(at)
-                file.sync()
+            node.disk.tamper(path, node.disk.files()[path][:at])
             node.record.corrupted = True
 
 
@@ -160,8 +157,7 @@ def snapshot_is_corrupt_on_arrival() -> None:
     def rename_and_flip(source: str, target: str) -> None:
         rename(source, target)
         if target.endswith(".snap"):
-            with closing(lagging.disk.open(target, writable=False)) as file:
-                lagging.disk.flip_bits(target, file.size() - _TO_THE_SNAPSHOT_BODY, 1)
+            lagging.disk.flip_bits(target, lagging.disk.size(target) - _TO_THE_SNAPSHOT_BODY, 1)
 
     lagging.disk.rename = rename_and_flip  # type: ignore[method-assign]
     simulator.start_node(lagging.node)

@@ -17,7 +17,6 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Mapping
-from contextlib import closing
 from functools import lru_cache
 from typing import Final
 
@@ -119,7 +118,7 @@ class Corruption:
             return
         if not self._is_fair(node, files, after, path, kind, stored.durable_index):
             return
-        _write(node, path, changed)
+        node.disk.tamper(path, changed)
         node.record.corrupted = True
         simulator.coverage.add("files corrupted")
         if any("salvage" in name for name in files):
@@ -226,21 +225,6 @@ def _is_intact(node: SimulatedNode) -> bool:
     indexes = {entry.index for entry in _entries_in(files)}
     first, last = replica.storage.first_index, replica.storage.last_index
     return all(snapshots) and max([0, *snapshots]) >= first - 1 and indexes.issuperset(range(first, last + 1))
-
-
-def _write(node: SimulatedNode, path: str, after: bytes | None) -> None:
-    """Make the change on the device and in the page cache."""
-    disk = node.disk
-    fuse, disk.fuse = disk.fuse, None
-    if after is None:
-        disk.remove(path)
-        disk.sync_dir(path.rpartition("/")[0])
-    else:
-        with closing(disk.open(path, writable=True)) as file:
-            file.truncate(len(after))
-            file.pwrite(after, 0)
-            file.sync()
-    disk.fuse = fuse
 
 
 def _named(entries: set[EntryId]) -> str:

@@ -70,12 +70,16 @@ def cluster_of(machine=Pairs, count=3, **node_options):
     return cluster
 
 
-async def until(condition, what, seconds=60):
+class Never(AssertionError):
+    """A condition did not come true in time."""
+
+
+async def until(condition, what="the condition holds", seconds=60):
     for _ in range(seconds * 20):
         if condition():
             return
         await asyncio.sleep(0.05)
-    raise AssertionError(f"never: {what}")
+    raise Never(f"never: {what}")
 
 
 def is_whole(cluster):

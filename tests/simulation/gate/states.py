@@ -18,6 +18,7 @@ from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.shell.cluster import VirtualCluster
+from tests.simulation.disks.support import until
 
 KEY = b"precious"
 COUNTER = Counter()
@@ -97,12 +98,6 @@ class Scene:
     def recover(self, name):
         disk = self.cluster.disks[name]
         execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=disk), fs=disk)
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.05)
 
 
 # -- it serves ------------------------------------------------------------------------------------

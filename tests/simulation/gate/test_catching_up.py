@@ -16,8 +16,9 @@ from replog.replica.replica import ReplicaConfig
 from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.shell import run
 from replog.testing.shell.cluster import VirtualCluster
+from tests.simulation.disks.support import until
 from tests.simulation.gate import states
-from tests.simulation.gate.states import COUNTER, KEY, LOCKS, Scene, until
+from tests.simulation.gate.states import COUNTER, KEY, LOCKS, Scene
 
 pytestmark = pytest.mark.slow
 

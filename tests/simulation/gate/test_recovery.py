@@ -19,8 +19,9 @@ from replog.statemachine import beyond_loss
 from replog.storage import quorum_recovery
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
+from tests.simulation.disks.support import until
 from tests.simulation.gate.entry_points import grpc_call
-from tests.simulation.gate.states import COUNTER, KEY, Scene, until
+from tests.simulation.gate.states import COUNTER, KEY, Scene
 
 pytestmark = pytest.mark.slow
 

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager, closing
 
 from replog.statemachine import StateMachine
 from replog.testing.shell import VirtualCluster
+from tests.simulation.disks.support import until
 
 OPTIONS = {"segment_bytes_max": 4096, "snapshot_entries": 0, "snapshot_bytes": 0, "trailing_entries": 0}
 UNCACHED = {"cache_bytes": 256}
@@ -33,12 +34,6 @@ class Commands(StateMachine):
 
 def command(number):
     return b"<command %04d>" % number + b"." * 50
-
-
-async def until(condition, seconds=30):
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.02)
 
 
 class Scene:
@@ -90,14 +85,11 @@ class Scene:
             file.sync()
 
     def truncate(self, name, path, size):
-        with closing(self.cluster.disks[name].open(path, writable=True)) as file:
-            file.truncate(size)
-            file.sync()
+        self.cluster.disks[name].tamper(path, self.read(name, path)[:size])
 
     def remove(self, name, *paths):
         for path in paths:
-            self.cluster.disks[name].remove(path)
-            self.cluster.disks[name].sync_dir(path.rpartition("/")[0])
+            self.cluster.disks[name].tamper(path, None)
 
     def flip(self, name, number):
         path, at = self.find(name, number)

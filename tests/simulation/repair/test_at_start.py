@@ -19,7 +19,8 @@ from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.corruption import intact_entries
 from replog.transport.transport import PeerTransport
-from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with, until
+from tests.simulation.disks.support import until
+from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with
 from tests.sweeps import sweep
 
 
@@ -70,7 +71,7 @@ def test_a_log_whose_end_is_unknown_is_refilled(lost, count):
 
             await scene.cluster.start(follower)
 
-            await until(lambda: scene.said(follower, "log_repaired"), 60)
+            await until(lambda: scene.said(follower, "log_repaired"))
             await scene.check_everything_is_served()
 
     run(main())
@@ -209,7 +210,7 @@ def test_a_node_that_cannot_campaign_does_not_wait_for_a_dead_leader(monkeypatch
             await cluster.start(lagging)
 
             assert not cluster.nodes[victim].status().last_index
-            await until(cluster.leaders, 120)
+            await until(cluster.leaders, seconds=120)
 
     run(main())
 

@@ -23,7 +23,8 @@ from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.mutants import Edit, edited
 from replog.testing.shell import run
 from replog.types import EntryId, EntryKind
-from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with, until
+from tests.simulation.disks.support import until
+from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with
 from tests.sweeps import sweep
 
 

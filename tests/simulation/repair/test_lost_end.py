@@ -12,7 +12,8 @@ from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants import Edit, edited
 from replog.testing.shell import VirtualCluster, run
-from tests.simulation.repair.scene import OPTIONS, Commands, Scene, command, scene_with, until
+from tests.simulation.disks.support import until
+from tests.simulation.repair.scene import OPTIONS, Commands, Scene, command, scene_with
 from tests.sweeps import sweep
 
 LARGE = {"segment_bytes_max": 65_536, "preallocate": True}
@@ -45,7 +46,7 @@ async def shrunken_follower(cut="within an entry"):
         assert not cluster.leaders(), "unsafe: a leader lacks committed entries"
         assert "has shrunk from 65536" in scene.said(victim, "log_corrupt")
         await cluster.start(leader)
-        await until(lambda: scene.said(victim, "log_repaired"), 60)
+        await until(lambda: scene.said(victim, "log_repaired"))
         await scene.check_everything_is_served()
 
 

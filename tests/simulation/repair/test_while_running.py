@@ -7,7 +7,8 @@ import pytest
 
 from replog.config import KIB
 from replog.testing.shell import run
-from tests.simulation.repair.scene import CORRUPTIONS, UNCACHED, scene_with, until
+from tests.simulation.disks.support import until
+from tests.simulation.repair.scene import CORRUPTIONS, UNCACHED, scene_with
 from tests.sweeps import sweep
 
 
@@ -155,7 +156,7 @@ def test_the_background_scrub_is_throttled_and_repairs_every_kind_of_file():
             scene.remove("n2", "data/hard_state")
             size_bytes, began = node.status().log_bytes, asyncio.get_running_loop().time()
 
-            await until(lambda: node.registry.get_sample_value("replog_scrubs_total"), 60)
+            await until(lambda: node.registry.get_sample_value("replog_scrubs_total"))
 
             assert asyncio.get_running_loop().time() - began > size_bytes / KIB
             await until(lambda: scene.said("n1", "log_repaired") and scene.said("n1", "snapshot_replaced"))

@@ -11,7 +11,8 @@ from replog.errors import ConfigError, StorageError
 from replog.raft.rules.membership import UpdateMember
 from replog.storage.quorum_recovery import record_move
 from replog.testing.shell import run
-from tests.simulation.gate.states import Scene, until
+from tests.simulation.disks.support import until
+from tests.simulation.gate.states import Scene
 from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow

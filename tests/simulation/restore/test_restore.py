@@ -17,8 +17,9 @@ from replog.storage import quorum_recovery
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
+from tests.simulation.disks.support import Never, until
 from tests.simulation.gate.entry_points import grpc
-from tests.simulation.gate.states import COUNTER, KEY, Scene, until
+from tests.simulation.gate.states import COUNTER, KEY, Scene
 from tests.simulation.restore.history import History
 from tests.sweeps import sweep
 
@@ -303,12 +304,12 @@ GUARDS = {
     "nodes write different entries in one term": (
         Edit(_RESTORE, "_own_entries", " + rank * _TERMS_PER_NODE + secrets.randbelow(_TERMS_PER_NODE)", ""),
         partial(test_nodes_that_are_restored_at_different_times_agree_on_one_revision, 0),
-        TimeoutError,
+        Never,
     ),
     "the origin is not compared": (
         Edit("replog.replica.admission.admission", "Admission.claim", "core.membership.origin", '""'),
         test_a_node_that_is_restored_to_another_point_is_refused,
-        TimeoutError,
+        Never,
     ),
 }
 
