@@ -20,6 +20,7 @@ from replog.raft.messages import PreVoteRequest, VoteRequest
 from replog.raft.rules import election
 from replog.raft.state import State
 from replog.testing.cores.cluster import CoreCluster, members
+from tests.sweeps import sweep
 from tests.unit.raft.support import CONFIG, TIMEOUT, stabilize
 
 STEPS = 40
@@ -146,7 +147,7 @@ HONEST = election.evaluate_vote
 
 
 @pytest.mark.parametrize("size", [3, 4, 5])
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", sweep(range(25), always=range(8)))
 def test_no_committed_entry_is_lost_with_a_minority_of_the_disks(size: int, seed: int) -> None:
     schedule = LossySchedule(1000 * size + seed, size)
 

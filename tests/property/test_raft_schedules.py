@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.property.schedule import Schedule
-from tests.sweeps import fresh_seeds
+from tests.sweeps import fresh_seeds, sweep
 
 KINDS: dict[str, dict[str, Any]] = {
     "three nodes": {"nodes": 3},
@@ -30,7 +30,7 @@ KINDS: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sweep(range(4)))
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_schedule_breaks_a_rule_and_every_one_ends_in_progress(kind: str, seed: int) -> None:
     schedule = Schedule(seed, **KINDS[kind])

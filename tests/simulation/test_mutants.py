@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from pkgutil import resolve_name
 
 import pytest
 
@@ -15,8 +16,22 @@ from replog.testing.command import main
 from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, detect, planted
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from replog.testing.properties.safety import SAFETY
+from tests.sweeps import sweep
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
+COSTLY = (
+    "no no-op on election",
+    "segments released before the hard state is synced",
+    "an expired session opened anew",
+    "old-term entry committed by counting",
+    "time of a new leader goes back",
+    "results forgotten before they are settled",
+    "clock taken from the wall",
+    "corrupt leader bounds lost entries",
+    "version raised without a silent member",
+    "maybe_promised dropped",
+)
+"""They take as long as all the others, so the default set only checks that they can be planted."""
 HARMLESS = Mutant(
     name="canary",
     breaks="nothing: the changed function does what the shipped one does",
@@ -26,11 +41,22 @@ HARMLESS = Mutant(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutant", ALL, ids=lambda mutant: mutant.name.replace(" ", "_"))
+@pytest.mark.parametrize(
+    "mutant",
+    sweep(ALL, always=[each for each in ALL if each.name not in COSTLY]),
+    ids=lambda mutant: mutant.name.replace(" ", "_"),
+)
 def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> None:
     verdict = detect(mutant)
 
     assert verdict.is_killed, verdict.describe()
+
+
+def test_the_costly_mutants_match_the_source() -> None:
+    for mutant in (BY_NAME[name] for name in COSTLY):
+        with planted(mutant):
+            function = resolve_name(f"{mutant.edits[0].module}:{mutant.edits[0].function}")
+        assert function.__code__.co_filename == f"<mutant {mutant.name}>"
 
 
 def test_every_mutant_says_which_property_of_ours_finds_it() -> None:
@@ -95,6 +121,7 @@ def test_nothing_of_a_mutant_is_left_behind() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() -> None:
     command = [
         sys.executable,
@@ -127,6 +154,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_the_check_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.MonkeyPatch) -> None:
     found = BY_NAME["second vote in a term"]
     monkeypatch.setattr("replog.testing.command.ALL", (found, HARMLESS))
