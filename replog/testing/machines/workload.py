@@ -216,7 +216,7 @@ class CommandsWorkload:
 
     def machines_differ(self) -> bool:
         """Whether two machines had different states or results at the same index."""
-        return any(len(found) > 1 for found in (*self.states.values(), *self.results.values()))
+        return any(count > 1 for count in (*map(len, self.states.values()), *map(len, self.results.values())))
 
     def fault_of_replog(self) -> str:
         """What replog did wrong to some machine. Empty: nothing."""

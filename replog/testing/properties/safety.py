@@ -345,7 +345,7 @@ class MatchIndex(Property):
             before = 0
         what = f"{record.node} has match index {match} of {reply.source}"
         if match < before:
-            self.broken(f"{what}, back from {before} in term {record.term}")
+            self.broken(f"{what}: it went back from {before} to {match} in term {record.term}")
         record.match_seen[reply.source] = 0 if starts_over else match  # it does so when it takes this reply
         if following <= match:
             self.broken(f"{what}, and next index {following}, which is not above it")
