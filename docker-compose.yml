@@ -84,6 +84,10 @@ x-joining: &joining
   REPLOG_INITIAL_MEMBERS: ""
   REPLOG_JOIN: node1:7000,node2:7000,node3:7000
 
+x-size: &size
+  file: cluster/compose-sizes.yml
+  service: nodes-${REPLOG_NODES:-3}
+
 services:
   certificates:
     <<: *image
@@ -110,6 +114,10 @@ services:
     command:
       - |
         cd /store/certificates
+        if ls node*/tls.key.locked >/dev/null 2>&1; then
+          echo "A restore or recovery is unfinished: repeat it, or abandon it with cluster/compose.sh unlock" >&2
+          exit 1
+        fi
         issue() { [ -e $$2/tls.crt ] || replog cert "$$@"; }
         replog cert ca --if-missing
         for node in node1 node2 node3 node4 node5; do
@@ -165,7 +173,7 @@ services:
 
   node4:
     <<: *node
-    profiles: ["five"]
+    extends: *size
     environment:
       <<: *joining
       REPLOG_NODE_ID: node4
@@ -179,7 +187,7 @@ services:
 
   node5:
     <<: *node
-    profiles: ["five"]
+    extends: *size
     environment:
       <<: *joining
       REPLOG_NODE_ID: node5
@@ -190,6 +198,14 @@ services:
       - backups:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_5:-7005}:7000"
+
+  # Never runs. `down --volumes` skips volumes that only inactive profiles use, and these must not outlive their CA.
+  optional-volumes:
+    <<: *image
+    scale: 0
+    volumes:
+      - node4:/node4
+      - node5:/node5
 
   postgres1:
     <<: *postgres

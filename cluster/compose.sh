@@ -9,6 +9,7 @@ usage: $0 scale 3|5                    run this many nodes
        $0 recover                      stop all nodes, and show what each log has
        $0 recover NODE --yes           continue from NODE's log; this can lose writes
        $0 restore SOURCE [OPTION]...   replace all data; options as for replog backup restore
+       $0 unlock                       abandon an unfinished recovery or restore; empty nodes can then found a cluster
 END
 }
 
@@ -21,7 +22,32 @@ $program version >/dev/null 2>&1 || program=docker-compose
 
 compose() { $program --profile five "$@" </dev/null; }
 offline() { compose run --rm --no-deps -T "$@"; } # NODE ARGUMENT...: replog on that node's volume
-start() { compose up --detach --no-deps --no-recreate "$1"; }
+with_keys() { compose run --rm -T certificates "cd /store/certificates; $1"; } # SCRIPT
+
+# Halfway through a procedure, empty nodes would found a new cluster, and old ones would continue the former one.
+# Without its key a node cannot start, whichever command starts its container.
+lock() {
+    remedy="correct the cause and repeat the command; until then, the nodes cannot start"
+    with_keys 'for key in node*/tls.key; do [ ! -e $key ] || mv $key $key.locked; done'
+    locked=yes
+    compose stop $five
+}
+
+unlock() { # NODE, or a pattern
+    [ -z "$locked" ] ||
+        with_keys "for key in $1/tls.key.locked; do [ ! -e \$key ] || mv \$key \${key%.locked}; done"
+}
+
+start() { # NODE
+    unlock "$1"
+    compose up --detach --no-deps --no-recreate "$1"
+}
+
+record_size() { # 3|5, for compose-sizes.yml. The last line wins, so the user's file is never rewritten.
+    recorded=$(sed -n 's/^REPLOG_NODES=//p' .env 2>/dev/null | tail -n 1)
+    [ "${recorded:-3}" = "$1" ] || printf '\nREPLOG_NODES=%s\n' "$1" >>.env ||
+        echo "$0: cannot write .env; set REPLOG_NODES=$1 for Compose yourself" >&2
+}
 
 fail() {
     echo "$0: $1" >&2
@@ -30,7 +56,6 @@ fail() {
 
 # What to do if the script ends here. The last output may be that of `replog reset`, which says to start the node.
 remedy=
-halfway="do not start the nodes, which could found a new cluster; correct the cause and repeat the command"
 trap '[ -z "$remedy" ] || echo "$0: unfinished: $remedy" >&2' EXIT
 trap 'exit 1' HUP INT TERM
 
@@ -53,10 +78,12 @@ wait_for_voter() { # NODE
 set_members() { # NODE...
     members=$(for node; do printf '%s=%s:7000,' "$node" "$node"; done)
     compose exec -T "$contact" replog member set "${members%,}"
+    record_size $#
     for node; do
         start "$node"
         wait_for_voter "$node"
     done
+    unlock 'node*'
 }
 
 reset_all_but() { # NODE
@@ -76,7 +103,7 @@ continue_from() { # NODE: the only one with data
     remedy=
 }
 
-# `down --volumes` without the profile keeps these volumes, and a node of a former cluster would fence this one.
+# A host directory survives `down --volumes`, and a node of a former cluster would fence this one.
 check_new_nodes() {
     listed=$(compose exec -T "$contact" replog member list --json)
     for node in node4 node5; do
@@ -89,9 +116,10 @@ To move the data of node4 and node5 aside, run: $0 scale 3"
 
 scale() {
     find_contact || fail "no running node knows a leader; nothing was changed"
+    locked=$(with_keys 'find . -name tls.key.locked')
     if [ "$1" = 5 ]; then
         check_new_nodes
-        compose run --rm -T certificates
+        [ -n "$locked" ] || compose run --rm -T certificates
         set_members $five
     else
         set_members $three
@@ -115,8 +143,7 @@ restore() {
     for option; do
         case $option in --dry-run | --help | -h) exit ;; esac
     done
-    compose stop $five
-    remedy=$halfway
+    lock
     reset_all_but none
     offline node1 backup restore "$@" --initial-members node1=node1:7000
     continue_from node1
@@ -134,7 +161,8 @@ recover)
     ;;
 "recover node"[1-5]" --yes")
     stop_for_recovery
-    remedy=$halfway
+    offline "$2" recover $data >/dev/null # naming an empty node locks nothing
+    lock
     offline "$2" recover $data --yes
     reset_all_but "$2"
     continue_from "$2"
@@ -142,6 +170,11 @@ recover)
 "restore "?*)
     shift
     restore "$@"
+    ;;
+unlock)
+    locked=yes
+    unlock 'node*'
+    exit
     ;;
 -h | --help)
     usage

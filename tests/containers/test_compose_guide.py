@@ -1,8 +1,10 @@
-"""The commands of docs/deployment.md under load, each on the volumes of an earlier release."""
+"""The commands of docs/deployment.md, most of them under load and on the volumes of an earlier release."""
 
 import json
+import re
 import shutil
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
@@ -43,13 +45,27 @@ def load(project):
     """It has been writing since before the upgrade."""
     with Load(project.addresses, project.directory / "me") as load:
         project("down")
-        (project.directory / "cluster").mkdir()
-        for name in (FILE, "cluster/compose.sh"):
-            shutil.copy(ROOT / name, project.directory / name)
-        project.override(FIVE)
-        follow(project, "Docker Compose", {"--build": "--no-build"})
-        project.wait_healthy(*NODES)
+        start_this_release(project)
         yield load
+
+
+@pytest.fixture
+def new_project(built, tmp_path_factory):
+    project = Compose(tmp_path_factory.mktemp("new"), {})
+    try:
+        start_this_release(project)
+        yield project
+    finally:
+        project.remove()
+
+
+def start_this_release(project):
+    (project.directory / "cluster").mkdir()
+    for path in (ROOT / FILE, *ROOT.glob("cluster/compose*")):
+        shutil.copy(path, project.directory / path.relative_to(ROOT))
+    project.override(FIVE)
+    follow(project, "Docker Compose", {"--build": "--no-build"})
+    project.wait_healthy(*NODES)
 
 
 def follow(project, heading, replacements=None):
@@ -138,3 +154,54 @@ def test_the_cluster_continues_from_one_survivor(project, load, nodes, survivor,
     follow(project, "Recovering from quorum loss", {"node2": survivor})
 
     assert check(project, load, nodes) != founded
+
+
+def test_the_data_of_all_nodes_is_deleted_with_their_ca(new_project):
+    def volumes():
+        names = images.run("docker", "volume", "ls", "--quiet", f"--filter=name={new_project.name}_")
+        return re.findall(r"_(node.*|authority)", names)
+
+    new_project.shell("cluster/compose.sh scale 5")
+    new_project("--profile", "patroni", "down", "--volumes")
+    assert volumes() == []
+
+    (new_project.directory / ".env").unlink()
+    new_project("--profile", "five", "up", "--no-start", "--no-build")
+    new_project("--profile", "five", "down")
+    assert "node5" in volumes()
+    new_project("down", "--volumes")
+    assert volumes() == []
+
+
+def test_no_node_starts_halfway_through_a_restore(new_project):
+    project = new_project
+    project.replog("node1", "kv", "put", "kept", "yes")
+    project.replog("node1", "backup", "create", "/backups/one.rbk")
+    restore = "cluster/compose.sh restore /backups/one.rbk"
+    # Ends the script when all nodes are empty.
+    interrupted = "sed '/--initial-members node1/s/.*/exit 1/' cluster/compose.sh | sh -s restore /backups/one.rbk"
+    with pytest.raises(AssertionError, match="unfinished"):
+        project.shell(interrupted)
+
+    with pytest.raises(AssertionError, match=r"exit code 1"):
+        project("up", "--detach", "--no-build")
+    assert "unfinished" in project("logs", "certificates")
+    project("up", "--detach", "--no-build", "--no-deps", *NODES)
+    for node in NODES:
+        wait_for(partial(project, "logs", "--tail", "3", node), lambda log: "tls.key" in log)
+
+    project.shell(restore)
+    project("up", "--detach", "--no-build")
+    assert project.replog("node3", "kv", "get", "kept") == "yes"
+
+
+def test_a_lost_ca_is_replaced_only_on_request(new_project):
+    new_project.replog("node1", "kv", "put", "kept", "yes")
+    new_project("rm", "--force", "certificates")
+    images.run("docker", "volume", "rm", f"{new_project.name}_authority")
+    with pytest.raises(AssertionError, match="exit code 1"):
+        new_project("up", "--detach", "--no-build")
+
+    follow(new_project, "A lost CA")
+
+    assert wait_for(lambda: new_project.replog("node3", "kv", "get", "kept")) == "yes"

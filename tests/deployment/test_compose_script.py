@@ -12,6 +12,7 @@ FAKE_DOCKER = """#!/bin/sh
 echo "$*" >> calls
 case "$*" in
     *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
+    *" certificates "*) sh -euc "${8#*;}" ;;
     *"replog status") grep -q "up --detach" calls ;;
     *healthcheck*) echo '{"voters":["node1","node2","node3","node4","node5"]}' ;;
     *"member list"*) echo '{"voters":["node1","node2","node3"],"learners":["node4"]}' ;;
@@ -24,6 +25,9 @@ esac
 def run(tmp_path):
     (tmp_path / "docker").write_text(FAKE_DOCKER)
     (tmp_path / "docker").chmod(0o700)
+    for number in "12345":
+        (tmp_path / f"node{number}").mkdir()
+        (tmp_path / f"node{number}/tls.key").touch()
 
     def run(arguments, failing="nothing", signal=""):
         environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FAILING": failing, "SIGNAL": signal}
@@ -32,6 +36,10 @@ def run(tmp_path):
         return done, (tmp_path / "calls").read_text()
 
     return run
+
+
+def locked_nodes(directory):
+    return "".join(number for number in "12345" if not (directory / f"node{number}/tls.key").exists())
 
 
 @pytest.mark.parametrize("option", ["--data-dir", "--node-id", "--cluster-id", "--initial-members"])
@@ -51,24 +59,43 @@ def test_a_restore_to_another_target_leaves_the_cluster_alone(run, option, separ
         ("restore /backups", "--dry-run", "", False),
         ("restore /backups", "--initial-members", "12345", True),
         ("recover node2 --yes", "nothing", "1345", False),
-        ("recover node2 --yes", "node2 recover", "", True),
+        ("recover node2 --yes", "node2 recover", "", False),
+        ("recover node2 --yes", "node2 recover * --yes", "", True),
         ("recover node2 --yes", "node3 reset", "13", True),
     ],
 )
 @pytest.mark.parametrize("signal", ["", "TERM"])
-def test_a_procedure_stops_at_an_error_and_warns_if_it_is_halfway(run, arguments, failing, emptied, is_halfway, signal):
+def test_a_procedure_stops_at_an_error_and_locks_if_it_is_halfway(
+    run, tmp_path, arguments, failing, emptied, is_halfway, signal
+):
     done, calls = run(arguments, failing, signal)
 
     assert (done.returncode == 0) == (failing == "nothing")
     assert "".join(re.findall(r"node(\d) reset", calls)) == emptied
     assert ("repeat the command" in done.stderr) == is_halfway
+    assert bool(locked_nodes(tmp_path)) == is_halfway
 
 
-def test_a_procedure_whose_first_node_runs_is_finished_by_scaling(run):
+@pytest.mark.parametrize("finish", ["scale 3", "scale 5", "unlock"])
+def test_the_other_nodes_stay_locked_until_they_are_members(run, tmp_path, finish):
     done, _ = run("restore /backups", "member set")
 
     assert done.returncode == 1
     assert done.stderr.endswith("compose.sh scale 3\n")
+    assert locked_nodes(tmp_path) == "2345"
+    assert run(finish)[0].returncode == 0
+    assert locked_nodes(tmp_path) == ""
+
+
+def test_each_change_of_size_is_recorded_for_compose(run, tmp_path):
+    (tmp_path / "calls").write_text("up --detach\n")
+    (tmp_path / ".env").write_text("OTHER=kept")
+
+    for size in "3553":
+        run(f"scale {size}")
+    run("scale 5", "member set")
+
+    assert (tmp_path / ".env").read_text().split() == ["OTHER=kept", "REPLOG_NODES=5", "REPLOG_NODES=3"]
 
 
 @pytest.mark.parametrize(("with_data", "is_member"), [("node4", True), ("node5", False)])
