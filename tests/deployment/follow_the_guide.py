@@ -37,9 +37,17 @@ def follow(heading, replacements=None):
     run("sh", "-euc", script, seconds=900, directory=ROOT)
 
 
+def helm(*arguments):
+    return subprocess.run(["helm", *arguments], cwd=ROOT, capture_output=True, text=True, timeout=600)
+
+
 def upgrade(*values):
-    command = ["helm", "upgrade", "replog", CHART, "--reuse-values", "--wait", "--set", *values]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    return helm("upgrade", "replog", CHART, "--reuse-values", "--wait", "--set", *values)
+
+
+def secrets():
+    found = get("secrets", "-l", "app.kubernetes.io/name=replog")["items"]
+    return {secret["metadata"]["name"]: secret["data"] for secret in found}
 
 
 def pods():
@@ -168,10 +176,25 @@ def rotation(directory):
     certificates = mount_client_secret(directory)
     former = certificates.resolve()
     with load_with(certificates) as load:
+        before = secrets()
+        kubectl("delete", "secret", "replog-ca")
+        assert "replog-ca is missing" in upgrade("replicas=3").stderr
+        follow("A deleted CA")
+        assert secrets() == before
+
         for step in ("trust", "sign", "done"):
-            follow("Rotating the CA", {"$step": step})
+            follow("Rotating the CA", {"$step": step, "--history-max 2": ""})
             load.wait_for_writes()  # with the files of the step before
             mount_client_secret(directory)
+        rotated = secrets()
+        assert "replog-ca-check" in helm("rollback", "replog", "1").stderr
+        assert "The CA was rotated" in kubectl("logs", "job/replog-ca-check")
+        print(helm("history", "replog").stdout)
+        follow("A deleted CA")
+        assert upgrade("tls.caRotation=done", "--history-max=2").returncode == 0
+        assert helm("rollback", "replog", "1", "--no-hooks").returncode  # as to a revision without the Job
+        assert secrets() == rotated
+
         run("helm", "uninstall", "replog", "--wait", seconds=600)
         follow("Installation")  # the client keeps its certificate
     assert check(load) == founded

@@ -123,7 +123,7 @@ def test_scaling_down_always_removes_the_members_first(deleted, tmp_path):
 FAKE_TOOLS = r"""
 helm() { echo "helm $*"; }
 kubectl() {
-    case "$*" in
+    case "$*;" in
         *$FAILING*) return 1 ;;
         get*) printf 'pod/replog-tools-%s\n' 0 1 2 3 4 ;;
         *) echo "kubectl $*" ;;
@@ -140,6 +140,7 @@ kubectl() {
         ("Recovering from quorum loss", "tools-2 -- replog reset", "1"),
         ("Restoring a backup", "nothing", "01234"),
         ("Restoring a backup", "backup restore", ""),
+        ("Restoring a backup", "settings.toml;", "0"),  # after the dry run: the others keep the cluster
         ("Restoring a backup", "tools-2 -- replog reset", "01"),
     ],
 )
@@ -294,6 +295,57 @@ def test_consecutive_steps_of_a_ca_rotation_trust_each_other(tmp_path):
     assert first["Secret", "db-replog-ca"]["data"]["tls.key"] not in str(after)
 
 
+@pytest.mark.parametrize(
+    "also_deleted", [(), [("Secret", "db-replog-tls-0")], [("StatefulSet", "db-replog")]], ids=["CA", "all", "orphans"]
+)
+def test_a_deleted_ca_is_not_replaced_while_nodes_use_it(also_deleted, tmp_path):
+    manifests = render("--set=replicas=1")
+    for key in (("Secret", "db-replog-ca"), *also_deleted):
+        del manifests[key]
+
+    assert "db-replog-ca is missing" in helm(chart=installed(manifests, tmp_path)).stderr
+
+
+def test_a_release_with_its_own_certificates_can_switch_to_generated_ones(tmp_path):
+    chart = installed(render("--set=tls.existingSecretPrefix=nodes"), tmp_path)
+
+    assert ("Secret", "db-replog-ca") in render("--set=replicas=1", chart=chart)
+
+
+def test_a_rollback_keeps_trusting_the_signing_ca_and_trusts_no_further_one(tmp_path):
+    revisions = {"before": (last := render("--set=replicas=0"))}
+    for step in ("trust", "sign", "done"):
+        revisions[step] = last = render(f"--set=replicas=0,tls.caRotation={step}", chart=installed(last, tmp_path))
+
+    def is_allowed(live, target):
+        pod = revisions[target]["Job", "db-replog-ca-check"]["spec"]["template"]["spec"]
+        (mount := tmp_path / f"{live}-{target}").mkdir()
+        for item in pod["volumes"][0]["secret"]["items"] if live in revisions else ():
+            content = base64.b64decode(revisions[live]["Secret", "db-replog-ca"]["data"][item["key"]])
+            assert b"PRIVATE KEY" not in content
+            (mount / item["path"]).write_bytes(content)
+        command = pod["containers"][0]["command"] + pod["containers"][0]["args"]
+        return subprocess.run(command, cwd=mount, capture_output=True, timeout=60).returncode == 0
+
+    assert {live: [each for each in revisions if is_allowed(live, each)] for live in (*revisions, "deleted")} == {
+        "before": ["before"],
+        "trust": ["before", "trust", "sign"],
+        "sign": ["trust", "sign", "done"],
+        "done": ["done"],
+        "deleted": list(revisions),
+    }
+
+
+def test_a_chart_version_with_build_metadata_gives_valid_labels(tmp_path):
+    """Flux appends the revision of the source."""
+    path = shutil.copytree(CHART, tmp_path / "replog") / "Chart.yaml"
+    path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | {"version": "1.2.3+" + "a." * 32 + "b"}))
+
+    for each in render("--set=replicas=1", chart=path.parent).values():
+        for value in each["metadata"]["labels"].values():
+            assert re.fullmatch(r"[a-zA-Z0-9]([-\w.]{0,61}[a-zA-Z0-9])?", value)
+
+
 def test_each_generated_certificate_has_one_identity(tmp_path):
     manifests = render("--set=replicas=1,tls.clients.prometheus=reader")
 
@@ -304,9 +356,13 @@ def test_each_generated_certificate_has_one_identity(tmp_path):
         assert (found.identity.kind, found.identity.name, found.problems) == (*expected, ())
 
 
-def test_an_ip_address_among_the_extra_hosts_is_certified_as_one():
-    manifests = render("--set=replicas=1,tls.extraHosts={192.0.2.1,2001:db8::1,192.0.2.1.example}")
+def test_an_ip_address_among_the_extra_hosts_is_certified_as_one(tmp_path):
+    values = "--set=replicas=1,tls.extraHosts={192.0.2.1,2001:db8::1,192.0.2.1.example},tls.clients.app=writer"
+    earlier = render(values, chart=earlier_chart(tmp_path))  # certified them as DNS names
 
+    manifests = render(values, chart=installed(earlier, tmp_path))
+
+    assert manifests["Secret", "db-replog-client-app"]["data"] == earlier["Secret", "db-replog-client-app"]["data"]
     pem = base64.b64decode(manifests["Secret", "db-replog-tls-0"]["data"]["tls.crt"])
     names = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(each) for each in names.get_values_for_type(x509.IPAddress)] == ["192.0.2.1", "2001:db8::1"]

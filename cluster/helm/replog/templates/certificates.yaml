@@ -14,6 +14,11 @@
 {{- if $stored }}
 {{- $ca = buildCustomCert (get $stored "tls.crt") (get $stored "tls.key") }}
 {{- else }}
+{{- $first := printf "%s-tls-0" $name }}
+{{- $volumes := dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if or (lookup "v1" "Secret" .Release.Namespace $first) (toJson $volumes | contains (quote $first)) }}
+{{- fail (printf "the Secret %s-ca is missing, and a new CA would lock out all clients: restore it with `helm rollback %s REVISION`, where REVISION is the one that `helm history` shows as deployed" $name .Release.Name) }}
+{{- end }}
 {{- $ca = genCA (printf "%s CA" $name) 3650 }}
 {{- end }}
 
@@ -44,6 +49,8 @@ data:
   tls.key: {{ b64enc $ca.Key }}
   other.crt: {{ b64enc $other.Cert | quote }}
   other.key: {{ b64enc $other.Key | quote }}
+---
+{{ include "replog.caCheck" (list . (list $ca.Cert $other.Cert | compact)) }}
 
 {{- /* The common name and the DNS names, by Secret. */}}
 {{- $wanted := dict }}
@@ -59,7 +66,15 @@ data:
 {{- /* A certificate is kept until its names or the CA change, or its Secret is deleted. */}}
 {{- range $secret, $subject := $wanted }}
 {{- $live := lookup "v1" "Secret" $.Release.Namespace $secret }}
-{{- $checksum := list $subject $ca.Cert $.Values.tls.days | toJson | sha256sum }}
+{{- $addresses := list }}
+{{- $names := last $subject }}
+{{- range $names }}
+{{- if regexMatch `^(\d+(\.\d+){3}|([[:xdigit:]]*:){2,}[[:xdigit:].]*)$` . }}
+{{- $addresses = append $addresses . }}
+{{- $names = without $names . }}
+{{- end }}
+{{- end }}
+{{- $checksum := concat (list $subject $ca.Cert $.Values.tls.days) $addresses | toJson | sha256sum }}
 ---
 apiVersion: v1
 kind: Secret
@@ -76,14 +91,6 @@ data:
   tls.crt: {{ get $live.data "tls.crt" }}
   tls.key: {{ get $live.data "tls.key" }}
   {{- else }}
-  {{- $addresses := list }}
-  {{- $names := last $subject }}
-  {{- range $names }}
-  {{- if regexMatch `^(\d+(\.\d+){3}|([[:xdigit:]]*:){2,}[[:xdigit:].]*)$` . }}
-  {{- $addresses = append $addresses . }}
-  {{- $names = without $names . }}
-  {{- end }}
-  {{- end }}
   {{- $issued := genSignedCert (first $subject) $addresses $names (int $.Values.tls.days) $ca }}
   tls.crt: {{ b64enc $issued.Cert }}
   tls.key: {{ b64enc $issued.Key }}
