@@ -45,25 +45,27 @@ def load(project):
     """It has been writing since before the upgrade."""
     with Load(project.addresses, project.directory / "me") as load:
         project("down")
-        start_this_release(project)
+        copy_this_release(project)
+        start(project)
         yield load
 
 
 @pytest.fixture
 def new_project(built, tmp_path_factory):
     project = Compose(tmp_path_factory.mktemp("new"), {})
-    try:
-        start_this_release(project)
-        yield project
-    finally:
-        project.remove()
+    copy_this_release(project)
+    yield project
+    project.remove()
 
 
-def start_this_release(project):
+def copy_this_release(project):
     (project.directory / "cluster").mkdir()
     for path in (ROOT / FILE, *ROOT.glob("cluster/compose*")):
         shutil.copy(path, project.directory / path.relative_to(ROOT))
     project.override(FIVE)
+
+
+def start(project):
     follow(project, "Docker Compose", {"--build": "--no-build"})
     project.wait_healthy(*NODES)
 
@@ -156,25 +158,27 @@ def test_the_cluster_continues_from_one_survivor(project, load, nodes, survivor,
     assert check(project, load, nodes) != founded
 
 
-def test_the_data_of_all_nodes_is_deleted_with_their_ca(new_project):
+@pytest.mark.parametrize(
+    "before",
+    ["echo REPLOG_NODES=5 >.env", "docker compose --profile five down"],
+    ids=["with containers", "only volumes"],
+)
+def test_the_data_of_all_nodes_is_deleted_with_their_ca(new_project, before):
     def volumes():
         names = images.run("docker", "volume", "ls", "--quiet", f"--filter=name={new_project.name}_")
         return re.findall(r"_(node.*|authority)", names)
 
-    new_project.shell("cluster/compose.sh scale 5")
-    new_project("--profile", "patroni", "down", "--volumes")
-    assert volumes() == []
-
-    (new_project.directory / ".env").unlink()
     new_project("--profile", "five", "up", "--no-start", "--no-build")
-    new_project("--profile", "five", "down")
+    new_project.shell(before)
     assert "node5" in volumes()
-    new_project("down", "--volumes")
+
+    new_project("--profile", "patroni", "down", "--volumes")  # which would override COMPOSE_PROFILES
+
     assert volumes() == []
 
 
 def test_no_node_starts_halfway_through_a_restore(new_project):
-    project = new_project
+    start(project := new_project)
     project.replog("node1", "kv", "put", "kept", "yes")
     project.replog("node1", "backup", "create", "/backups/one.rbk")
     restore = "cluster/compose.sh restore /backups/one.rbk"
@@ -196,6 +200,7 @@ def test_no_node_starts_halfway_through_a_restore(new_project):
 
 
 def test_a_lost_ca_is_replaced_only_on_request(new_project):
+    start(new_project)
     new_project.replog("node1", "kv", "put", "kept", "yes")
     new_project("rm", "--force", "certificates")
     images.run("docker", "volume", "rm", f"{new_project.name}_authority")
