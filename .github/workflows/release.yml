@@ -29,9 +29,15 @@ jobs:
       - run: pip install build -e '.[docs]'
       - name: The tag is the version
         run: test "$(replog --version)" = "replog ${GITHUB_REF_NAME#v}"
+      - run: mkdocs build
+      - name: Point the packages to this repository # PyPI resolves no relative links
+        run: |
+          url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
+          sed -Ei -e "/^!/s|\]\(([^):]+)\)|]($url/raw/$GITHUB_REF_NAME/\1)|" \
+            -e "s|\]\(([^):#][^):]*)\)|]($url/blob/$GITHUB_REF_NAME/\1)|g" README.md
+          sed -i "s|^  repository: .*|  repository: ghcr.io/${GITHUB_REPOSITORY,,}|" cluster/helm/replog/values.yaml
       - run: python -m build --outdir dist/python
       - run: helm package cluster/helm/replog --destination dist/chart
-      - run: mkdocs build
       - name: Extract the newest section of the changelog
         run: |
           awk '/^## / { section++; next } section == 1' CHANGELOG.md |
@@ -68,7 +74,13 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$repository:${GITHUB_REF_NAME#v}"
           helm push dist/chart/*.tgz "oci://$repository/charts"
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/notes.md dist/python/* dist/chart/*
+      - name: Publish the release # it exists after a rerun, or if the tag was made on the releases page
+        run: |
+          if gh release view "$GITHUB_REF_NAME" >/dev/null; then
+            gh release upload "$GITHUB_REF_NAME" --clobber dist/python/* dist/chart/*
+          else
+            gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/notes.md dist/python/* dist/chart/*
+          fi
 
   pypi:
     needs: publish
