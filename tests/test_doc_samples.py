@@ -132,6 +132,21 @@ async def test_the_tutorial_client_finds_its_certificate_and_reads_its_write(tmp
     assert "value=b'on'" in printed
 
 
+@pytest.mark.slow
+async def test_the_tutorial_calls_the_object_that_its_nodes_host(tmp_path, monkeypatch):
+    module = sample("docs/getting-started.md", "class Visits")
+    monkeypatch.chdir(tmp_path)
+    with LocalCluster.create("data", 1, process={"app": "visits:Visits"}, secure=True) as cluster:
+        (tmp_path / "visits.py").write_text(re.sub(r"127\.0\.0\.1:700\d", cluster.nodes["n1"].address, module))
+        cluster.start_all()
+        await cluster.wait_serving()
+
+        printed = run_program("import visits; print(visits.visit(), visits.visit())", tmp_path)
+        await cluster.disconnect()
+
+    assert printed == "1 2\n"
+
+
 def test_the_samples_of_the_key_value_guide_run_in_order(capsys):
     async def main():
         async with VirtualCluster(replog.kv.KeyValueStore) as cluster:

@@ -6,6 +6,7 @@ import yaml
 
 import replog
 from tests import ROOT
+from tests.compat.releases import RELEASES
 
 
 def test_the_chart_and_its_guide_use_this_version():
@@ -17,6 +18,12 @@ def test_the_chart_and_its_guide_use_this_version():
 
 def test_the_changelog_begins_with_this_version():
     assert re.search(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())[1] == replog.__version__
+
+
+def test_only_the_table_of_formats_names_releases_by_commit():
+    for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")):
+        text = re.sub(r"(?m)^\| \d \| commits? .*", "", page.read_text(encoding="utf-8"))
+        assert not [commit for commit in RELEASES if commit[:7] in text], page
 
 
 def test_a_node_reports_it():
