@@ -168,7 +168,8 @@ def test_the_data_of_all_nodes_is_deleted_with_their_ca(new_project, before):
         names = images.run("docker", "volume", "ls", "--quiet", f"--filter=name={new_project.name}_")
         return re.findall(r"_(node.*|authority)", names)
 
-    new_project("--profile", "five", "up", "--no-start", "--no-build")
+    for services in (["certificates"], FIVE):  # together, Compose 1 would wait for the first to finish
+        new_project("--profile", "five", "up", "--no-start", "--no-build", "--no-deps", *services)
     new_project.shell(before)
     assert "node5" in volumes()
 
