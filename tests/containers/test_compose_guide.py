@@ -1,4 +1,4 @@
-"""The commands of docs/deployment.md, most of them under load and on the volumes of an earlier release."""
+"""The commands of docs/deployment.md, mostly under load and on an earlier release's volumes."""
 
 import json
 import re
