@@ -11,7 +11,7 @@ import pytest
 from replog.errors import DeadlineExceeded, NodeStopped, Unavailable
 from replog.kv.commands import Grant, encode_command
 from replog.kv.etcd.api import methods_of
-from replog.kv.lock import entering, waiter_key
+from replog.kv.lock import enqueue_transaction, waiter_key
 from replog.node.node import Node
 from replog.node.services.roles import NEEDS, in_session
 from replog.rpc import client_pb2
@@ -39,7 +39,7 @@ async def hold_the_lock(scene):
     node = scene.cluster.nodes[scene.leader]
     if scene.is_store:
         await node.propose_many([encode_command(Grant(lease, 3_600)) for lease in (1, 2, 3)])
-        await node.propose(encode_command(entering(waiter_key(HELD, 1), b"", 1)))
+        await node.propose(encode_command(enqueue_transaction(waiter_key(HELD, 1), b"", 1)))
     else:
         await node.call(LOCKS.enter, HELD.decode(), "other", 3_600_000)
     await asyncio.sleep(1)
