@@ -114,18 +114,10 @@ def up(
         open_store(parse_location("--backup-to", backup_to))  # report a mistake once, and not from each node
     parse_recipients("--backup-recipient", backup_recipient or [])
     plan = plan_of(restore, point, keys) if restore is not None else None
+    flags = [f"--backup-to={backup_to}"] if backup_to else []
+    flags += [f"--backup-recipient={key}" for key in backup_recipient or ()]
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
-        running = run_up(
-            directory,
-            nodes,
-            port,
-            insecure=insecure,
-            app=app,
-            plan=plan,
-            force=force,
-            backup_to=backup_to,
-            backup_recipients=tuple(backup_recipient or ()),
-        )
+        running = run_up(directory, nodes, port, insecure=insecure, app=app, plan=plan, force=force, flags=flags)
         raise typer.Exit(runner.run(running))
 
 
@@ -138,15 +130,14 @@ async def run_up(
     app: str = "kv",
     plan: RestorePlan | None = None,
     force: bool = False,
-    backup_to: str = "",
-    backup_recipients: tuple[str, ...] = (),
+    flags: Sequence[str] = (),
 ) -> int:
     """Run the cluster in `directory` until SIGINT or SIGTERM, and return the exit code.
 
     The cluster is created if necessary, and restored if there is a `plan`. If a minority of nodes
     fails to start, the rest keep serving. Raises `ConfigError` if the directory has a different
     number of nodes, `ClusterRuns` if the cluster is already running, and `NodeNotStarted` if no
-    majority starts.
+    majority starts. `flags` go to `replog serve`.
     """
     if unused := known_variables(os.environ):
         say(f"ignoring variables that apply only to `replog serve`: {', '.join(unused)}", stderr=True)
@@ -168,9 +159,7 @@ async def run_up(
                 change_app(local, app)
         if plan is not None:
             restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
-        if backup_to:
-            cluster.command += (f"--backup-to={backup_to}",)
-        cluster.command += tuple(f"--backup-recipient={key}" for key in backup_recipients)
+        cluster.command += tuple(flags)
         return await _run(cluster, directory)
 
 

@@ -7,49 +7,15 @@ other instance is a stub for the hosted object of the same name, which lets a cl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from threading import get_ident
-from typing import Any, Protocol, TypeVar
+from collections.abc import Sequence
+from typing import TypeVar
 
 from replog.errors import WrongClass
 from replog.objects.calls import ObjectMethod, methods_of
-from replog.objects.replicated import Replicated
+from replog.objects.replicated import Binding, Replicated
 from replog.validation.arguments import WrongArgument
 
 _T = TypeVar("_T", bound=Replicated)
-
-
-class Applying(Protocol):
-    """The state machine that applies an object's commands."""
-
-    thread: int
-    """The ID of the thread that is applying commands; 0 for none."""
-    cluster_version: int
-
-
-class Binding:
-    """The name of an object, and its methods."""
-
-    __slots__ = ("_by", "former", "methods", "name", "on_notify")
-
-    def __init__(self, name: str, methods: Mapping[Any, ObjectMethod], by: Applying | None) -> None:
-        """`by` applies the object's commands; None for a stub."""
-        self.name = name
-        self.former: tuple[str, ...] = ()
-        """The earlier names that were given to `named`."""
-        self.methods = methods
-        self.on_notify: Callable[[tuple[str, ...]], None] | None = None
-        """Set by the node; see `replog.objects.recipes.wakeups`."""
-        self._by = by
-
-    @property
-    def is_hosted(self) -> bool:
-        return self._by is not None
-
-    @property
-    def applying(self) -> int:
-        """The ID of the thread that may run the object's commands directly; 0 for none."""
-        return self._by.thread if self._by is not None else get_ident()
 
 
 def named(name: str, instance: _T, *, renamed_from: str | Sequence[str] = ()) -> _T:
@@ -80,7 +46,7 @@ def name_in_cluster(instance: Replicated) -> str:
     """The name set by `named`, or else the class name. Raises `WrongArgument`."""
     check_object("object", instance)
     binding = instance._replog
-    return type(instance).__name__ if binding is None else str(binding.name)
+    return type(instance).__name__ if binding is None else binding.name
 
 
 def method_of(method: object) -> ObjectMethod:
@@ -88,9 +54,8 @@ def method_of(method: object) -> ObjectMethod:
     instance = getattr(method, "__self__", None)
     if not isinstance(instance, Replicated):
         raise WrongArgument("method", method, "a method of a replicated object, as in `node.call(flags.put, ...)`")
-    binding: Any = instance._replog
-    if binding is None:
-        binding = named(name_in_cluster(instance), instance)._replog
+    binding = instance._replog or named(name_in_cluster(instance), instance)._replog
+    assert binding is not None
     found: ObjectMethod | None = binding.methods.get(getattr(method, "__func__", None))
     if found is None:
         name = getattr(method, "__name__", "it")

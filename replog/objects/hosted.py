@@ -11,11 +11,10 @@ import msgspec
 
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import SnapshotCorrupt, WrongClass
-from replog.objects.binding import Applying, Binding
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.survey import has_more_values
-from replog.objects.replicated import Replicated, set_state
+from replog.objects.replicated import Applying, Binding, Replicated, set_state
 from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.undo import ShadowCopy

@@ -51,20 +51,38 @@ class Exported:
     frees_space: bool = False
 
 
-class NodeBinding(Protocol):
-    """The link between an object and a node."""
+class Applying(Protocol):
+    """The state machine that applies an object's commands."""
 
-    on_notify: Callable[[tuple[str, ...]], None] | None
+    thread: int
+    """The ID of the thread that is applying commands; 0 for none."""
+    cluster_version: int
+
+
+class Binding:
+    """The name of an object, and its methods."""
+
+    __slots__ = ("_by", "former", "methods", "name", "on_notify")
+
+    def __init__(self, name: str, methods: Mapping[Any, Any], by: Applying | None) -> None:
+        """`by` applies the object's commands; None for a stub."""
+        self.name = name
+        self.former: tuple[str, ...] = ()
+        """The earlier names that were given to `named`."""
+        self.methods = methods
+        """The `ObjectMethod` of each command and query, by function."""
+        self.on_notify: Callable[[tuple[str, ...]], None] | None = None
+        """Set by the node; see `replog.objects.recipes.wakeups`."""
+        self._by = by
 
     @property
-    def name(self) -> str: ...
-    @property
-    def former(self) -> tuple[str, ...]: ...
-    @property
-    def is_hosted(self) -> bool: ...
+    def is_hosted(self) -> bool:
+        return self._by is not None
+
     @property
     def applying(self) -> int:
         """The ID of the thread that may run the object's commands directly; 0 for none."""
+        return self._by.thread if self._by is not None else get_ident()
 
 
 class Replicated:
@@ -76,7 +94,7 @@ class Replicated:
     """
 
     __slots__ = ("_replog", "_replog_cache")
-    _replog: NodeBinding | None
+    _replog: Binding | None
     """None if the object is not bound to a node."""
     _replog_cache: Any
     """Data that the collections derive from the state. It is not replicated."""

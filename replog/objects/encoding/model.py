@@ -209,7 +209,10 @@ def _name_of(hint: Any) -> str:
 
 
 def _parts(info: types.Type, seen: set[type] | None = None) -> Iterator[types.Type]:
-    """`info` and all types inside it."""
+    """`info` and all types inside it.
+
+    It stops at a `Meta` with a description. Announced schemas and stored results depend on that.
+    """
     seen = set() if seen is None else seen
     yield info
     match info:

@@ -25,7 +25,7 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import IncompatibleSchema, SnapshotCorrupt, UpgradePending, WrongClass
-from replog.objects.binding import Applying, check_object
+from replog.objects.binding import check_object
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.encoding import tags
@@ -47,7 +47,7 @@ from replog.objects.evolution import remedies
 from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.evolution.versions import Stored
 from replog.objects.hosted import Hosted
-from replog.objects.replicated import Replicated, set_state
+from replog.objects.replicated import Applying, Replicated, set_state
 from replog.objects.state import Attributes
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
