@@ -117,6 +117,7 @@ async def test_a_stopping_node_uploads_its_last_entries_and_resumes_after_a_rest
     assert len(Catalog(tmp_path).backups) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", ["together", "leader first", "followers first"])
 async def test_a_clean_stop_under_load_leaves_no_acknowledged_write_out(order, tmp_path):
     acknowledged = []
@@ -201,6 +202,7 @@ async def test_an_outage_shows_and_is_caught_up_without_a_gap(tmp_path, outage):
     assert len(Catalog(tmp_path).backups[0].ranges) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("failing_call", ["children", "upload"], ids=["unreachable", "read-only"])
 async def test_a_leader_change_does_not_reset_the_age_of_a_failing_backup(failing_call, tmp_path, monkeypatch):
     def fail(*_, **__):

@@ -38,6 +38,7 @@ async def value_in(node):
         return item and item.value
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("machine", "size", "entries"),
     [(KeyValueStore, 3, 1), (DiskKeyValueStore, 1, 1), (KeyValueStore, 1, 64)],

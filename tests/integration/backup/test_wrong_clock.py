@@ -42,6 +42,7 @@ def clock(monkeypatch):
     return clock
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["a file for each write", "a file for three writes", "create"])
 @pytest.mark.parametrize(
     ("error", "wrong_writes"), [(DAY, [3]), (-DAY, [3]), (-DAY, [3, 4, 5]), (-DAY, [7, 8]), (-HOUR * 0.75, [4])]

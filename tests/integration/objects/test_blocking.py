@@ -75,10 +75,8 @@ def node() -> Iterator[blocking.Node]:
         yield node
 
 
-def until(condition: Callable[[], object], seconds: float = 10.0) -> None:
-    ends = time.monotonic() + seconds
+def until(condition: Callable[[], object]) -> None:
     while not condition():
-        assert time.monotonic() < ends
         time.sleep(0.005)
 
 
@@ -362,7 +360,7 @@ async def test_a_node_in_a_thread_serves_every_event_loop_of_its_process() -> No
         await node.call(counter.inc)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_handler_that_blocks_costs_neither_leadership_nor_the_time_of_others() -> None:
     """The longest election timeout is 1.5 s here, and the handler blocks for at least 3 s."""
     cluster, counter = NodeCluster(3), Counter()

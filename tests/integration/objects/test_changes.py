@@ -104,6 +104,7 @@ def test_who_follows_an_object_that_one_member_has_after_an_upgrade_waits_for_th
     run(main(), seed=9)
 
 
+@pytest.mark.long
 def test_a_reader_misses_nothing_and_gets_nothing_twice_while_leaders_die() -> None:
     async def main() -> None:
         async with VirtualCluster(Register) as cluster, cluster.client(timeout=30.0) as client:

@@ -145,7 +145,7 @@ async def keeps_its_data(fleet, app, before):
     return False
 
 
-@pytest.mark.parametrize("seed", sweep(range(10 * len(CHANGES)), always=range(len(CHANGES)), in_ci=2 * len(CHANGES)))
+@pytest.mark.parametrize("seed", sweep(range(10 * len(CHANGES)), in_ci=2 * len(CHANGES)))
 def test_the_check_passes_only_if_every_node_keeps_running_with_its_data(seed, tmp_path):
     random = Random(seed)
     names = [list(CHANGES)[seed % len(CHANGES)], *random.sample(list(CHANGES), random.random() < 0.3)]

@@ -12,6 +12,7 @@ from replog.testing.shell import VirtualCluster, run
 from tests.unit.objects.samples import alone, apply
 
 
+@pytest.mark.long
 def test_a_delayed_job_reaches_a_waiting_worker_on_time_after_a_failover():
     async def main():
         queue, clock = Queue[str](), asyncio.get_running_loop().time

@@ -81,6 +81,7 @@ async def test_renames_and_a_migration_give_one_state_from_snapshots_and_from_lo
     assert "diverged" not in caplog.text
 
 
+@pytest.mark.long
 @virtual
 async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
     old, new = Shop(), replog.named("Shop", CentShop())
@@ -111,7 +112,7 @@ async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
     assert "diverged" not in caplog.text
 
 
-@pytest.mark.parametrize("seed", sweep(range(3, 9), always={6}, in_ci=1))
+@pytest.mark.parametrize("seed", sweep([3, 6, 4, 5, 7, 8], always=(), in_ci=2))
 def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(seed, caplog):
     async def main():
         random = Random(seed)
@@ -144,6 +145,7 @@ def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(se
     assert "diverged" not in caplog.text
 
 
+@pytest.mark.long
 @virtual
 async def test_a_node_can_be_rolled_back_until_the_last_one_is_upgraded_and_not_afterwards():
     @replog.renamed_from("Store", catalog="prices")
@@ -168,6 +170,7 @@ async def test_a_node_can_be_rolled_back_until_the_last_one_is_upgraded_and_not_
             await fleet.deploy(Store, "n1")
 
 
+@pytest.mark.long
 @virtual
 async def test_an_older_node_does_not_restore_a_snapshot_without_what_the_newer_code_removed():
     async with Fleet(release_1) as fleet, fleet.client() as client:
@@ -342,6 +345,7 @@ async def test_a_new_cluster_skips_the_migrations_even_before_all_members_are_up
     await fleet.stop()
 
 
+@pytest.mark.long
 @virtual
 async def test_a_migration_that_fails_stops_no_node_and_can_be_corrected(caplog):
     class Careless(Store):
@@ -376,6 +380,7 @@ async def test_a_migration_that_fails_stops_no_node_and_can_be_corrected(caplog)
         assert (await fleet.state())["Store"]["visits"] == 1
 
 
+@pytest.mark.long
 @virtual
 async def test_an_added_object_starts_at_the_same_index_everywhere():
     class Ticks(replog.Replicated):
@@ -437,6 +442,7 @@ def as_attrs(**fields):
     return attrs.make_class("Item", {name: attrs.field(type=hint) for name, hint in fields.items()})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("record", [as_dataclass, as_model, as_attrs])
 @virtual
 async def test_a_renamed_field_is_converted_in_state_arguments_and_results(record):

@@ -47,6 +47,7 @@ def call(machine, method, *args):
     return known.decode_result(result)
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(data=st.data())
 def test_every_type_is_unchanged_as_an_argument_a_result_and_restored_state(data):

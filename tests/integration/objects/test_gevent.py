@@ -56,7 +56,7 @@ def node(directory, address):
     return replog.Node(cluster, config, {"Counter": Counter(), "idle": Counter()})
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("patch", ["first", pytest.param("after the import", marks=pytest.mark.long)])
 async def test_greenlets_share_blocking_clients(tmp_path, patch):
     address = f"127.0.0.1:{free_ports(1)[0]}"

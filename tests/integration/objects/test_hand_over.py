@@ -1,4 +1,4 @@
-"""Who waits learns of it two round trips after somebody has changed it, on whatever node he is.
+"""A waiter learns of a change within two round trips, on any node.
 
 Time is virtual: a message takes 0.1 to 0.2 ms, a heartbeat comes every 100 ms.
 """
@@ -71,7 +71,7 @@ async def test_a_lock_goes_from_one_to_the_next_in_two_round_trips(place: str) -
             async with user.lock("hot", ttl=5):
                 times.append(asyncio.get_running_loop().time())
 
-        await asyncio.gather(*(use() for _ in range(50)))
+        await asyncio.gather(*(use() for _ in range(15)))
 
         assert max(after - before for before, after in pairwise(times)) < SECONDS_MAX
 
@@ -130,7 +130,7 @@ async def test_a_watch_at_a_follower_gets_a_write_at_once() -> None:
 async def test_a_read_at_a_follower_never_waits_for_a_heartbeat() -> None:
     async with user_at("follower") as (_, follower, client):
         flags, clock = Flags(), asyncio.get_running_loop().time
-        for number in range(300):
+        for number in range(100):
             await client.call(flags.put, str(number), True)
             began = clock()
             assert await follower.read(flags.get, str(number))

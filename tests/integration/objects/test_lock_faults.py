@@ -12,6 +12,8 @@ from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import virtual
 from tests.unit.objects.samples import Flags
 
+pytestmark = pytest.mark.long
+
 every_kind = pytest.mark.parametrize("kind", ["lock", "semaphore", "reader", "election", "store"])
 
 

@@ -15,6 +15,7 @@ from replog.objects.recipes.blocks import Blocks
 from replog.testing.shell import VirtualCluster, run
 from tests.integration.cluster_of_nodes import free_ports
 from tests.simulation.disks.support import virtual
+from tests.sweeps import sweep
 from tests.unit.objects.samples import Flags
 
 WRAPPERS = {
@@ -69,7 +70,7 @@ async def share(make_lock, seed):
 
 
 @pytest.mark.filterwarnings("error::DeprecationWarning")
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sweep(range(3)))
 @pytest.mark.parametrize(
     "make_lock",
     [lambda node: node.lock("a"), lambda node: node.semaphore("a", 2), lambda node: node.read_write_lock("a").read],

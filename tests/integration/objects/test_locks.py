@@ -14,7 +14,7 @@ from replog.errors import LeaseLost
 from replog.objects import Queue
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
-from tests.sweeps import fresh_seeds, sweep
+from tests.sweeps import fresh_seeds
 from tests.unit.objects.samples import Flags
 
 TTL = 3.0
@@ -102,8 +102,9 @@ def test_a_block_that_outlives_its_ttl_keeps_the_lock_and_one_that_is_cancelled_
     run(main(), seed=3)
 
 
+@pytest.mark.long
 def test_nobody_who_is_cancelled_keeps_a_lock_or_a_job() -> None:
-    """Whenever it strikes: while he waits, holds it, or gives it back."""
+    """The cancellation arrives while it waits, holds or releases."""
 
     async def main() -> None:
         queue = Queue[int]()
@@ -196,6 +197,7 @@ def test_three_may_hold_a_semaphore_of_three() -> None:
     run(main(), seed=4)
 
 
+@pytest.mark.long
 def test_one_leads_at_a_time_and_another_one_when_it_is_cut_off() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:
@@ -318,7 +320,7 @@ def test_a_double_barrier_lets_all_begin_and_end_together_also_when_one_dies() -
     run(main(), seed=7)
 
 
-async def storm(seed: int, faults: int) -> int:
+async def run_with_faults(seed: int, faults: int) -> int:
     """Workers want one lock while nodes are killed and cut off. Returns how often it was held."""
     chance = Random(seed)
     async with VirtualCluster(Flags) as cluster:
@@ -365,10 +367,10 @@ async def storm(seed: int, faults: int) -> int:
         return len(tokens)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", sweep([1, 2]))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2])
 def test_no_two_hold_a_lock_at_once_whatever_fails(seed: int) -> None:
-    assert run(storm(seed, faults=15), seed=seed, may_leave=True) > 5
+    assert run(run_with_faults(seed, faults=15), seed=seed, may_leave=True) > 5
 
 
 @pytest.mark.long
@@ -376,7 +378,7 @@ def test_no_two_hold_a_lock_at_once_whatever_fails(seed: int) -> None:
 def test_no_two_hold_a_lock_at_once_in_many_storms() -> None:
     for seed in fresh_seeds():
         try:
-            assert run(storm(seed, faults=15), seed=seed, may_leave=True) > 5
+            assert run(run_with_faults(seed, faults=15), seed=seed, may_leave=True) > 5
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise

@@ -13,6 +13,8 @@ from replog.objects import Counter, Queue
 from replog.objects.hosted import Hosted
 from replog.testing import cluster, virtual_time
 
+pytestmark = pytest.mark.long
+
 JOBS, COUNTER = Queue[int](), Counter()
 
 

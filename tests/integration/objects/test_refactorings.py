@@ -20,6 +20,8 @@ from replog.objects.machine import ObjectMachine
 from tests.integration.objects.test_evolution import virtual
 from tests.unit.objects.releases import Fleet
 
+pytestmark = pytest.mark.long
+
 Status = enum.Enum("Status", "NEW PAID")
 Inserted = enum.Enum("Status", "NEW HELD PAID")
 Swapped = enum.Enum("Status", "PAID NEW")

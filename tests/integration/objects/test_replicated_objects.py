@@ -129,7 +129,7 @@ def test_a_query_that_fails_while_somebody_waits_runs_no_command_twice() -> None
     run(main(), seed=1)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_first_program_of_the_page_runs_as_it_stands_there(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "embedding.md").read_text(encoding="utf-8")
     path = tmp_path / "flags.py"
@@ -261,6 +261,7 @@ def test_what_expires_does_so_on_every_node_also_if_nobody_writes() -> None:
     run(main(), seed=4)
 
 
+@pytest.mark.long
 def test_every_acknowledged_call_is_applied_once_and_every_other_at_most_once() -> None:
     async def main() -> None:
         async with VirtualCluster(Counter) as cluster, cluster.client() as client:

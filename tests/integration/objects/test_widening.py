@@ -15,6 +15,8 @@ from tests.integration.objects.test_evolution import virtual
 from tests.integration.objects.test_refactorings import box
 from tests.unit.objects.releases import Fleet
 
+pytestmark = pytest.mark.long
+
 LARGE = 2**53 + 1
 
 

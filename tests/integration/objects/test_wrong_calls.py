@@ -153,6 +153,7 @@ async def test_a_query_that_changes_the_state_does_so_in_no_way_to_call_it() -> 
                 await call
 
 
+@pytest.mark.long
 @virtual_time
 async def test_who_tries_again_and_again_without_a_majority_leaves_few_tasks_behind() -> None:
     async with VirtualCluster(lambda: [Queue[str]()]) as cluster:

@@ -6,6 +6,7 @@ import ast
 import re
 import shlex
 import shutil
+from functools import cache
 from itertools import takewhile
 
 import pytest
@@ -42,12 +43,17 @@ def advice_in_manual():
         yield from ((path.name, line, True) for line in _IN_BLOCK.findall(blocks) if "[OPTIONS]" not in line)
 
 
+@cache
+def root_command():
+    return get_command(make_app())
+
+
 def usage_error(line, is_complete):
     """What the parser says. Prose may name a command or an option without its arguments."""
     lexer = shlex.shlex(line, posix=True, punctuation_chars="|;&<>")
     lexer.whitespace_split = True
     words = [word for word in takewhile(lambda word: not word.startswith((*"|;&<>",)), lexer) if word != "--help"]
-    command, context = get_command(make_app()), None
+    command, context = root_command(), None
     try:
         while words and hasattr(command, "commands"):
             context = command.context_class(command, parent=context)
@@ -149,6 +155,7 @@ async def test_a_corrupt_directory_starts_empty_after_the_advised_reset(director
     assert await write(directory) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_the_only_voter_recovers_its_snapshot_by_following_each_message(directory, follow, replog, fault):
     FAULTS[fault](directory)

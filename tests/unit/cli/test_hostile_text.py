@@ -110,7 +110,7 @@ def test_commands_that_succeed_show_a_hostile_path_as_text(replog):
     assert words_of(suggested) == ["replog", "wal", "repair", str(log)]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_a_node_with_hostile_keys_in_a_hostile_directory(replog, capsys, monkeypatch):
     async def run(*line):
         return await asyncio.to_thread(replog, *line)

@@ -186,7 +186,7 @@ def test_wrong_usage_is_one_clear_line_and_exit_code_2(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_program_completes_words_in_a_shell_and_stops_quietly_when_nobody_reads(log_directory: Path) -> None:
     program = [sys.executable, "-c", "from replog_program import main; main()"]
     environment = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-import time
+from itertools import count
 
 import pytest
 
@@ -12,6 +12,7 @@ from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import Accounts, Payment, alone, encoded
 
+CLOCK, RANDOM = count(), random.Random(1)
 CALLS = 10_000
 
 
@@ -26,13 +27,13 @@ class Watchdog(replog.Replicated):
     def beat(self) -> None:
         self.calls += 1
         if self.calls % 1_000 == 0:
-            self.alarms.append(time.perf_counter())
+            self.alarms.append(float(next(CLOCK)))
 
     @replog.command
     def pick(self, names: list[str]) -> None:
         self.calls += 1
         if self.calls > 1_000:
-            self.alarms = [random.random()]
+            self.alarms = [RANDOM.random()]
 
 
 def run(machine: ObjectMachine, *calls: bytes) -> list[bytes | CommandError]:

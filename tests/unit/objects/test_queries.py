@@ -13,14 +13,20 @@ import pytest
 import replog
 from replog.cluster_version import VERSION_5
 from replog.errors import WrongClass
+from replog.objects import hosted as hosting
 from replog.objects.binding import method_of
-from replog.objects.hosted import CHECKED_CALLS
 from replog.objects.rollback.imprint import Imprint
 from tests.unit.objects.samples import alone, apply, snapshot
 from tests.unit.objects.test_rollback import CHANGES, Store
 from tests.unit.objects.value_samples import exact
 
 HARMLESS = {"nothing", "missing key", "index error", "scan without a change"}
+
+
+@pytest.fixture
+def few_checked_calls(monkeypatch):
+    """Each checked call encodes the state twice, which is slow for a large one."""
+    monkeypatch.setattr(hosting, "CHECKED_CALLS", 2)
 
 
 def hosted(instance):
@@ -35,7 +41,7 @@ def read(machine, method, *args):
 
 
 def warm_up(machine, method, *args):
-    for _ in range(CHECKED_CALLS):
+    for _ in range(hosting.CHECKED_CALLS):
         read(machine, method, *args)
 
 
@@ -57,6 +63,7 @@ class WithoutShadow(Careless):
 
 
 @pytest.mark.parametrize("cls", [Careless, WithoutShadow])
+@pytest.mark.usefixtures("few_checked_calls")
 def test_each_kind_of_change_by_a_late_query_is_undone_and_logged_once(cls, caplog):
     machine = hosted(store := cls(3))
     warm_up(machine, store.change, "nothing")
@@ -95,6 +102,7 @@ def test_a_query_that_assigns_an_equal_value_is_not_refused(monkeypatch):
     assert read(machine, store.change, "rebuild") == [0, 1, 2]
 
 
+@pytest.mark.usefixtures("few_checked_calls")
 def test_a_change_that_cannot_be_undone_is_reported_as_such(caplog):
     machine = hosted(store := WithoutShadow(1_100))
     warm_up(machine, store.change, "nothing")
@@ -104,6 +112,7 @@ def test_a_change_that_cannot_be_undone_is_reported_as_such(caplog):
     assert "could not be undone" in caplog.text
 
 
+@pytest.mark.usefixtures("few_checked_calls")
 def test_in_a_large_state_assignments_and_changes_of_length_are_undone():
     machine = hosted(store := Careless(1_100))
     warm_up(machine, store.change, "nothing")
@@ -139,6 +148,7 @@ class Groups(replog.Replicated):
 
 
 @pytest.mark.parametrize(("size", "is_restored"), [(1, False), (1_100, False), (1_100, True)])
+@pytest.mark.usefixtures("few_checked_calls")
 def test_reading_a_missing_key_of_a_defaultdict_gives_the_default_and_stores_nothing(size, is_restored, caplog):
     machine = hosted(groups := Groups())
     apply(machine, groups.grow, 1)
@@ -147,7 +157,7 @@ def test_reading_a_missing_key_of_a_defaultdict_gives_the_default_and_stores_not
         body, machine = snapshot(machine), hosted(groups := Groups())
         machine.restore(BytesIO(body))
 
-    for _ in range(CHECKED_CALLS + 2):
+    for _ in range(hosting.CHECKED_CALLS + 2):
         assert read(machine, groups.missing) == ([], 0, 0)
 
     assert (len(groups.members), groups.counts[size - 1], groups.teams[-1].scores) == (size, {}, {})

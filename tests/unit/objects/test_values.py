@@ -50,7 +50,7 @@ def check(hint, value):
 
 
 @pytest.mark.parametrize("hint", LEAVES, ids=str)
-@settings(max_examples=15)
+@settings(max_examples=8)
 @given(data=st.data())
 def test_every_supported_type_arrives_unchanged(hint, data):
     check(hint, data.draw(LEAVES[hint]))

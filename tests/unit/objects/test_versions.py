@@ -296,6 +296,7 @@ CALLS = [SELL, SELL_NEW, GIVE_BACK, method_of(replog.named("Shop", NewestShop())
 RUBBISH = [encode([*msgspec.msgpack.decode(call)[:-1], *more]) for call in CALLS for more in ((), (1, 2), ("", ""))]
 
 
+@pytest.mark.long
 @given(
     first=st.lists(VERSIONS, min_size=3, max_size=3),
     steps=st.lists(
