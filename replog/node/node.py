@@ -397,7 +397,7 @@ class Node(ObjectAccess):
 
     def _in_older_words(self, call: bytes) -> bytes | None:
         """See `ObjectAccess`."""
-        return self._group.objects.machine.for_older_nodes(call) if self._group.objects is not None else None
+        return self._group.objects.machine.in_older_words(call) if self._group.objects is not None else None
 
     async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""

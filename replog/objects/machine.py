@@ -276,7 +276,7 @@ class ObjectMachine(VersionedStateMachine):
         except msgspec.DecodeError:
             return False
 
-    def for_older_nodes(self, payload: bytes) -> bytes | None:
+    def in_older_words(self, payload: bytes) -> bytes | None:
         """Re-encode a call for nodes that run an older application version.
 
         Returns None if no older signature can express it without loss.

@@ -234,10 +234,10 @@ def test_parameters_are_not_mixed_up_when_one_is_added_in_front_of_those_with_na
     new = method_of(call.price).encode("tea", euros=3)
 
     assert members.append(new) == "UpgradePending"
-    old = members.machines["n1"].for_older_nodes(new)
+    old = members.machines["n1"].in_older_words(new)
     assert old is not None
     assert members.append(old) == encode(["tea", 3])
-    assert members.machines["n1"].for_older_nodes(method_of(call.price).encode("tea", euros=3, cents=5)) is None
+    assert members.machines["n1"].in_older_words(method_of(call.price).encode("tea", euros=3, cents=5)) is None
     members.start("n2", NewNamedShop)
     assert members.append(old) == encode(["tea", 3])
     assert not members.stopped
@@ -380,12 +380,12 @@ def test_a_node_of_the_new_version_can_leave_out_a_new_field_that_has_its_defaul
     new = method_of(call.add).encode(NewOrder("tea"))
 
     assert members.append(new) == "UpgradePending"
-    old = members.machines["n1"].for_older_nodes(new)
+    old = members.machines["n1"].in_older_words(new)
     assert old is not None
     assert members.append(old) == encode(None)
 
     assert [state["orders"] for state in members.states()] == [[NewOrder("tea")], [Order("tea")]]
-    assert members.machines["n1"].for_older_nodes(method_of(call.add).encode(NewOrder("tea", "black"))) is None
+    assert members.machines["n1"].in_older_words(method_of(call.add).encode(NewOrder("tea", "black"))) is None
 
 
 def test_before_any_announcement_a_call_is_to_be_tried_again() -> None:
