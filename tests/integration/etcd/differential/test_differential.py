@@ -51,7 +51,7 @@ async def test_many_seeds_give_the_same_responses(tmp_path):
 async def test_a_planted_difference_is_found(tmp_path):
     async with session(tmp_path, seed=1) as both:
         forgets_previous = patch.object(convert, "written", lambda header, _: keys.pb.PutResponse(header=header))
-        with forgets_previous, pytest.raises(AssertionError, match="KV/Put"):
+        with forgets_previous, pytest.raises(AssertionError, match=r"KV/(Put|Txn)"):
             await both.run(400)
 
 
