@@ -6,7 +6,7 @@ attrs and pydantic are optional, so their classes are recognized by their attrib
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import lru_cache
 from types import UnionType
@@ -118,7 +118,7 @@ def fields_of(hint: Any) -> list[RecordField]:
     elif is_named_tuple(cls):
         required = {name: name not in cls._field_defaults for name in cls._fields}
     else:
-        required = {name: name not in defaults_of(cls) for name in field_names(cls)}
+        required = {name: name not in _decoding_defaults(cls) for name in field_names(cls)}
         hints = {**{each.name: each.type for each in getattr(cls, "__attrs_attrs__", ()) if each.type}, **hints}
     variables = class_variables(cls, hint if get_args(hint) else None)
     return [
@@ -147,24 +147,35 @@ def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
 def defaults_of(hint: Any) -> dict[str, Default]:
     """The defaults of the optional fields of a record or `NamedTuple` class."""
     cls: Any = get_origin(hint) or hint
-    fields: dict[str, Any]
     if issubclass(cls, msgspec.Struct):
-        fields = {each.name: each for each in msgspec.structs.fields(hint) if not each.required}
-    elif is_model(cls):
-        fields = {name: each for name, each in cls.model_fields.items() if not each.is_required()}
-    elif is_record(cls):
-        fields = {each.name: each for each in getattr(cls, "__attrs_attrs__", None) or dataclasses.fields(cls)}
-    else:
-        return {name: Default(value) for name, value in getattr(cls, "_field_defaults", {}).items()}
-    found = {}
-    for name, field in fields.items():
-        # attrs wraps a factory in the default, and marks the lack of both with `NOTHING`.
-        factory = getattr(field, "default_factory", getattr(field.default, "factory", None))
-        if callable(factory):
-            found[name] = Default(None, factory, getattr(field.default, "takes_self", False))
-        elif field.default is not dataclasses.MISSING and repr(field.default) != "NOTHING":
-            found[name] = Default(field.default)
-    return found
+        return {each.name: _default(each) for each in msgspec.structs.fields(hint) if not each.required}
+    if is_model(cls):
+        return {name: _default(each) for name, each in cls.model_fields.items() if not each.is_required()}
+    if is_record(cls):
+        return _defaults(dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else cls.__attrs_attrs__)
+    return {name: Default(value) for name, value in getattr(cls, "_field_defaults", {}).items()}
+
+
+@cached_per_class
+def _decoding_defaults(cls: Any) -> dict[str, Default]:
+    """For a dataclass with an attrs base, only those of the base. Command tags depend on that."""
+    fields = getattr(cls, "__attrs_attrs__", None)
+    return _defaults(fields) if fields else defaults_of(cls)
+
+
+def _defaults(fields: Iterable[Any]) -> dict[str, Default]:
+    """Leaves out the required fields, whose default is `MISSING`, or `NOTHING` in attrs."""
+    found = ((field.name, _default(field)) for field in fields)
+    return {
+        name: each for name, each in found if each.value is not dataclasses.MISSING and repr(each.value) != "NOTHING"
+    }
+
+
+def _default(field: Any) -> Default:
+    factory = getattr(field, "default_factory", getattr(field.default, "factory", None))  # attrs wraps it
+    if callable(factory):
+        return Default(None, factory, getattr(field.default, "takes_self", False))
+    return Default(field.default)
 
 
 def values_of(record: Any) -> Mapping[str, Any]:
@@ -195,7 +206,7 @@ def build(cls: Any, values: dict[str, Any]) -> Any:
         return _build_model(cls, values)
     record = object.__new__(cls)
     for name in field_names(cls):
-        object.__setattr__(record, name, values[name] if name in values else defaults_of(cls)[name].make(record))
+        object.__setattr__(record, name, values[name] if name in values else _decoding_defaults(cls)[name].make(record))
     hook = post_init(cls)
     if hook is not None:
         hook(record)

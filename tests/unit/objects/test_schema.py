@@ -162,6 +162,31 @@ def state_shape(hint):
     return Codec("value", hint, "state").model.shape(with_declarations=True)
 
 
+Empty = attrs.make_class("Empty", {})
+AttrsBase = attrs.make_class("AttrsBase", {"x": attrs.field(type=int, default=1)})
+
+
+class Action(Enum):
+    NOTHING = 0
+
+    def __repr__(self):
+        return self.name  # as attrs prints its marker for a missing default
+
+
+@pytest.mark.parametrize(
+    ("record", "defaults"),
+    [
+        (Empty, None),
+        (make_dataclass("Record", [("x", Empty, field(default_factory=Empty))]), {"x": "()"}),
+        (make_dataclass("Record", [("x", int, 2), ("y", int, 3)], bases=(AttrsBase,)), {"x": "2", "y": "3"}),
+        (msgspec.defstruct("Record", [("x", Action, Action.NOTHING)]), {"x": "0"}),
+        (pydantic.create_model("Record", x=(Action, Action.NOTHING)), {"x": "0"}),
+    ],
+)
+def test_a_schema_records_the_defaults_that_released_versions_record(record, defaults):
+    assert state_shape(record)[1].get("defaults") == defaults
+
+
 def with_default(kind, hint, make):
     """A record class with one field, whose default comes from the factory `make`."""
     if kind == "attrs":
