@@ -168,7 +168,7 @@ def renew(
     for where in directories or _all(directory):
         try:
             with _keeping_owner(directory):
-                done = "renewed" if authority.renew_if_due(where) else "still valid"
+                done = "renewed" if authority.renew_if_due(where) else "still good"  # scripts compare the JSON value
         except ConfigError as error:  # continue with the remaining directories
             has_failed, done = True, f"not renewed: {error}"
         print_result(as_json, {"directory": where, "done": done}, f"{where}: {done}")

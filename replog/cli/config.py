@@ -10,6 +10,7 @@ import typer
 from replog.cli import values
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, print_result, say
+from replog.deprecated.settings import with_former_keys
 from replog.server.config_file import effective_values, load, render
 from replog.server.process import check, ignored_variables
 
@@ -49,4 +50,4 @@ def check_command(
     for warning in ignored_variables(configuration):
         say(f"warning: {warning}", stderr=True)
     settings = effective_values(configuration)
-    print_result(as_json, settings, *render(settings).splitlines())
+    print_result(as_json, with_former_keys(settings), *render(settings).splitlines())

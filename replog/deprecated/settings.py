@@ -90,6 +90,12 @@ def resolve_renamed(values: dict[str, Any], environment: Mapping[str, str]) -> N
             values[old] = values[new]
 
 
+def with_former_keys(sections: Mapping[str, dict[str, object]]) -> dict[str, dict[str, object]]:
+    """The effective settings for JSON output, with each renamed one under both of its names."""
+    node = sections["node"]
+    return {**sections, "node": node | {old: node[new] for old, (_, _, new) in _SETTINGS.items() if new}}
+
+
 def current_app(app: str) -> str:
     if app in APPS:
         warn(f'app = "{app}"', _APP_ADVICE)

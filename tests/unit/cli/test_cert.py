@@ -66,7 +66,7 @@ def test_nothing_that_is_there_is_replaced_by_mistake(cert: Replog, tmp_path: Pa
         assert cert(*again).code == 2
     for again in (("ca",), ("node", "n1")):
         assert cert(*again, "--if-missing").code == 0
-    assert cert("renew").out.count("still valid") == 2
+    assert cert("renew").out.count("still good") == 2
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
 
 
@@ -82,7 +82,7 @@ def test_what_does_not_fit_is_named_and_the_exit_code_says_so(cert: Replog, tmp_
     renewed = cert("renew")
     assert renewed.code == 1
     assert "data/certificates/n1: not renewed: " in renewed.out
-    assert "data/certificates/anna: still valid" in renewed.out
+    assert "data/certificates/anna: still good" in renewed.out
     missing = cert("show", "typo")
     assert missing.code == 2
     assert "typo/tls.crt" in missing.err
