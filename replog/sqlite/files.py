@@ -10,6 +10,7 @@ import os
 import shutil
 import sqlite3
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -32,6 +33,8 @@ FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
 _CACHE_KIB: Final = 32 * 1024
+_SMALL_CHANGE_SECONDS: Final = 0.1
+"""Too short to change many more pages than the cache holds."""
 _VACUUM_PAGES: Final = 2048
 _VACUUMS_MAX: Final = 32
 """Per checkpoint, because commands wait."""
@@ -171,8 +174,11 @@ class DatabaseFile:
             if self._connection is None or not self._connection.in_transaction or (budget and not budget.is_kept):
                 database._abort(sqlite3.OperationalError("the transaction was rolled back"))
 
-    def command(self, work: Callable[[Database], _T], budget: Budget | None = None) -> _T:
-        """Like `call`, but an exception rolls back the changes."""
+    def command(
+        self, work: Callable[[Database], _T], budget: Budget | None = None, redo: Callable[[], None] | None = None
+    ) -> _T:
+        """Like `call`, but an exception rolls back the changes: large ones through `redo`."""
+        began = time.monotonic()
         if budget is not None and budget.rows is not None:
             with as_local_failure(self.path):
                 self._database._internally(reload_schema)
@@ -184,6 +190,9 @@ class DatabaseFile:
         except LocalFailure:
             raise
         except BaseException:
+            if redo is not None and self.may_be_large(time.monotonic() - began):
+                redo()
+                raise
             with as_local_failure(self.path):
                 self._roll_back("command")
                 self._run("RELEASE command")
@@ -214,6 +223,13 @@ class DatabaseFile:
             self._run("SAVEPOINT batch")
             database._internally(partial(database._settings.begin_batch, reloads=cluster_version >= VERSION_5))
         self._has_batch, database._is_schema_changed = True, False
+
+    def may_be_large(self, seconds: float) -> bool:
+        """Whether the changes of work that took this long may have outgrown the cache.
+
+        The growth of the WAL would not tell, since SQLite overwrites the frames of earlier work.
+        """
+        return seconds >= _SMALL_CHANGE_SECONDS and self._wal_bytes + self.unflushed_bytes() > _CACHE_KIB << 10
 
     def undo_batch(self) -> None:
         with as_local_failure(self.path):

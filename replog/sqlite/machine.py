@@ -218,6 +218,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Run `work`, which keeps no change. If it aborts the open transaction, that is redone."""
         return self.__open_transaction.read(work)
 
+    def _replog_discard_changes(self) -> None:
+        self.__open_transaction.discard_changes()
+
     def _replog_call(self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None) -> _T:
         """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
         self._deadline = clock.monotonic() + seconds
@@ -291,8 +294,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Whether the commands since the last checkpoint, or their changes, exceed 32 MiB."""
         if self._failure is not None:
             raise self._failure
-        if self._batch is not None and self._is_committed:
-            return False  # a checkpoint would only restart the batch, so a large one would never end
+        if self._batch is not None:  # a checkpoint restarts the batch, and includes none of its changes
+            return not self._is_committed and self.__open_transaction.was_checkpoint_due
         return self.__open_transaction.needs_checkpoint
 
     def checkpoint_space_needed(self) -> int:

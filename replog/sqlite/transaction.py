@@ -2,6 +2,7 @@
 
 Some errors of one statement make SQLite give up that whole transaction. It is then *redone*: the
 database is reopened, and the commands that had succeeded run again. So the request fails alone.
+A redo also takes back large changes, because `ROLLBACK TO` holds every restored page in memory.
 
 ==================================  ==========================  ====================================
 the statement                       in a query                  in a command
@@ -65,11 +66,14 @@ class OpenTransaction:
         self._batches: list[_AppliedBatch] = []
         self._kept_bytes = 0
         self._is_redone = False
-        """For a query, which may be repeated. After a checkpoint there is nothing to redo."""
+        """For a request, which may be repeated. After a checkpoint there is nothing to redo."""
         self._aborted: dict[Entry, Exception] = {}
         """The commands of the last batch that have aborted, so that an undo does not repeat it."""
         self._is_undone = False
         self._verify_at = -math.inf
+        self._batch_seconds = 0.0
+        self.was_checkpoint_due = False
+        """Before the last batch. Any thread may read it."""
 
     @property
     def needs_checkpoint(self) -> bool:
@@ -86,6 +90,7 @@ class OpenTransaction:
             self._redo(verifies=False)
             raise DiskFull(str(error)) from None
         self._batches, self._kept_bytes, self._is_redone = [], 0, False
+        self.was_checkpoint_due = False
         self._file.begin()  # after an error here, a redo would repeat committed commands
 
     def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
@@ -93,6 +98,7 @@ class OpenTransaction:
         if not self._is_undone:
             self._aborted.clear()
         self._is_undone = False
+        self.was_checkpoint_due, began = self.needs_checkpoint, time.monotonic()
         self._file.begin_batch(cluster_version)
         if self._batches and not self._batches[-1].succeeded:
             self._batches.pop()
@@ -107,6 +113,7 @@ class OpenTransaction:
             except BaseException as error:
                 is_outdated = isinstance(error, ApplicationOutdated) and cluster_version >= VERSION_5
                 if is_outdated or isinstance(error, NoSpace):
+                    self._batch_seconds = time.monotonic() - began
                     self.undo()  # the node counts none of the batch as applied
                     raise
                 results.append(CommandError.of(error))
@@ -114,12 +121,24 @@ class OpenTransaction:
                 results.append(result)
                 batch.succeeded.append((entry, crc32(result)))
                 self._kept_bytes += _ENTRY_BYTES + len(entry.payload)
+        self._batch_seconds = time.monotonic() - began
         return results
 
     def undo(self) -> None:
-        self._file.undo_batch()
         self._batches[-1].succeeded.clear()
         self._is_undone = True
+        if self._file.may_be_large(self._batch_seconds):
+            self._redo(verifies=False)
+        else:
+            self._file.undo_batch()
+
+    def discard_changes(self) -> None:
+        """Take back all but the commands that have succeeded, in constant memory."""
+        try:
+            self._redo(verifies=False)
+        except Aborted as error:  # it must not count as the current request's
+            raise LocalFailure(str(error)) from error
+        self._is_redone = self._kept_bytes > 0
 
     def _command(self, entry: Entry, allowed: float) -> bytes:
         work, budget, is_verified = partial(self._execute, entry), Budget(allowed), False
@@ -127,9 +146,9 @@ class OpenTransaction:
             watch = DiskWatch(self._file.path.parent) if budget.is_exact else None
             try:
                 if watch is None:
-                    return self._file.command(work, budget)
+                    return self._file.command(work, budget, self.discard_changes)
                 with watch.sampling():
-                    return self._file.command(work, budget)
+                    return self._file.command(work, budget, self.discard_changes)
             except Aborted as aborted:
                 error, is_local = aborted.error, depends_on_machine(aborted.error) and not is_full(aborted.error)
             except MemoryError as raised:  # by the application's own code

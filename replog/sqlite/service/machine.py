@@ -327,7 +327,9 @@ class SQLService(SQLiteStateMachine):
         return record
 
     def _new_speculation(self) -> Speculation:
-        return Speculation(self._file, self._spools, self._replog_call, self.query_seconds_max)
+        return Speculation(
+            self._file, self._spools, self._replog_call, self._replog_discard_changes, self.query_seconds_max
+        )
 
     def needs_checkpoint(self) -> bool:
         """Also when a slow read waits for one."""

@@ -29,8 +29,16 @@ _UNCHECKED_PAGES: Final = 256
 class Speculation:
     """All methods run in the state machine's thread."""
 
-    def __init__(self, file: DatabaseFile, spools: Spools, call: Callable[..., Any], read_seconds: float) -> None:
-        """`call` is `SQLiteStateMachine._replog_call`."""
+    def __init__(
+        self,
+        file: DatabaseFile,
+        spools: Spools,
+        call: Callable[..., Any],
+        redo: Callable[[], None],
+        read_seconds: float,
+    ) -> None:
+        """`call` is `SQLiteStateMachine._replog_call`, and `redo` its `_replog_discard_changes`."""
+        self._redo = redo
         self._file, self._spools, self._call, self._read_seconds = file, spools, call, read_seconds
         self._db: Database | None = None
         """The connection with the savepoint. A redo replaces the file's."""
@@ -49,10 +57,13 @@ class Speculation:
 
     def end(self, owner: bytes | None = None) -> None:
         if self._db is self._file._database and owner in (None, self._owner):
-            with as_local_failure(self._file.path):
-                self._file._roll_back("speculation")
-                self._file._run("RELEASE speculation")
-            self._db._reset()
+            if self._file.may_be_large(self._seconds):
+                self._redo()
+            else:
+                with as_local_failure(self._file.path):
+                    self._file._roll_back("speculation")
+                    self._file._run("RELEASE speculation")
+                self._db._reset()
             self._db = None
 
     def run(self, owner: bytes, request: Speculate, cluster_version: int) -> SQLReply:
@@ -71,9 +82,10 @@ class Speculation:
         elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
             return SQLReply(Status.STALE)
         self._serial = request.serial
-        reply = run_steps(request.steps, self._version, self._step)
-        self._seconds += time.thread_time() - began
-        return reply
+        try:
+            return run_steps(request.steps, self._version, self._step)
+        finally:
+            self._seconds += time.thread_time() - began
 
     def retry_exactly(self) -> bool:
         """After an exception and `end`: whether a write gets a second run, as in a command.
