@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
-from functools import cached_property
 from itertools import islice
 from struct import Struct
 from threading import Lock
@@ -127,7 +126,7 @@ class KeyValueStore(BuiltInStateMachine):
         self.changing = Lock()
         """Held while `restore` swaps the state, which happens outside the node's thread."""
         self._transactions = Transactions(self.versions, self.leases)
-        self._corruption = MemoryCorruption()
+        self._replog_corruption = MemoryCorruption()
         self.__digested = 0
         """The revision at the last `_replog_digest`."""
         self._copied_bytes = 0
@@ -162,18 +161,9 @@ class KeyValueStore(BuiltInStateMachine):
         """Apply the commands in order. A rejected command yields a `CommandError`."""
         return self._apply_some(first_index, term, time, payloads, _never)
 
-    @cached_property
+    @property
     def _can_pause(self) -> bool:
-        return self.__inherits("apply_batch")
-
-    @cached_property
-    def _can_pause_queries(self) -> bool:
-        return self.__inherits("query", "query_batch", "queries_at_once", "find")
-
-    def __inherits(self, *methods: str) -> bool:
-        """Whether the application overrides none of `methods`, which stepwise work would bypass."""
-        classes = type(self).__mro__
-        return all(vars(each).keys().isdisjoint(methods) for each in (self, *classes[: classes.index(KeyValueStore)]))
+        return getattr(self.apply_batch, "__func__", None) is _OWN_APPLY
 
     def _apply_some(
         self,
@@ -413,21 +403,21 @@ class KeyValueStore(BuiltInStateMachine):
 
     def state_digest(self) -> bytes:
         """Return the 8-byte digest of the state, in constant time."""
-        total = self.versions.sum + self.leases.sum + self._corruption.found + self.auth.revision * MARK_MASK
+        total = self.versions.sum + self.leases.sum + self._replog_corruption.found + self.auth.revision * MARK_MASK
         return (total % _DIGEST_MODULUS).to_bytes(8, "little")
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - the scrub has a cursor
         """Add what `state_digest` lacks, and verify some memory against it for the next time."""
         yield from ()
         count, self.__digested = _SCRUBBED_IDLE if self.__digested == self.revision else _SCRUBBED, self.revision
-        self._corruption.found = self._corruption.found or self.versions.scrub(count)
+        self._replog_corruption.found = self._replog_corruption.found or self.versions.scrub(count)
         numbers = {
             "the revision": self.revision,
             "the compaction": self.versions.compacted,
             "the alarms": sorted(self.alarms),
         }
         parts = {name: crc32(msgpack.encode(value)) for name, value in numbers.items()}
-        return Digest(parts, is_corrupt=bool(self._corruption.found))
+        return Digest(parts, is_corrupt=bool(self._replog_corruption.found))
 
     # -- queries ----------------------------------------------------------------------------------
 
@@ -543,7 +533,8 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[bytes | Exception | Generator[None, None, bytes]]:
         """Like `query_batch`, but a potentially long query yields a generator of steps."""
-        if not self._can_pause_queries:
+        kind = type(self)
+        if (kind.query, kind.query_batch, kind.queries_at_once, kind.find) != _OWN_QUERIES:
             return self.query_batch(requests)
         return self._query_batch(requests, self._start_query)
 
@@ -596,7 +587,7 @@ class KeyValueStore(BuiltInStateMachine):
     def snapshot(self) -> StoreSnapshot:
         """Freeze the state. The cost depends on the number of leases, not of keys."""
         frozen = self.versions.freeze()
-        return StoreSnapshot(self._head(len(frozen)), frozen, self._corruption)
+        return StoreSnapshot(self._head(len(frozen)), frozen, self._replog_corruption)
 
     def _replog_blank_type(self) -> type[KeyValueStore] | None:
         is_built_in = vars(type(self)).get("_counts_as", type(self)) is KeyValueStore
@@ -648,8 +639,13 @@ class KeyValueStore(BuiltInStateMachine):
             self.revision, self.applied_index, self.time = head.revision, head.applied_index, head.time
             self.history, self.alarms = head.history, frozenset(head.alarms)
             self.auth, self.adoption = head.auth, head.adoption
-            self._corruption, self._paused, self._expiring = MemoryCorruption(), None, None
+            self._replog_corruption, self._paused, self._expiring = MemoryCorruption(), None, None
         former.release()
+
+
+_OWN_APPLY: Final = KeyValueStore.apply_batch
+_OWN_QUERIES: Final = KeyValueStore.query, KeyValueStore.query_batch, KeyValueStore.queries_at_once, KeyValueStore.find
+"""An application that overrides or patches one of these gets every command or query through it."""
 
 
 def _never() -> bool:
