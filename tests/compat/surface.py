@@ -134,7 +134,7 @@ def _recording(cls, made):
 
 async def of_a_running_node():
     pages, grpc = [], []
-    with _recording(endpoints.Pages, pages), _recording(endpoints.GrpcMethods, grpc):
+    with _recording(endpoints.MonitoringPages, pages), _recording(endpoints.GrpcMethods, grpc):
         async with VirtualCluster(
             KeyValueStore, services=lambda node: EtcdApi(node, EtcdOptions(etcd_metrics=True))
         ) as cluster:

@@ -139,10 +139,10 @@ def test_a_cut_in_the_unused_space_loses_nothing():
 
 
 @pytest.mark.parametrize(("free_bytes", "is_node"), [(6000, True), (1 << 30, False)])
-def test_a_short_segment_stays_short_on_a_nearly_full_disk_or_for_an_offline_tool(room_bytes, is_node):
+def test_a_short_segment_stays_short_on_a_nearly_full_disk_or_for_an_offline_tool(free_bytes, is_node):
     disk = VirtualDisk(Random(1))
     with_a_short_segment(disk, nothing)
-    disk.free_bytes = room_bytes
+    disk.free_bytes = free_bytes
 
     assert start_node(disk, repair=is_node).last_index == 3
     assert disk.size(segments(disk)[-1]) == 16 + frames_of(1, 3).size_bytes
@@ -258,11 +258,11 @@ def test_a_record_that_outlives_its_truth_is_found(run):
 
 
 @pytest.mark.parametrize("free_bytes", range(0, 9000, 1500))
-def test_a_power_cut_on_a_full_disk_is_not_taken_for_it(room_bytes):
-    disk = VirtualDisk(Random(room_bytes))
+def test_a_power_cut_on_a_full_disk_is_not_taken_for_it(free_bytes):
+    disk = VirtualDisk(Random(free_bytes))
     storage = open_storage(disk)
     storage.persist(Write(hard_state=HardState(term=1)))
-    disk.free_bytes = room_bytes
+    disk.free_bytes = free_bytes
     for _ in range(30):
         write = Write(frames=(frames_of((durable := storage.last_index) + 1, 7),))
         try:
