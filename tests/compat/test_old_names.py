@@ -36,6 +36,8 @@ from tests.unit.raft.support import CONFIG, members
 
 @pytest.mark.parametrize(("old", "new"), MODULES.items())
 def test_a_moved_module_has_the_names_of_its_successor(old, new, monkeypatch):
+    with warnings.catch_warnings(action="ignore"):  # its parent may have moved too
+        importlib.import_module(old.rpartition(".")[0])
     monkeypatch.delitem(sys.modules, old, raising=False)
     with deprecated(f"use {new}"):
         module = importlib.import_module(old)

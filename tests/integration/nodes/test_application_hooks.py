@@ -106,19 +106,19 @@ async def test_a_snapshot_that_fails_is_told_to_who_asked_and_taken_when_it_can_
         assert taken.index >= 3
 
 
-async def test_a_digest_that_fails_is_left_out(failing: set[str], caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_digest_that_fails_is_left_out(failing: set[str]) -> None:
     cluster = NodeCluster(1, make_machine=Hooked)
     object.__setattr__(cluster.cluster, "state_digest_entries", 2)
     failing |= {"digest"}
     try:
         node = await cluster.start("n1")
-        for number in range(5):
-            assert await node.propose(b"%d" % number, timeout=5)
-        failing ^= {"digest", "digest type"}
-        for number in range(5):
-            assert await node.propose(b"%d" % number, timeout=5)
-        assert "state_digest at index 2: ValueError: no digest today" in caplog.text
-        assert "returned str, not bytes" in caplog.text
+        for text in ("ValueError: no digest today", "returned str, not bytes"):
+            # A digest is skipped while the last one has used up its share of the time.
+            while not any(text in each.last for each in node.status().application_failures):
+                assert await node.propose(b"before", timeout=30)
+                await asyncio.sleep(0.01)
+            assert await node.propose(b"after", timeout=30)
+            failing ^= {"digest", "digest type"}
     finally:
         await cluster.stop()
 
