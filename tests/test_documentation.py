@@ -73,6 +73,7 @@ def test_every_file_function_and_class_that_a_page_names_is_there(page: Path) ->
     assert wrong == [], f"renamed or moved: correct {page.name}"
 
 
+@pytest.mark.long
 def test_every_method_that_the_architecture_names_is_there() -> None:
     named = set(re.findall(r"`([A-Z]\w+\.\w+)`", ARCHITECTURE))
 
@@ -92,7 +93,7 @@ def test_the_architecture_draws_the_layers_that_the_import_linter_checks() -> No
     assert names == [re.findall(r"\w+", layer) for layer in layers]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("module", "named"),
     [("cluster", r"-m cluster ([a-z]+)"), ("replog_program", r"(?:bin/|`|exec node1 )replog ([a-z-]+)")],

@@ -62,6 +62,7 @@ async def test_format_1_restores(name, tmp_path):
         assert sorted(key.decode() for key in store.versions.newest) == sorted(POINTS[2]["keys"])
 
 
+@pytest.mark.long
 def test_every_truncation_is_reported_as_one(tmp_path):
     for size in range(len(SINGLE)):
         (tmp_path / "b.rbk").write_bytes(SINGLE[:size])
@@ -69,6 +70,7 @@ def test_every_truncation_is_reported_as_one(tmp_path):
             read_all(tmp_path / "b.rbk")
 
 
+@pytest.mark.long
 def test_every_changed_or_added_byte_is_detected(tmp_path):
     changed = (SINGLE[:at] + bytes([SINGLE[at] ^ 1 << at % 8]) + SINGLE[at + 1 :] for at in range(len(SINGLE)))
     for data in (*changed, SINGLE + b"\n"):

@@ -89,6 +89,7 @@ async def test_the_version_rises_after_the_last_upgrade_and_at_one_index_everywh
     await cluster.stop()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_only_old_formats_are_written_until_the_version_rises():
     cluster = await old_cluster()
@@ -104,6 +105,7 @@ async def test_only_old_formats_are_written_until_the_version_rises():
     await cluster.stop()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_member_that_is_down_holds_the_version_back_and_may_return_rolled_back():
     cluster = await old_cluster()
@@ -119,6 +121,7 @@ async def test_a_member_that_is_down_holds_the_version_back_and_may_return_rolle
     await cluster.stop()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_learner_holds_the_version_back_until_it_is_removed():
     cluster = await old_cluster()
@@ -140,6 +143,7 @@ async def test_a_learner_holds_the_version_back_until_it_is_removed():
     await cluster.stop()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_an_old_node_that_joins_later_is_refused_with_the_remedy_and_gets_a_snapshot_once_upgraded():
     options = {"trailing_entries": 0, "segment_bytes_max": 4096, "snapshots_retained": 1}
@@ -190,6 +194,7 @@ async def test_a_durable_state_machine_learns_the_version_of_its_own_index(snaps
     await cluster.stop()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_the_setting_lowers_nothing_and_the_metrics_show_the_version():
     async with VirtualCluster(Recorder) as cluster:

@@ -45,6 +45,7 @@ def state_of(store):
     return items, changes, store.versions.compacted, store.history, store.state_digest()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("snapshot_entries", [0, 7], ids=["no new snapshots", "snapshots while replaying"])
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 @virtual_time

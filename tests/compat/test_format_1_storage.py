@@ -120,7 +120,7 @@ def crash_everywhere(old, *, start=None, **options):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_crash_of_a_migration_is_resumed():
     assert crash_everywhere(SMALL).opened > 100
 
@@ -166,7 +166,7 @@ def test_the_crashes_find_a_missing_step(function, old, new):
 # -- a disk that fails --
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("happens", [False, True])
 def test_after_any_failed_call_the_next_start_migrates(happens):
     expected, counting = contents(MemoryFileSystem(SMALL)), FaultyFileSystem(MemoryFileSystem(SMALL))
@@ -311,7 +311,7 @@ def test_files_become_private_and_keep_their_owner(tmp_path):
     assert [path.stat().st_ino for path in (directory, directory / "wal", directory / "snapshots")] == inodes
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_memory_does_not_grow_with_the_log(tmp_path):
     directory = copy("kv/n1", tmp_path / "n1")
     with (directory / SEGMENTS[-1].removeprefix("data/")).open("ab") as segment:

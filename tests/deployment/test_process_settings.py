@@ -44,7 +44,7 @@ async def reload(cluster, name, text, words):
     return await eventually(lambda: words in (news := Path(local.log_path).read_text()[seen:]) and news)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_sighup_applies_what_it_can_names_the_rest_and_ignores_a_broken_file(make_cluster):
     cluster = make_cluster(count=1)
     cluster.start_all()
@@ -72,7 +72,7 @@ async def test_sighup_applies_what_it_can_names_the_rest_and_ignores_a_broken_fi
     assert cluster.stop_all() == {"n1": 0}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_sighup_keeps_the_log_handlers_of_the_application(make_cluster, tmp_path, monkeypatch):
     own_log = tmp_path / "own.log"
     (tmp_path / "logging_app.py").write_text(
@@ -91,7 +91,7 @@ async def test_sighup_keeps_the_log_handlers_of_the_application(make_cluster, tm
     assert "reloaded" in own_log.read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_sighup_during_the_imports_reloads_once_the_node_runs(tmp_path):
     program = """
 import os, signal, sys, replog_program

@@ -16,7 +16,7 @@ from replog.wal import ChecksumType, LengthEncoding, codec_of
 from tests.fuzz.wal_target import target
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_target_holds_for_good_frames_and_for_rubbish() -> None:
     chance = Random(7)
     for number in range(1500):

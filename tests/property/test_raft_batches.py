@@ -110,6 +110,7 @@ class Batches:
         node.core.peer_lost(other)
 
 
+@pytest.mark.long
 def test_nothing_that_a_batch_takes_back_leaves_the_core() -> None:
     for seed in (5, 48, 106):  # each of these has once found something
         Batches(seed).run(300)

@@ -168,6 +168,7 @@ class Leases:
         )
 
 
+@pytest.mark.long
 def test_no_lease_outlives_its_leadership_and_no_state_is_older_than_its_node_says() -> None:
     for seed in (3, 4, 8, 10, 17):  # without one line or another of what the two are made of, each of these fails
         leases = Leases(seed, pre_vote=bool(seed % 2))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -55,6 +56,7 @@ def build(plan: list[tuple[str, int, int]]) -> tuple[RaftLog, Model, int | None]
     return log, model, boundary
 
 
+@pytest.mark.long
 @given(steps)
 def test_terms_and_sizes_are_those_of_the_entries(plan: list[tuple[str, int, int]]) -> None:
     log, model, boundary = build(plan)
@@ -68,6 +70,7 @@ def test_terms_and_sizes_are_those_of_the_entries(plan: list[tuple[str, int, int
     assert log.term_at(model.last_index + 1) is None
 
 
+@pytest.mark.long
 @given(steps, st.integers(1, 40), st.integers(1, 60))
 def test_a_cut_range_is_within_its_limits_or_one_entry(
     plan: list[tuple[str, int, int]], bytes_max: int, entries_max: int
@@ -82,6 +85,7 @@ def test_a_cut_range_is_within_its_limits_or_one_entry(
             assert log.size_bytes(first, last + 1) > bytes_max, "more would have fitted"
 
 
+@pytest.mark.long
 @given(steps, st.integers(0, 40), st.integers(0, 30))
 def test_the_conflict_hint_skips_only_what_cannot_match(
     plan: list[tuple[str, int, int]], index: int, term: int
@@ -99,6 +103,7 @@ def test_the_conflict_hint_skips_only_what_cannot_match(
         assert log.term_at(hint_index) == hint_term
 
 
+@pytest.mark.long
 @given(steps, st.data())
 def test_the_first_conflict_is_where_terms_part(plan: list[tuple[str, int, int]], data: st.DataObject) -> None:
     log, model, _ = build(plan)

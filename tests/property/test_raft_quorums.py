@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ def assert_neighbours(before: Membership, after: Membership) -> None:
     )
 
 
+@pytest.mark.long
 @given(st.lists(st.sampled_from(NODES), min_size=1, max_size=5, unique=True), changes)
 def test_quorums_of_neighbouring_memberships_intersect(names: list[NodeId], wanted: list[MembershipChange]) -> None:
     before = start(names)
@@ -77,6 +79,7 @@ def test_quorums_of_neighbouring_memberships_intersect(names: list[NodeId], want
     assert_neighbours(joint, leave_joint(joint))
 
 
+@pytest.mark.long
 @given(st.lists(st.sampled_from(NODES), min_size=1, max_size=5, unique=True), changes)
 def test_a_membership_is_well_formed_after_any_change(names: list[NodeId], wanted: list[MembershipChange]) -> None:
     try:

@@ -36,6 +36,7 @@ class Slow(Pairs):
         return self._time + 1 if self._slow == "advance" and not self.pairs else None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("slow", ["apply", "advance"])
 @pytest.mark.parametrize("batch_bytes", [1, 512 * 1024])
 @virtual

@@ -32,6 +32,7 @@ async def restart(cluster, name, **settings):
     await cluster.advance(2.0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", sweep(CHANGES))
 def test_a_rolling_restart_changes_settings_without_a_failed_write(change, caplog):
     async def main():
@@ -74,6 +75,7 @@ def test_a_rolling_restart_changes_settings_without_a_failed_write(change, caplo
     assert "diverge" not in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("version", "settings", "words"),
     [
@@ -96,6 +98,7 @@ def test_a_change_that_is_not_safe_is_refused(version, settings, words):
     assert words in errors["n2"]
 
 
+@pytest.mark.long
 def test_only_the_first_start_with_a_shorter_timeout_waits_for_the_longer_one():
     async def seconds_to_a_leader(cluster):
         await cluster.stop()

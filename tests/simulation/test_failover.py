@@ -81,6 +81,7 @@ async def pause_after_kill(kind, count, seed):
     return pause
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["native", "embedded", "etcd"])
 @pytest.mark.parametrize("count", sweep([3, 5]))
 @pytest.mark.parametrize("seeds", [range(2), exhaustive(range(2, 14))], ids=["few", "many"])
@@ -90,6 +91,7 @@ def test_writes_resume_without_an_election_timeout(kind, count, seeds):
     assert max(pauses) < (0.06 if count == 3 else 0.15), pauses
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", sweep(["native", "embedded"]))
 def test_a_waiting_writer_is_told_of_the_new_leader(kind):
     """The lease delays the election for so long that the backoff has reached its cap."""
@@ -124,6 +126,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", sweep(FAULTS))
 def test_a_broken_link_or_a_restarting_proxy_causes_no_election(fault):
     async def main():

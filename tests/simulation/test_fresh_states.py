@@ -59,7 +59,7 @@ class Ages(Monitor):
             )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "profile", sweep(["network", "membership", "snapshots", "crash", "stale-messages"], always=["crash"])
 )

@@ -37,6 +37,7 @@ def test_an_append_that_fits_only_in_part_says_that_the_disk_is_full(free_bytes:
         assert log.read(1) == b"before"
 
 
+@pytest.mark.long
 def test_a_node_without_space_for_a_snapshot_stays_and_takes_it_when_there_is_space() -> None:
     simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0))
     simulator.start_cluster()

@@ -76,7 +76,7 @@ MET: dict[str, tuple[str, ...]] = {
 """What the seeds of a profile must have met. A run that met nothing proves nothing."""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(60 + 20 * SEEDS_MAX)
 @pytest.mark.parametrize("profile", sweep(ALL_PROFILES, always=["everything"]))
 def test_all_properties_hold_under_the_faults_of(profile: str) -> None:

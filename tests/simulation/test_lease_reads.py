@@ -47,6 +47,7 @@ async def answering_time(path: str, request: bytes, *, lease_reads: bool) -> flo
     return (last - begun) * 1000 / cluster.config.tick_ms / cluster.config.election_timeout_ticks_min
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("read", READS)
 def test_a_leader_that_is_cut_off_answers_until_another_one_could_be_elected(read: str) -> None:
     """While it answers there, it asks nobody: nobody could reply."""
@@ -74,6 +75,7 @@ async def lease_before_and_after_a_pause() -> tuple[bool, bool]:
     return before, after
 
 
+@pytest.mark.long
 def test_a_process_that_stood_still_has_no_lease_also_before_it_has_looked_at_the_clock() -> None:
     """A request may be the first thing that it finds then."""
     assert run(lease_before_and_after_a_pause(), seed=1) == (True, False)

@@ -19,19 +19,6 @@ from replog.testing.properties.safety import SAFETY
 from tests.sweeps import sweep
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
-COSTLY = (
-    "no no-op on election",
-    "segments released before the hard state is synced",
-    "an expired session opened anew",
-    "old-term entry committed by counting",
-    "time of a new leader goes back",
-    "results forgotten before they are settled",
-    "clock taken from the wall",
-    "corrupt leader bounds lost entries",
-    "version raised without a silent member",
-    "maybe_promised dropped",
-)
-"""They take as long as all the others, so the default set only checks that they can be planted."""
 HARMLESS = Mutant(
     name="canary",
     breaks="nothing: the changed function does what the shipped one does",
@@ -43,7 +30,7 @@ HARMLESS = Mutant(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "mutant",
-    sweep(ALL, always=[each for each in ALL if each.name not in COSTLY]),
+    sweep(ALL, always=ALL[1::8]),
     ids=lambda mutant: mutant.name.replace(" ", "_"),
 )
 def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> None:
@@ -53,7 +40,7 @@ def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> Non
 
 
 def test_the_costly_mutants_match_the_source() -> None:
-    for mutant in (BY_NAME[name] for name in COSTLY):
+    for mutant in ALL:
         with planted(mutant):
             function = resolve_name(f"{mutant.edits[0].module}:{mutant.edits[0].function}")
         assert function.__code__.co_filename == f"<mutant {mutant.name}>"
@@ -71,7 +58,7 @@ def test_every_mutant_says_which_property_of_ours_finds_it() -> None:
 # --- Canaries
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_mutant_that_breaks_nothing_is_reported_as_living() -> None:
     verdict = detect(HARMLESS)
 

@@ -41,6 +41,7 @@ async def seconds_until_leader(cluster, name):
     return asyncio.get_running_loop().time() - began
 
 
+@pytest.mark.long
 def test_leadership_moves_once_to_the_highest_priority_while_writes_continue():
     async def main():
         async with with_priorities(5, 9) as (cluster, (first, _, best)):
@@ -53,6 +54,7 @@ def test_leadership_moves_once_to_the_highest_priority_while_writes_continue():
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_equal_priorities_do_not_displace_each_other():
     async def main():
         async with with_priorities(5, 5) as (cluster, (first, *preferred)):
@@ -64,6 +66,7 @@ def test_equal_priorities_do_not_displace_each_other():
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_a_node_that_keeps_losing_leadership_waits_twice_as_long_each_time():
     async def main():
         async with with_priorities(0, 9) as (cluster, (*_, best)):
@@ -77,6 +80,7 @@ def test_a_node_that_keeps_losing_leadership_waits_twice_as_long_each_time():
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_a_node_that_keeps_restarting_never_leads():
     async def main():
         async with with_priorities(0, 9) as (cluster, (first, _, best)):

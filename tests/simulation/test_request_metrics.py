@@ -69,6 +69,7 @@ def test_each_native_command_and_query_counts_once_with_its_error():
     play(scene)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("on_leader", [True, False])
 def test_each_etcd_call_counts_once_on_the_fast_and_the_general_path(on_leader):
     async def scene(cluster, leader, etcd):
@@ -226,6 +227,7 @@ def test_without_opentelemetry_the_error_names_the_extra(monkeypatch):
         tracing.enable()
 
 
+@pytest.mark.long
 def test_a_server_imports_neither_opentelemetry_nor_grpcio():
     program = (
         "import sys, replog.server.process; print([name for name in ('opentelemetry', 'grpc') if name in sys.modules])"

@@ -66,6 +66,7 @@ FAULTS_OF_THE_LEADER: dict[str, Fault] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", sweep(FAULTS_OF_THE_LEADER))
 def test_clients_write_again_soon_when_of_the_leader(fault: str) -> None:
     async def main() -> float:
@@ -97,6 +98,7 @@ def test_a_client_of_a_lone_node_gets_over_a_connection_that_swallows_everything
     run(main())
 
 
+@pytest.mark.long
 def test_idle_connections_that_have_died_together_cost_a_client_no_call() -> None:
     async def main() -> None:
         async with VirtualCluster(KeyValueStore) as cluster, cluster.client() as client:
@@ -132,6 +134,7 @@ class Log(StateMachine):
         self.commands = source.read().split(b",")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("through", sweep(["a client", "its own node", "a client without a session"]))
 @pytest.mark.parametrize("fault", FAULTS_OF_THE_LEADER)
 def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: str, through: str) -> None:

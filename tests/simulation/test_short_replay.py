@@ -60,6 +60,7 @@ async def test_few_but_slow_commands_are_replayed_only_within_the_limit(options,
         assert len(cluster.nodes["n1"].state_machine.pairs) == 210
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("entries", "retained", "kept"), [(1_000_000, 2, 400), (150, 2, 150), (100, 4, 300)])
 @virtual
 async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(entries, retained, kept):
@@ -79,6 +80,7 @@ async def test_such_a_snapshot_keeps_as_much_log_as_the_other_thresholds_would(e
         assert kept <= status.last_index - status.first_index <= kept + 70
 
 
+@pytest.mark.long
 @virtual
 async def test_slow_snapshots_take_a_small_share_of_the_time_and_follow_on_an_idle_node(monkeypatch):
     monkeypatch.setattr(Costly, "snapshot_seconds", 0.05)

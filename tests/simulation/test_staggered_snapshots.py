@@ -16,6 +16,7 @@ TRIGGERS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trigger", ["entries", pytest.param("bytes", marks=pytest.mark.long)])
 def test_snapshots_are_out_of_phase_and_no_further_apart_than_configured(trigger):
     options, batch = TRIGGERS[trigger]

@@ -59,6 +59,7 @@ async def cut_power(cluster, _leader):
     await cluster.start()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("change", "tenure"), [(transfer, 0.3), (kill_leader, 0.9), (stop_all, 1.5), (cut_power, 1.9)])
 @pytest.mark.parametrize(
     ("machine", "set_timer", "grace"),
@@ -83,6 +84,7 @@ async def test_a_timer_fires_on_an_idle_cluster_whose_leaders_keep_changing(mach
         assert clock() - began >= SECONDS
 
 
+@pytest.mark.long
 @virtual
 async def test_an_idle_leader_writes_once_a_second_while_a_timer_is_pending_and_otherwise_nothing():
     async with cluster_of(Alarm) as cluster:
@@ -116,6 +118,7 @@ async def commit_a_write(node):
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("partition_seconds", "seed"), [(1.9, 3), (4.1, 18), (6.9, 29)])
 def test_a_partition_delays_a_timer_by_the_time_in_which_no_write_commits(partition_seconds, seed):
     async def scenario():
@@ -151,6 +154,7 @@ async def lose_quorum(cluster, leader):
     await cluster.start(*followers)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", [transfer, kill_leader, stop_all, cut_power, lose_quorum])
 @virtual
 async def test_a_lease_that_its_holder_keeps_renewing_survives(change):

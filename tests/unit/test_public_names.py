@@ -33,6 +33,7 @@ def test_every_public_name_is_there_and_is_the_one_that_type_checkers_see(name) 
     assert set(package.__all__) <= set(dir(package))
 
 
+@pytest.mark.long
 def test_a_bare_import_reaches_every_feature_without_a_warning() -> None:
     program = "import replog as r; r.objects.Queue, r.kv.KeyValueClient, r.kv.commands.Put, r.wal.open, r.testing.cluster, r.errors.Busy, r.raft.RaftCore, r.client.AdminClient, r.config.TEST_MIN"
 
@@ -51,6 +52,7 @@ def test_who_uses_only_the_log_loads_no_network_and_no_event_loop() -> None:
     assert loaded.stdout.split() == []
 
 
+@pytest.mark.long
 def test_a_node_and_a_command_that_asks_it_begin_without_what_only_operators_and_tables_need() -> None:
     program = "import sys, replog.cli.kv, replog.cli.serve; print(*{'grpc', 'rich', 'yaml'} & set(sys.modules))"
 

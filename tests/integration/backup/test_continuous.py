@@ -55,6 +55,7 @@ def outage(monkeypatch):
     return event
 
 
+@pytest.mark.long
 async def test_every_point_can_be_restored_by_index_and_by_time_across_leader_changes(tmp_path):
     async with nodes(3, backup_to=tmp_path, **NEVER) as cluster:
         leader, writer, points = await cluster.leader(), Writer(), []

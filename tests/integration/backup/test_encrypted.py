@@ -52,6 +52,7 @@ async def test_each_recipient_reads_a_created_file_and_no_thread_is_left(tmp_pat
     await until(lambda: age_threads() <= threads)
 
 
+@pytest.mark.long
 def test_memory_does_not_grow_with_the_file(tmp_path):
     store, block = FolderStore(str(tmp_path)), bytes(MIB)
     tracemalloc.start()
@@ -67,6 +68,7 @@ def test_memory_does_not_grow_with_the_file(tmp_path):
         tracemalloc.stop()
 
 
+@pytest.mark.long
 async def test_new_leaders_resume_and_nothing_public_has_data_or_keys(tmp_path, caplog):
     caplog.set_level("INFO")
     async with nodes(3, backup_to=tmp_path, backup_recipients=[PUBLIC], **NEVER) as cluster:
@@ -97,6 +99,7 @@ async def test_new_leaders_resume_and_nothing_public_has_data_or_keys(tmp_path, 
         assert "127.0.0.1" not in text
 
 
+@pytest.mark.long
 async def test_encryption_is_turned_on_rotated_and_turned_off_in_one_history(tmp_path):
     writer, points = Writer(), []
     async with nodes(1, backup_to=tmp_path, backup_interval_seconds=0.02) as cluster:

@@ -48,6 +48,7 @@ async def test_an_event_takes_about_as_long_as_its_put_on_every_node(services):
                 assert await seconds_until(receive, lambda: writer.delete(b"w/k")) < SECONDS_MAX
 
 
+@pytest.mark.long
 @virtual_time
 async def test_writes_to_other_keys_cost_a_watch_no_requests():
     async with VirtualCluster(CountingStore) as cluster, KeyValueClient(cluster.client()) as client:
@@ -64,6 +65,7 @@ async def test_writes_to_other_keys_cost_a_watch_no_requests():
         assert queries_in(cluster) - before <= 3
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_large_deletion_reaches_a_waiting_watch_whole():
     keys = [b"k/%05d" % number for number in range(6_000)]
@@ -120,6 +122,7 @@ async def test_a_watch_that_cannot_wait_at_the_node_polls_with_backoff(reason, m
         assert 10 < queries_in(cluster) < 30
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_lock_is_handed_over_in_about_the_time_of_a_put():
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
@@ -134,6 +137,7 @@ async def test_a_lock_is_handed_over_in_about_the_time_of_a_put():
         assert max(later - earlier for earlier, later in pairwise(times)) < SECONDS_MAX
 
 
+@pytest.mark.long
 @virtual_time
 async def test_tasks_that_share_a_lock_object_take_turns_and_leave_no_key():
     async with VirtualCluster(KeyValueStore) as cluster, KeyValueClient(cluster.client()) as client:
@@ -153,6 +157,7 @@ async def test_tasks_that_share_a_lock_object_take_turns_and_leave_no_key():
         assert [item async for item in client.scan(b"l/")] == []
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_block_is_not_entered_with_a_lease_that_has_expired():
     class Paused(KeyValueClient):

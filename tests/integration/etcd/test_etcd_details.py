@@ -126,6 +126,7 @@ async def test_a_node_that_has_answered_says_that_it_serves(etcd: EtcdCaller) ->
     assert HealthCheckResponse.FromString(health).status == HealthCheckResponse.SERVING
 
 
+@pytest.mark.long
 async def test_renewals_of_a_stream_are_committed_together_and_answered_in_order(etcd: EtcdCaller) -> None:
     await etcd.grant(60, 7)
     requests = [*(pb.LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in range(2000)), b"\xff"]

@@ -118,6 +118,7 @@ async def test_calls_that_come_together_are_answered_few_at_a_time(
     await asyncio.gather(*(etcd.call(*status) for _ in range(200)))
 
 
+@pytest.mark.long
 async def test_a_client_that_tries_many_passwords_takes_two_threads(
     etcd: EtcdCaller, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -131,6 +131,7 @@ async def test_a_lock_that_is_not_free_is_answered_when_it_is(monkeypatch: pytes
         assert (await second)[1]["key"] != first["key"]
 
 
+@pytest.mark.long
 async def test_a_limit_is_that_of_the_configuration(tmp_path: Path) -> None:
     node_id, address = "n1", f"127.0.0.1:{free_ports(1)[0]}"
     environment = {

@@ -46,6 +46,7 @@ async def test_nothing_is_put_above_the_quota_until_the_alarm_is_off() -> None:
         assert (await etcd.put(b"b", b"small")).header.revision == 4
 
 
+@pytest.mark.long
 async def test_what_was_compacted_does_not_count_for_the_quota() -> None:
     async with etcd_nodes(quota_bytes=1_000_000) as (_, caller):
         etcd = caller(0)
@@ -58,6 +59,7 @@ async def test_what_was_compacted_does_not_count_for_the_quota() -> None:
         assert not etcd.api.store.alarms
 
 
+@pytest.mark.long
 async def test_leases_count_for_the_quota_too() -> None:
     async with etcd_nodes(quota_bytes=50_000) as (_, caller):
         etcd = caller(0)
@@ -159,6 +161,7 @@ async def _move(etcd: EtcdCaller, member: int, url: str) -> pb.MemberUpdateRespo
     return await etcd.call("Cluster/MemberUpdate", request, pb.MemberUpdateResponse)
 
 
+@pytest.mark.long
 async def test_what_a_follower_has_answered_holds_there_at_once() -> None:
     """Some answers have no revision by which a follower could know that it is behind."""
     async with etcd_nodes(3) as (cluster, caller):
@@ -253,6 +256,7 @@ async def test_no_put_and_no_read_fails_while_leadership_moves() -> None:
         await writing
 
 
+@pytest.mark.long
 async def test_users_do_what_their_roles_allow(etcd: EtcdCaller) -> None:
     async def change(method: str, request: Any) -> None:
         await etcd.call(f"Auth/{method}", request, pb.AuthResponse)

@@ -53,6 +53,7 @@ def test_a_link_that_swallows_bytes_is_noticed_within_an_election_timeout_and_re
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [5, exhaustive(3600)])
 def test_a_follower_that_is_down_costs_less_than_one_that_runs_and_is_taken_back(
     seconds: int, monkeypatch: pytest.MonkeyPatch

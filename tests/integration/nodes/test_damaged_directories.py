@@ -112,6 +112,7 @@ async def said_at_start(cluster: DiskCluster, name: str) -> str:
     return str(refused.value)
 
 
+@pytest.mark.long
 async def test_a_node_that_refuses_its_directory_says_the_way_back_and_that_way_works(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         await cluster.nodes.pop("n3").stop()
@@ -134,6 +135,7 @@ async def test_a_node_that_refuses_its_directory_says_the_way_back_and_that_way_
         await cluster.write(10)
 
 
+@pytest.mark.long
 async def test_a_node_repairs_its_log_and_says_what_was_wrong(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         for damage, expected in REPAIRED.values():
@@ -147,6 +149,7 @@ async def test_a_node_repairs_its_log_and_says_what_was_wrong(tmp_path: Path) ->
             await cluster.write(1)
 
 
+@pytest.mark.long
 async def test_scrub_repairs_a_running_node_and_the_status_shows_it(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         segment = segments(cluster.directory("n2"))[1]
@@ -160,6 +163,7 @@ async def test_scrub_repairs_a_running_node_and_the_status_shows_it(tmp_path: Pa
         assert "n2: repaired entry" in " ".join((await replog("status", "-e", cluster.endpoints)).out.split())
 
 
+@pytest.mark.long
 async def test_recover_gives_up_an_entry_that_no_member_has_and_keeps_the_later_bytes(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         last_index = cluster.nodes["n1"].status().last_index
@@ -189,6 +193,7 @@ def way_back(said: str) -> str:
     return command[1]
 
 
+@pytest.mark.long
 async def test_what_a_start_repairs_is_in_the_log_the_metrics_and_the_status(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -217,6 +222,7 @@ async def test_what_a_start_repairs_is_in_the_log_the_metrics_and_the_status(
         await cluster.write(10)
 
 
+@pytest.mark.long
 async def test_a_newest_snapshot_that_cannot_be_read_does_not_stop_a_node_that_has_an_older_one(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         for _ in range(2):

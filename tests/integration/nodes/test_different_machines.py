@@ -21,6 +21,7 @@ def report(cluster: VirtualCluster) -> ClusterReport:
     return report_of({name: json.loads(node.status().to_json()) for name, node in cluster.nodes.items()})
 
 
+@pytest.mark.long
 def test_nodes_with_different_state_machines_are_named_in_the_status_and_in_every_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -63,6 +64,7 @@ def test_a_node_that_cannot_read_the_snapshot_of_another_machine_says_where_it_i
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_nodes_with_different_objects_are_named(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         machines: Iterator[Replicated] = iter([Counter(), Flags(), Flags()])

@@ -83,6 +83,7 @@ def lose_a_key(store: KeyValueStore) -> None:
     store.apply_batch(store.applied_index, 1, 0, [commands.encode_command(Delete(b"a3"))])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("corrupt", [change_a_value, lose_a_key])
 @pytest.mark.parametrize("victim_leads", [False, True])
 async def test_a_node_with_another_state_than_the_others_stops_serving_and_takes_theirs(
@@ -156,6 +157,7 @@ async def test_memory_that_went_bad_is_found_when_a_snapshot_is_taken_and_never_
         assert f"the state of ('{victim.config.node_id}',) differs from that of" in caplog.text
 
 
+@pytest.mark.long
 async def test_sound_nodes_find_nothing_over_restarts_and_snapshots() -> None:
     async with kv_nodes() as cluster:
         for round_number in range(3):

@@ -50,6 +50,7 @@ def recover(cluster: NodeCluster, name: str) -> None:
 # -- bootstrap -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_a_wiped_majority_does_not_begin_anew_while_the_survivor_is_there() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
@@ -71,6 +72,7 @@ async def test_a_wiped_majority_does_not_begin_anew_while_the_survivor_is_there(
         assert b"kept" in machine(cluster.nodes["n3"]).commands
 
 
+@pytest.mark.long
 async def test_a_majority_founds_the_cluster_when_the_others_do_not_come_and_they_join_it_later() -> None:
     cluster = NodeCluster(3)
     for number, name in enumerate(cluster.names):
@@ -108,6 +110,7 @@ async def test_all_initial_members_together_begin_without_waiting() -> None:
 # -- fenced by a newer epoch ---------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_more() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
@@ -141,6 +144,7 @@ async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_mor
         assert {name: cluster.disks[name].epoch for name in ("n1", "n2")} == {"n1": EPOCH, "n2": EPOCH}
 
 
+@pytest.mark.long
 async def test_old_members_are_fenced_by_a_survivor_that_has_forgotten_them(monkeypatch) -> None:
     monkeypatch.setattr("replog.raft.rules.reconfiguration.REMOVED_TIMEOUTS", 1)
     async with nodes() as cluster:
@@ -155,6 +159,7 @@ async def test_old_members_are_fenced_by_a_survivor_that_has_forgotten_them(monk
         await until(lambda: all(node.status().fenced_by_epoch == EPOCH for node in old), 10)
 
 
+@pytest.mark.long
 async def test_a_directory_that_was_shut_out_comes_back_wiped_as_a_learner() -> None:
     async with nodes() as cluster:
         await stop_all(cluster)

@@ -55,6 +55,7 @@ async def says(node, text):
     await until(lambda: text in node.status().bootstrap_pending)
 
 
+@pytest.mark.long
 async def test_a_node_certificate_adds_its_node_and_is_audited(start, authority, caplog):
     caplog.set_level(logging.INFO, "replog.audit")
     first = await founder(start, authority.node("n1"), peer_bind_address="127.0.0.1:0")
@@ -69,6 +70,7 @@ async def test_a_node_certificate_adds_its_node_and_is_audited(start, authority,
     assert line["result"].startswith("adding n2 at 127.0.0.1:")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", [methods.DISCOVER, methods.PLEDGE, methods.JOIN])
 async def test_no_other_certificate_speaks_for_a_node(start, authority, tmp_path, method):
     own, revoked = authority.node("n1"), authority.node("n2")
@@ -91,6 +93,7 @@ async def test_no_other_certificate_speaks_for_a_node(start, authority, tmp_path
     assert first.status().membership.nodes == ("n1",)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fields", [{"node_id": "a b"}, {"address": "nowhere"}, {"incarnation": 0}])
 async def test_a_malformed_request_is_rejected(start, fields):
     first = await founder(start)
@@ -98,6 +101,7 @@ async def test_a_malformed_request_is_rejected(start, fields):
         await first._joiner.seeds.call(first.bound_address, methods.JOIN, replace(first._joiner.profile(), **fields))
 
 
+@pytest.mark.long
 async def test_a_seed_that_refuses_the_certificate_forbids_founding(start, authority, tmp_path):
     first = await founder(start, authority.node("n1"))
 
@@ -122,6 +126,7 @@ async def test_a_seed_of_an_earlier_release_forbids_founding_even_after_it_has_s
     assert not any(node._joiner.profile().can_pledge for node in nodes)
 
 
+@pytest.mark.long
 async def test_a_dual_stack_name_counts_each_node_once(start, monkeypatch):
     port = free_ports(1)[0]
 
@@ -135,6 +140,7 @@ async def test_a_dual_stack_name_counts_each_node_once(start, monkeypatch):
     await until(lambda: node.is_leader)
 
 
+@pytest.mark.long
 async def test_a_reset_forgets_the_cluster_that_a_node_has_seen(start, tmp_path):
     first = await founder(start, accept_joins=False)
     second = await start("n2", join=[first.bound_address])

@@ -14,6 +14,7 @@ from tests.integration.nodes.test_damaged_directories import cluster_in, lose_th
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 async def test_nodes_that_have_all_lost_their_hard_state_resume_once_all_are_up(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         before = (await cluster.leader()).status()
@@ -32,6 +33,7 @@ async def test_nodes_that_have_all_lost_their_hard_state_resume_once_all_are_up(
         await cluster.write(1)
 
 
+@pytest.mark.long
 async def test_the_last_leader_refills_a_majority_that_has_lost_the_ends_of_its_logs(tmp_path: Path) -> None:
     async with cluster_in(tmp_path) as cluster:
         leader = await cluster.leader()

@@ -78,6 +78,7 @@ async def at_leader(cluster: NodeCluster, call: str, *arguments: str) -> None:
     raise AssertionError(f"{call} found no leader in 20 attempts")
 
 
+@pytest.mark.long
 async def test_a_new_node_gets_the_log_and_becomes_a_voter_by_itself() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
@@ -95,6 +96,7 @@ async def test_a_new_node_gets_the_log_and_becomes_a_voter_by_itself() -> None:
         await until(lambda: not new.not_ready_reason())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["for good", "no promotion configured"])
 async def test_a_read_replica_stays_a_learner(how: str) -> None:
     async with nodes(auto_promote=how == "for good") as cluster:
@@ -183,6 +185,7 @@ async def test_a_leader_that_is_removed_hands_over() -> None:
         )
 
 
+@pytest.mark.long
 async def test_a_learner_that_has_not_caught_up_is_promoted_when_it_has_or_by_force() -> None:
     async with nodes(auto_promote=False) as cluster:
         leader = await cluster.leader()
@@ -316,6 +319,7 @@ async def test_a_pending_refusal_is_told_as_such_when_it_does_not_pass() -> None
             await hanging
 
 
+@pytest.mark.long
 async def test_a_new_node_gets_its_snapshot_from_the_leader() -> None:
     async with nodes(**FEW) as cluster:
         leader = await cluster.leader()

@@ -47,6 +47,7 @@ async def test_a_command_proposed_anywhere_is_applied_everywhere() -> None:
         )
 
 
+@pytest.mark.long
 async def test_a_barrier_on_a_follower_makes_its_own_state_fresh() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
@@ -87,6 +88,7 @@ async def test_commands_are_submitted_without_a_coroutine_for_each() -> None:
                 await node.submit("text")  # type: ignore[arg-type]
 
 
+@pytest.mark.long
 async def test_submitted_commands_that_lose_their_leader_are_applied_once_each() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
@@ -136,6 +138,7 @@ async def test_a_batch_that_would_fill_the_memory_is_refused_and_smaller_ones_go
         assert len(await node.propose_many([bytes(100)] * 100, timeout=5)) == 100
 
 
+@pytest.mark.long
 async def test_a_cluster_without_a_majority_says_that_the_outcome_is_unknown() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()
@@ -148,6 +151,7 @@ async def test_a_cluster_without_a_majority_says_that_the_outcome_is_unknown() -
             await leader.propose(b"nobody leads", timeout=0.5)
 
 
+@pytest.mark.long
 async def test_a_follower_without_a_leader_tries_for_as_long_as_its_caller_waits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -195,6 +199,7 @@ async def test_leadership_goes_to_the_node_that_is_named() -> None:
         await until(lambda: target.is_leader)
 
 
+@pytest.mark.long
 async def test_the_log_outlives_all_nodes_at_once() -> None:
     cluster = NodeCluster(3)
     try:
@@ -215,6 +220,7 @@ async def test_the_log_outlives_all_nodes_at_once() -> None:
         await cluster.stop()
 
 
+@pytest.mark.long
 async def test_queries_on_any_node_see_every_write_acknowledged_before() -> None:
     async with nodes() as cluster:
         leader = await cluster.leader()

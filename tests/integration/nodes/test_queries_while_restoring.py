@@ -76,6 +76,7 @@ async def _answers_later(asking: asyncio.Task[bytes]) -> None:
     assert (await asking).startswith(b"command")
 
 
+@pytest.mark.long
 async def test_a_query_of_the_process_waits_for_the_restored_state_as_long_as_it_may() -> None:
     async with a_node_that_is_sent_a_snapshot() as node:
         with pytest.raises(DeadlineExceeded):
@@ -83,6 +84,7 @@ async def test_a_query_of_the_process_waits_for_the_restored_state_as_long_as_it
         await _answers_later(asyncio.ensure_future(node.query(b"last", consistency="stale")))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("consistency", ["stale", "linearizable"])
 async def test_a_query_of_a_client_waits_for_the_restored_state(consistency: Consistency) -> None:
     async with (
@@ -92,6 +94,7 @@ async def test_a_query_of_a_client_waits_for_the_restored_state(consistency: Con
         await _answers_later(asyncio.ensure_future(client.query(b"last", consistency=consistency)))
 
 
+@pytest.mark.long
 async def test_a_query_that_waits_for_a_state_that_cannot_be_restored_is_told_why(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

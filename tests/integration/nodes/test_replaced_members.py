@@ -21,6 +21,7 @@ from tests.integration.nodes.test_membership import (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("who", ["a follower", "the leader"])
 async def test_a_member_is_replaced_in_one_call(who: str) -> None:
     async with nodes() as cluster:
@@ -40,6 +41,7 @@ async def test_a_member_is_replaced_in_one_call(who: str) -> None:
         await at_leader(cluster, "replace_member", old, "n4", address_of(new))  # again: nothing to do
 
 
+@pytest.mark.long
 async def test_a_replacement_that_is_interrupted_at_any_point_goes_on_when_it_is_called_again() -> None:
     async with nodes(auto_promote=False) as cluster:
         leader = await cluster.leader()
@@ -64,6 +66,7 @@ async def test_a_replacement_that_is_interrupted_at_any_point_goes_on_when_it_is
         assert not leader.status().membership.is_joint
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("knows_the_others", [True, False], ids=["with initial members", "joining"])
 async def test_a_wiped_voter_is_refused_by_its_incarnation_and_taken_back_as_a_learner(knows_the_others: bool) -> None:
     async with nodes(auto_readmit=False) as cluster:
@@ -93,6 +96,7 @@ async def test_a_wiped_voter_is_refused_by_its_incarnation_and_taken_back_as_a_l
         await leader.readmit_member(name, timeout=20)  # again: nothing to do
 
 
+@pytest.mark.long
 async def test_a_readmission_waits_for_the_node_itself_and_does_not_take_its_last_run_for_it() -> None:
     """Answered at once, while the leader knew only the handshake of the run before, it let an
     operator wipe the next node: two wiped nodes made a new cluster.

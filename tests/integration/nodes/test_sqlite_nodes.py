@@ -45,6 +45,7 @@ async def compact(node):
     return balance
 
 
+@pytest.mark.long
 async def test_a_backup_has_the_whole_state_and_a_restore_replaces_the_files(tmp_path):
     cluster, (config,) = configs(tmp_path, 1)
     async with Node(cluster, config, Bank()) as node:

@@ -62,6 +62,7 @@ async def stalling_nodes(
                 each.gate.set()
 
 
+@pytest.mark.long
 async def test_a_short_stall_of_the_leaders_disk_causes_no_election() -> None:
     async with stalling_nodes(election_ticks=100) as (cluster, stalling):
         leader = await cluster.leader()

@@ -25,6 +25,7 @@ async def take(changes: Changes, count: int) -> list[str]:
     return [str(await anext(changes)) for _ in range(count)]
 
 
+@pytest.mark.long
 def test_every_node_and_client_gives_the_calls_in_a_readable_form() -> None:
     async def main() -> None:
         async with VirtualCluster(lambda: [Flags(), Accounts()]) as cluster, cluster.client() as client:
@@ -54,6 +55,7 @@ def test_every_node_and_client_gives_the_calls_in_a_readable_form() -> None:
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_who_follows_an_object_that_the_cluster_lacks_is_told_what_it_has() -> None:
     async def main() -> None:
         async with VirtualCluster(lambda: [Flags(), Accounts()]) as cluster, cluster.client() as client:
@@ -75,6 +77,7 @@ def test_who_follows_an_object_that_the_cluster_lacks_is_told_what_it_has() -> N
     run(main(), seed=9)
 
 
+@pytest.mark.long
 def test_who_follows_an_object_that_one_member_has_after_an_upgrade_waits_for_the_others() -> None:
     objects: list[type[replog.Replicated]] = [Flags]
 
@@ -139,6 +142,7 @@ def test_a_reader_misses_nothing_and_gets_nothing_twice_while_leaders_die() -> N
     run(main(), seed=3)
 
 
+@pytest.mark.long
 def test_a_reader_that_comes_too_late_reads_the_state_and_goes_on_from_its_index() -> None:
     async def main() -> None:
         options = {"trailing_entries": 0, "segment_bytes_max": 64 * 1024, "cache_bytes": 16 * 1024}
@@ -175,6 +179,7 @@ def test_a_reader_learns_that_the_log_is_not_the_one_it_has_followed() -> None:
     run(main(), seed=4)
 
 
+@pytest.mark.long
 def test_a_reader_may_go_on_at_a_node_that_is_behind() -> None:
     async def main() -> None:
         async with VirtualCluster(Register) as cluster, cluster.client() as client:
@@ -197,6 +202,7 @@ def test_a_reader_may_go_on_at_a_node_that_is_behind() -> None:
     run(main(), seed=4)
 
 
+@pytest.mark.long
 def test_a_follower_that_gets_a_snapshot_tells_its_readers_what_they_miss() -> None:
     async def main() -> None:
         options = {"trailing_entries": 0, "segment_bytes_max": 64 * 1024}
@@ -262,6 +268,7 @@ def test_reads_that_end_with_their_client_or_deadline_are_told_nothing_of_writes
     run(main(), seed=6)
 
 
+@pytest.mark.long
 def test_a_client_leaves_a_node_that_is_cut_off_and_has_no_news() -> None:
     async def main() -> None:
         async with VirtualCluster(Register) as cluster:
@@ -286,6 +293,7 @@ def test_a_client_leaves_a_node_that_is_cut_off_and_has_no_news() -> None:
     run(main(), seed=7)
 
 
+@pytest.mark.long
 def test_hundreds_of_readers_share_pages_and_keep_nobody_from_writing() -> None:
     async def main() -> None:
         async with VirtualCluster(Register) as cluster, cluster.client() as client:

@@ -145,6 +145,7 @@ async def keeps_its_data(fleet, app, before):
     return False
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", sweep(range(10 * len(CHANGES)), in_ci=2 * len(CHANGES)))
 def test_the_check_passes_only_if_every_node_keeps_running_with_its_data(seed, tmp_path):
     random = Random(seed)

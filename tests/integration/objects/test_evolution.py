@@ -42,6 +42,7 @@ def named_as(name, cls):
     return lambda: {name: cls()}
 
 
+@pytest.mark.long
 @virtual
 async def test_renames_and_a_migration_give_one_state_from_snapshots_and_from_logs(caplog):
     old, new = Store(), Shop()
@@ -304,6 +305,7 @@ async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names
         assert await fleet.state() == {"Jobs": {"jobs": [("backup", "default", "ann"), ("report", "default", "bob")]}}
 
 
+@pytest.mark.long
 @virtual
 async def test_a_late_member_matches_by_name_the_calls_from_before_the_cluster_was_complete():
     fleet = Fleet(Jobs)
@@ -333,6 +335,7 @@ async def test_a_new_cluster_of_mixed_versions_can_use_a_command_that_gained_a_p
         assert len((await fleet.state())["Jobs"]["jobs"]) == 2
 
 
+@pytest.mark.long
 @virtual
 async def test_a_new_cluster_skips_the_migrations_even_before_all_members_are_up():
     fleet = Fleet(Shop)

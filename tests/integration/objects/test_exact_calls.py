@@ -98,6 +98,7 @@ class Shop(replog.Replicated):
         raise Rejected(Colour.RED, Box(1))
 
 
+@pytest.mark.long
 def test_nodes_and_clients_get_values_and_exceptions_unchanged_across_a_restart():
     shop, order = Shop(), Order(Number=1, note="x")
 
@@ -139,6 +140,7 @@ class WithoutThirdNode(VirtualCluster):
         await super().start(*names or ("n1", "n2"))
 
 
+@pytest.mark.long
 def test_until_cluster_version_4_calls_keep_their_rules_and_a_time_zone_is_refused():
     values = Dict[str, Any]()
 

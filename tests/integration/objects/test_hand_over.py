@@ -61,6 +61,7 @@ async def seconds_until(
     return clock() - began
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", PLACES)
 @virtual_time
 async def test_a_lock_goes_from_one_to_the_next_in_two_round_trips(place: str) -> None:
@@ -76,6 +77,7 @@ async def test_a_lock_goes_from_one_to_the_next_in_two_round_trips(place: str) -
         assert max(after - before for before, after in pairwise(times)) < SECONDS_MAX
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", PLACES)
 @virtual_time
 async def test_whoever_waits_for_something_is_told_at_once(place: str) -> None:
@@ -126,6 +128,7 @@ async def test_a_watch_at_a_follower_gets_a_write_at_once() -> None:
             queue.forget(watch)
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_read_at_a_follower_never_waits_for_a_heartbeat() -> None:
     async with user_at("follower") as (_, follower, client):

@@ -33,6 +33,7 @@ def start(cluster: VirtualCluster, name: str, work: Callable[[replog.Node], Awai
         asyncio.get_running_loop().create_task(guarded(cluster.nodes[name]))
 
 
+@pytest.mark.long
 def test_a_lock_whose_holder_has_died_goes_to_the_next_one_within_its_time() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:
@@ -55,6 +56,7 @@ def test_a_lock_whose_holder_has_died_goes_to_the_next_one_within_its_time() -> 
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_a_holder_that_is_cut_off_is_cancelled_before_another_one_gets_the_lock() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:
@@ -82,6 +84,7 @@ def test_a_holder_that_is_cut_off_is_cancelled_before_another_one_gets_the_lock(
     run(main(), seed=2)
 
 
+@pytest.mark.long
 def test_a_block_that_outlives_its_ttl_keeps_the_lock_and_one_that_is_cancelled_gives_it_back() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster, cluster.client() as client:
@@ -131,6 +134,7 @@ def test_nobody_who_is_cancelled_keeps_a_lock_or_a_job() -> None:
     run(main(), seed=1)
 
 
+@pytest.mark.long
 def test_who_blocks_the_event_loop_for_too_long_is_told_at_the_end_of_the_block() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:
@@ -224,6 +228,7 @@ def test_one_leads_at_a_time_and_another_one_when_it_is_cut_off() -> None:
     run(main(), seed=5, may_leave=True)  # an election has no end
 
 
+@pytest.mark.long
 def test_an_election_runs_a_function_on_one_at_a_time() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:
@@ -241,6 +246,7 @@ def test_an_election_runs_a_function_on_one_at_a_time() -> None:
     run(main(), seed=9)
 
 
+@pytest.mark.long
 def test_workers_that_share_one_object_get_a_job_each() -> None:
     async def main() -> None:
         async with VirtualCluster(lambda: Queue[int]()) as cluster:
@@ -261,6 +267,7 @@ def test_workers_that_share_one_object_get_a_job_each() -> None:
     run(main(), seed=10)
 
 
+@pytest.mark.long
 def test_a_job_of_a_worker_that_dies_is_done_by_another_one() -> None:
     async def main() -> None:
         async with VirtualCluster(lambda: Queue[str]()) as cluster:
@@ -295,6 +302,7 @@ def test_a_job_of_a_worker_that_dies_is_done_by_another_one() -> None:
     run(main(), seed=6)
 
 
+@pytest.mark.long
 def test_a_double_barrier_lets_all_begin_and_end_together_also_when_one_dies() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:

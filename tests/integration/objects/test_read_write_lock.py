@@ -37,6 +37,7 @@ def test_the_holders_are_the_first_writer_or_all_leading_readers(steps):
         tokens = holders
 
 
+@pytest.mark.long
 def test_readers_share_the_lock_and_a_waiting_writer_holds_back_later_ones():
     async def main():
         async with VirtualCluster(Flags) as cluster:

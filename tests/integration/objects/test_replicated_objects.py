@@ -180,6 +180,7 @@ class Account(replog.Replicated):
         return self.by_name
 
 
+@pytest.mark.long
 def test_a_node_that_has_restarted_and_has_floats_for_whole_numbers_is_not_taken_for_a_wrong_one(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -203,6 +204,7 @@ def test_a_node_that_has_restarted_and_has_floats_for_whole_numbers_is_not_taken
     run(main(), seed=5)
 
 
+@pytest.mark.long
 def test_no_client_can_announce_a_version_and_an_idle_cluster_announces_nothing() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster, cluster.client() as client:
@@ -240,6 +242,7 @@ class Visits(replog.Replicated):
         self.ends[name] = self.time + seconds * 1000
 
 
+@pytest.mark.long
 def test_what_expires_does_so_on_every_node_also_if_nobody_writes() -> None:
     async def main() -> None:
         visits: list[Visits] = []
@@ -299,6 +302,7 @@ def test_every_acknowledged_call_is_applied_once_and_every_other_at_most_once() 
     run(main(), seed=6, may_leave=True)  # callers in this process have lost nodes that were killed
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_refuses_the_new_command_until_its_end() -> None:
     version: list[type[replog.Replicated]] = [Shop]
 

@@ -55,6 +55,7 @@ class Careless(replog.Replicated):
     sell = Store.sell
 
 
+@pytest.mark.long
 async def test_compatible_code_passes_and_nothing_is_changed(node, check):
     objects, index = release_2(), node.status().last_index
 

@@ -66,6 +66,7 @@ def mistake_in(source):
     return json.loads(line)
 
 
+@pytest.mark.long
 async def test_a_backup_of_one_node_becomes_a_cluster_of_three(old, tmp_path):
     configs = configure(tmp_path / "new", "x", "y", "z")
 
@@ -76,6 +77,7 @@ async def test_a_backup_of_one_node_becomes_a_cluster_of_three(old, tmp_path):
         assert await store.put(b"k", b"") > 10**15
 
 
+@pytest.mark.long
 async def test_a_time_and_an_index_select_the_same_point(old, tmp_path):
     mistake = mistake_in(old / "b.rbk")
     assert mistake["command"] == "delete --prefix orders/"
@@ -167,6 +169,7 @@ def test_existing_data_needs_force_and_survives_a_bad_source(old, tmp_path):
     assert contents(tmp_path / "new") != before
 
 
+@pytest.mark.long
 async def test_copied_directories_start_at_new_addresses_after_one_command_each(tmp_path):
     (tmp_path / "here").mkdir()
     async with running(configure(tmp_path / "here" / "c", "x", "y")) as (_, store):
@@ -209,6 +212,7 @@ def test_verify_reads_an_exported_snapshot(old, tmp_path):
     assert (cut.code, json.loads(cut.out)["ok"]) == (1, False)
 
 
+@pytest.mark.long
 async def test_a_location_follows_a_cluster_to_its_restored_successor(tmp_path):
     backups = tmp_path / "backups"
     configs = configure(tmp_path / "orders", "a", backup_to=str(backups))

@@ -188,6 +188,7 @@ def test_a_bad_file_is_refused_and_changes_nothing(data, message, tmp_path):
     assert not (tmp_path / "new" / "x").exists()
 
 
+@pytest.mark.long
 def test_without_its_hash_a_corrupt_file_is_read_or_refused_by_name(tmp_path):
     whole, random, refused = database(), Random(1), 0
     used = [at for at in range(len(whole)) if any(whole[max(0, at - 4) : at + 4])]

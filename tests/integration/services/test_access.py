@@ -89,6 +89,7 @@ async def test_only_members_send_messages_of_raft(authority: Authority, tmp_path
             assert answer in await sent_as_peer(node, files, source), who
 
 
+@pytest.mark.long
 async def test_only_operators_change_the_cluster(authority: Authority, tmp_path: Path) -> None:
     refused: tuple[tuple[str, CertificateFiles | str, type[ReplogError]], ...] = (
         ("no certificate", "", PeerRefused),
@@ -169,6 +170,7 @@ async def test_a_reader_reads_and_a_writer_writes(authority: Authority) -> None:
             assert (await writer.propose(b"before")).endswith(b":before")
 
 
+@pytest.mark.long
 async def test_a_follower_hands_on_to_the_leader_with_its_own_certificate(authority: Authority) -> None:
     async with nodes(3, authority=authority) as cluster:
         assert (await cluster.followers()[0].propose(b"one")).endswith(b":one")

@@ -23,6 +23,7 @@ from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import free_ports, nodes, until
 
 
+@pytest.mark.long
 async def test_a_cluster_speaks_tls_to_peers_clients_and_operators(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     async with nodes(3, authority=authority) as cluster:

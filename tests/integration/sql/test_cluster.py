@@ -22,6 +22,7 @@ SLOW = "SELECT printf('%s', v) FROM t"
 """It runs on a separate connection, after a checkpoint."""
 
 
+@pytest.mark.long
 def test_a_new_cluster_works_without_a_member_which_later_installs_a_snapshot(tmp_path, monkeypatch):
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
     first, second, late = (
@@ -44,6 +45,7 @@ def test_a_new_cluster_works_without_a_member_which_later_installs_a_snapshot(tm
             assert column(local, SLOW) == ["committed", "open"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("conflicts", [False, True])
 def test_a_partitioned_leader_serves_no_stale_read_and_loses_no_update(conflicts, tmp_path, monkeypatch):
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
@@ -79,6 +81,7 @@ def test_a_partitioned_leader_serves_no_stale_read_and_loses_no_update(conflicts
             assert column(dbapi.connect(node)) == ([10, 0] if conflicts else [1, 10])
 
 
+@pytest.mark.long
 def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_path):
     ca, backup = Authority(tmp_path), tmp_path / "sql.rbk"
     with (

@@ -93,6 +93,7 @@ def test_an_import_keeps_rowids_generated_columns_and_virtual_tables(sql, auto, 
             assert auto.execute(query).fetchall() == source.execute(query).fetchall() != []
 
 
+@pytest.mark.long
 def test_a_bad_import_changes_nothing(sql, connect, tmp_path):
     path = tmp_path / "in"
     text, image = "\n".join(dump(path, PLAIN)).encode(), path.read_bytes()

@@ -62,6 +62,7 @@ def test_a_dry_run_changes_no_result_and_releases_the_lock(auto, connect, monkey
     assert column(auto) == [*range(10)]
 
 
+@pytest.mark.long
 def test_a_single_statement_ends_at_its_timeout(auto, connect, has_started):
     impatient = connect(isolation_level=None)
     impatient.execute(INSERT, [1])

@@ -51,6 +51,7 @@ def outcome(connection, sql, parameters):
     return rows, cursor.description, cursor.rowcount, rowid, connection.in_transaction
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_random_statements_behave_as_in_sqlite3(seed, node, auto, connect, no_lock):
     rng, other = random.Random(seed), connect(isolation_level=None)
@@ -161,6 +162,7 @@ def test_writers_wait_for_a_transaction_until_it_is_abandoned(auto, connect, mon
     assert column(auto) == [2]
 
 
+@pytest.mark.long
 def test_immediate_transactions_and_single_writes_take_turns(auto, connect, monkeypatch):
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 1000)
     monkeypatch.setattr(lock, "_SHARED_SECONDS_MAX", 1000)
@@ -176,6 +178,7 @@ def test_immediate_transactions_and_single_writes_take_turns(auto, connect, monk
     assert column(auto) == [90]
 
 
+@pytest.mark.long
 def test_reads_digests_and_new_writers_do_not_make_a_long_transaction_quadratic(node, auto, connect, monkeypatch):
     monkeypatch.setattr(speculation, "_CHEAP_SECONDS", -1)
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 1000)
@@ -190,6 +193,7 @@ def test_reads_digests_and_new_writers_do_not_make_a_long_transaction_quadratic(
     assert 100 <= len(runs) < 400
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("level", [None, "DEFERRED"])
 def test_a_write_in_many_parts_is_atomic(level, auto, connect):
     rows = [[b"%d" % number + bytes(300_000)] for number in range(8)]

@@ -40,6 +40,7 @@ def test_autogenerate_sees_only_the_tables_of_the_application(engine):
         assert compare_metadata(MigrationContext.configure(connection), bank.Base.metadata) == []
 
 
+@pytest.mark.long
 def test_a_batch_migration_is_atomic_and_keeps_child_rows(engine, connect, tmp_path):
     bank.transfer(engine, 1, 2, 30)
     command.init(Config(tmp_path / "alembic.ini"), str(tmp_path / "migrations"))

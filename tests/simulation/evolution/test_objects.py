@@ -51,7 +51,7 @@ def check_seed(seed):
         return check(case, seed)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
     assert check_seed(4) in Ending
 

@@ -15,7 +15,7 @@ def check_seed(seed):
     return check(SQLiteCase(seed), seed)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
     assert check_seed(1) in Ending
 

@@ -73,6 +73,7 @@ def test_the_objects_hold_what_is_known_to_be_committed_when_the_start_returns()
     run(main())
 
 
+@pytest.mark.long
 def test_a_removed_node_does_not_serve_after_a_restart_in_isolation():
     async def main():
         async with Scene("store") as scene:
@@ -99,6 +100,7 @@ def test_a_node_that_was_removed_in_its_absence_serves_when_it_is_added_again():
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_seeded_from_a_snapshot_is_not_removed_while_it_waits_to_be_added():
     async def main():
         async with Scene("store") as scene:
@@ -133,6 +135,7 @@ def test_a_node_seeded_from_a_snapshot_is_not_removed_while_it_waits_to_be_added
     run(main())
 
 
+@pytest.mark.long
 def test_a_follower_is_not_ready_while_its_snapshot_is_in_flight():
     async def main():
         async with Scene("store", snapshot_bytes_per_second=4_096, snapshot_chunk_bytes=4_096) as scene:
@@ -149,6 +152,7 @@ def test_a_follower_is_not_ready_while_its_snapshot_is_in_flight():
     run(main())
 
 
+@pytest.mark.long
 def test_readiness_does_not_flap_under_write_load():
     async def main():
         async with VirtualCluster(KeyValueStore) as cluster:

@@ -39,6 +39,7 @@ def patient_cluster(make):
     return VirtualCluster(make, cluster_options={"tick_ms": 100, "heartbeat_ticks": 1, **timeouts})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("outage", [frozen, without_quorum])
 def test_a_lease_outlasts_an_outage_of_its_leader_and_then_expires(outage):
     async def main():
@@ -58,6 +59,7 @@ def test_a_lease_outlasts_an_outage_of_its_leader_and_then_expires(outage):
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("outage", [frozen, without_quorum])
 def test_a_lock_outlasts_an_outage_of_its_leader(outage):
     async def main():

@@ -93,6 +93,7 @@ def test_zeroed_sectors_that_pass_for_torn_writes_on_all_nodes_lose_nothing():
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", sweep([50, 119]))
 def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(number):
     async def main():
@@ -170,6 +171,7 @@ def test_a_corrupt_entry_that_was_never_committed_is_overwritten():
     run(main())
 
 
+@pytest.mark.long
 def test_entries_that_the_peers_have_compacted_come_as_a_snapshot_even_without_a_leader():
     async def main():
         async with scene_with() as scene:
@@ -190,6 +192,7 @@ def test_entries_that_the_peers_have_compacted_come_as_a_snapshot_even_without_a
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_that_cannot_campaign_does_not_wait_for_a_dead_leader(monkeypatch):
     monkeypatch.setattr(PeerTransport, "_report_down", lambda *_: None)  # as after a quick restart
 
@@ -215,6 +218,7 @@ def test_a_node_that_cannot_campaign_does_not_wait_for_a_dead_leader(monkeypatch
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victims", [("n1",), ("n1", "n2")])
 def test_a_corrupt_snapshot_without_a_fallback_is_replaced(victims):
     async def main():
@@ -305,6 +309,7 @@ def test_before_cluster_version_4_a_corrupt_log_is_refused():
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("corrupt", sweep(["flipped bit", "segment header"]))
 def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
     async def main():
@@ -337,6 +342,7 @@ def test_a_power_cut_at_every_step_of_the_split_loses_no_entry(corrupt):
     assert fuse > 15
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_snapshot", sweep([False, True]))
 def test_a_durable_state_machine_waits_for_the_log_and_applies_nothing_twice(has_snapshot):
     kept = {}
@@ -401,6 +407,7 @@ def test_an_unreadable_sector_counts_as_corrupt(monkeypatch):
     run(main())
 
 
+@pytest.mark.long
 def test_a_deposed_leader_still_bounds_what_its_followers_may_have_lost():
     async def main():
         async with scene_with() as scene:
@@ -426,6 +433,7 @@ async def crash_and_lose_the_ends(scene, intact):
     await scene.cluster.start()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", sweep([3, 5]))
 def test_after_a_crash_of_all_nodes_the_last_leader_bounds_what_the_others_have_lost(count):
     async def main():
@@ -518,6 +526,7 @@ def test_a_crashed_leader_bounds_nothing_until_every_member_has_answered():
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_follows_a_new_leader_while_it_rebuilds_its_log():
     async def main():
         async with scene_with(commands=1) as scene:

@@ -150,17 +150,20 @@ MUTANTS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_entries_that_the_log_lacks_are_kept(scenario):
     run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_the_scenario_finds_its_mutant(scenario):
     with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
         run(scenario())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writes", sweep([3, 60]))
 @pytest.mark.parametrize("has_hard_state", sweep([False, True]))
 def test_the_copy_survives_a_cluster_that_wiped_nodes_have_founded(has_hard_state, writes):

@@ -50,6 +50,7 @@ async def shrunken_follower(cut="within an entry"):
         await scene.check_everything_is_served()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cut", sweep(CUTS, always=["within an entry"]))
 def test_a_node_whose_segment_has_shrunk_waits_for_the_good_copy(cut):
     run(shrunken_follower(cut))

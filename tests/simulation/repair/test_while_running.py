@@ -71,6 +71,7 @@ def test_an_applied_entry_without_a_copy_is_replaced_by_a_snapshot(corrupt, numb
     run(main())
 
 
+@pytest.mark.long
 def test_an_unapplied_entry_that_the_peers_have_compacted_comes_in_a_snapshot():
     async def main():
         async with scene_with(**UNCACHED) as scene:

@@ -33,6 +33,7 @@ async def settled(cluster):
     await until(lambda: all(map(is_settled, cluster.nodes)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("edits_settings", sweep([False, True]))
 def test_logs_of_different_lengths_keep_every_write_and_the_revision(edits_settings):
     async def main():
@@ -63,6 +64,7 @@ def test_logs_of_different_lengths_keep_every_write_and_the_revision(edits_setti
     run(main())
 
 
+@pytest.mark.long
 def test_a_cluster_moves_back_and_a_later_online_change_is_kept():
     async def main():
         async with Scene("store") as scene:

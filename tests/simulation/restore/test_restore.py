@@ -87,6 +87,7 @@ def test_nodes_that_are_restored_at_different_times_agree_on_one_revision(seed):
     run(main(), seed=seed)
 
 
+@pytest.mark.long
 def test_no_node_serves_the_revision_of_the_backup():
     async def main():
         async with Scene("store", auto_readmit=True) as scene:
@@ -106,6 +107,7 @@ def test_no_node_serves_the_revision_of_the_backup():
     run(main())
 
 
+@pytest.mark.long
 def test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluster_id():
     async def main():
         async with Scene("store", auto_readmit=True) as scene:
@@ -124,6 +126,7 @@ def test_each_restore_of_one_backup_has_higher_revisions_and_another_etcd_cluste
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("was_restored", sweep([False, True]))
 def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
     async def main():
@@ -150,6 +153,7 @@ def test_an_old_member_with_the_same_name_and_address_is_kept_out(was_restored):
     run(main())
 
 
+@pytest.mark.long
 def test_a_member_that_is_restored_again_rejoins_with_the_state_of_the_others():
     async def main():
         async with Scene("store", auto_readmit=True) as scene:
@@ -166,6 +170,7 @@ def test_a_member_that_is_restored_again_rejoins_with_the_state_of_the_others():
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_that_is_restored_to_another_point_is_refused():
     async def main():
         async with Scene("store", auto_readmit=True) as scene:
@@ -229,6 +234,7 @@ def test_a_watch_ends_with_an_error():
     run(main())
 
 
+@pytest.mark.long
 def test_fencing_tokens_rise_and_a_subscription_ends_at_each_restore():
     async def main():
         async with Scene("objects") as scene, scene.cluster.client() as client:

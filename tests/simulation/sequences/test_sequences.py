@@ -77,6 +77,7 @@ NEEDING_RULES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name", sweep(REGRESSIONS, always=[name for name in REGRESSIONS if REGRESSIONS[name][0] == "1"])
 )
@@ -85,6 +86,7 @@ def test_a_former_defect_is_gone(name):
     assert (outcome.violation, outcome.has_effect) == ("", True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("exception", sweep(NEEDING_EXCEPTIONS))
 def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(exception):
     outcome = replay(Sequence.parse(NEEDING_EXCEPTIONS[exception]))
@@ -92,6 +94,7 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
     assert exception in outcome.exceptions
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sweep(RIVAL_RECOVERIES, always=["a former cluster's disk is recovered"]))
 def test_a_recovery_from_another_history_is_reported_by_both_sides(name):
     outcome = replay(Sequence.parse(RIVAL_RECOVERIES[name]))
@@ -112,12 +115,14 @@ def test_the_oracle_notices_if_a_forgotten_member_passes_for_a_removed_one():
         assert replay(Sequence.parse(REGRESSIONS["only a node that it does not list can prove a rollback"])).violation
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rules", sweep(NEEDING_RULES))
 def test_the_oracle_notices_a_missing_rule(rules, monkeypatch):
     monkeypatch.setattr(table, "OF_HISTORY", [rule for rule in table.OF_HISTORY if rule.name not in rules.split()])
     assert replay(Sequence.parse(NEEDING_RULES[rules])).violation
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options",
     sweep(

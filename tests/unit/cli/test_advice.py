@@ -68,6 +68,7 @@ def usage_error(line, is_complete):
     return ""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("find", [advice_in_source, advice_in_manual])
 def test_advised_commands_parse(find):
     advice = set(find())

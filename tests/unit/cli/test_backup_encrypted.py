@@ -100,6 +100,7 @@ def test_a_snapshot_of_another_cluster_with_the_same_key_index_and_term_is_refus
         plan_restore(tmp_path / "source", identities=KEY_FILE)
 
 
+@pytest.mark.long
 def test_changes_and_truncations_are_detected_anywhere(tmp_path):
     data = SINGLE.read_bytes()
     for at in range(0, len(data), 13):

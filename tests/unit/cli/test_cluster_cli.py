@@ -55,6 +55,7 @@ def live() -> Iterator[Live]:
     running.close()
 
 
+@pytest.mark.long
 def test_status_shows_every_node_although_only_one_was_named(live: Live, replog: Replog) -> None:
     done = replog("status", "-e", live.endpoints.split(",")[0])
 

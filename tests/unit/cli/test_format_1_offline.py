@@ -85,6 +85,7 @@ def test_an_exported_snapshot_of_an_application_is_imported_whole(replog, tmp_pa
     assert journal.entries == [entry for entry in EXPECTED["custom"] if entry[0] <= json.loads(imported.out)["index"]]
 
 
+@pytest.mark.long
 def test_an_old_directory_takes_an_old_snapshot_and_refuses_a_corrupt_one_unchanged(replog, tmp_path):
     directory = copy("kv/n3", tmp_path / "n3")
     (tmp_path / "bad.snap").write_bytes((FIXTURES / "kv.snap").read_bytes()[:-1])

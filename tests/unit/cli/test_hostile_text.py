@@ -67,6 +67,7 @@ def hostile_lines(root):
         yield tuple(line)
 
 
+@pytest.mark.long
 def test_no_command_echoes_hostile_arguments(replog):
     lines = list(hostile_lines(get_command(make_app(""))))
     assert len(lines) > 80
@@ -76,6 +77,7 @@ def test_no_command_echoes_hostile_arguments(replog):
         assert harmless(out + err), line
 
 
+@pytest.mark.long
 def test_the_cluster_program_echoes_none_either(capsys, monkeypatch):
     for words, _ in leaves(get_command(cluster_cli.app)):
         monkeypatch.setattr(sys, "argv", ["cluster", *words, f"--{HOSTILE}"])

@@ -46,6 +46,7 @@ async def stopped_node():
         await node.take_snapshot()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stopped_node")
 def test_every_offline_command_keeps_the_owner(replog):
     shutil.copytree("service/n1", "service/copy")

@@ -209,7 +209,7 @@ def test_the_program_completes_words_in_a_shell_and_stops_quietly_when_nobody_re
     assert piped.stderr == ""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_vector_of_the_other_library_dumps_as_its_list_says(replog: Replog) -> None:
     for listing in sorted(VECTORS.glob("*.json")):
         vector = json.loads(listing.read_text())

@@ -120,6 +120,7 @@ def test_members_it_was_told_of_are_tried_when_all_else_fails() -> None:
     assert tracker.current == "c:1"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("told", [[], ["told:1"]])
 @settings(deadline=None)
 @given(

@@ -68,6 +68,7 @@ time.sleep(600)
 """
 
 
+@pytest.mark.long
 async def test_a_library_counts_with_its_best_tuning_and_failures_are_named():
     tunings = ({"THREADS": "1"}, {"THREADS": "3"}, {"THREADS": "2"})
     tuned = Peer(name="tuned", needs="Python", build=lambda: [sys.executable, "-Sc", NODE], tunings=tunings)

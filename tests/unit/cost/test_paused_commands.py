@@ -45,6 +45,7 @@ def state_of(store):
     return store.state_digest(), store.find(ALL), store.history, store.applied_index
 
 
+@pytest.mark.long
 @given(st.lists(any_command, max_size=12))
 def test_a_batch_may_pause_after_any_step(commands):
     payloads, whole, paused, results = [*map(encode_command, commands)], KeyValueStore(), KeyValueStore(), []
@@ -163,6 +164,7 @@ def one_step_a_turn():
         yield
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_cluster_applies_paused_commands_once_and_takes_snapshots_between_their_steps():
     apply_some, pauses = KeyValueStore._apply_some, []

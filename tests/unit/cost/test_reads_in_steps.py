@@ -58,6 +58,7 @@ class Pair:
         )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("compacts", [False, True])
 def test_writes_and_compactions_between_the_steps_do_not_change_the_answer(compacts):
     with tiny_steps():
@@ -76,6 +77,7 @@ def test_writes_and_compactions_between_the_steps_do_not_change_the_answer(compa
                 assert finished(gathered(parts)) == expected, (seed, wanted)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", [Order.ASCENDING, Order.DESCENDING])
 def test_every_page_at_a_revision_counts_what_is_left(order):
     with tiny_steps():

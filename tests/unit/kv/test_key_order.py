@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.long
 @given(st.lists(steps, max_size=12), st.sampled_from([1, 3, 10]), keys, st.one_of(keys, st.just(TO_THE_END)))
 def test_it_is_a_sorted_set(steps: list[tuple[str, list[bytes]]], block_keys: int, key: bytes, end: bytes) -> None:
     found, expected = KeyOrder(), set[bytes]()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_garbage_is_no_plain_call_unless_protobuf_reads_the_same(data: bytes) ->
         assert pb.RangeRequest.FromString(data) == pb.RangeRequest(key=key)
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(NUMBERS, NUMBERS), min_size=1, max_size=5), NUMBERS)
 @example([(127, 1), (128, 1), (255, 1), (256, 1), (256, 2)], 1)
 def test_headers_say_revision_and_term(asked: list[tuple[int, int]], member: int) -> None:

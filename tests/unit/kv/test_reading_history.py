@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -40,6 +41,7 @@ def pages(store: KeyValueStore, key: bytes, end: bytes, since: int) -> list[list
     return found
 
 
+@pytest.mark.long
 @given(st.lists(payloads, max_size=14), keys, ends, st.integers(1, 8), st.integers(0, 5))
 def test_parts_have_every_version_once_and_in_order(
     commands: list[bytes], key: bytes, end: bytes, since: int, more: int
@@ -57,6 +59,7 @@ def test_parts_have_every_version_once_and_in_order(
     assert [item for page in found for item in page] == written
 
 
+@pytest.mark.long
 @given(st.lists(payloads, max_size=14), st.integers(1, 10))
 def test_all_keys_of_a_revision_are_read_in_parts(commands: list[bytes], revision: int) -> None:
     store = KeyValueStore()
@@ -89,6 +92,7 @@ def test_a_deletion_of_very_many_keys_is_read_in_parts_while_it_is_under_way() -
     assert [item for page in pages(store, b"\0", TO_THE_END, store.revision - 1) for item in page] == read
 
 
+@pytest.mark.long
 @example([encode_put(b"a", b""), encode_command(Delete(b"a")), encode_put(b"b", b""), encode_put(b"c", b"")])
 @given(st.lists(payloads, max_size=8))
 def test_what_was_there_before_does_not_depend_on_how_far_a_deletion_is(commands: list[bytes]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -73,6 +74,7 @@ def count(store: KeyValueStore, revision: int = 0) -> int:
     return found.count
 
 
+@pytest.mark.long
 @given(st.lists(payloads, max_size=14), st.lists(st.integers(0, 3), min_size=14, max_size=14))
 def test_no_client_can_tell_how_far_a_deletion_is(commands: list[bytes], steps: list[int]) -> None:
     with tiny_steps():
@@ -88,6 +90,7 @@ def test_no_client_can_tell_how_far_a_deletion_is(commands: list[bytes], steps: 
         assert events(slow) == events(quick)
 
 
+@pytest.mark.long
 def test_a_large_deletion_is_done_at_once_for_all_readers() -> None:
     store = filled()
 
@@ -102,6 +105,7 @@ def test_a_large_deletion_is_done_at_once_for_all_readers() -> None:
     assert back.version == 1
 
 
+@pytest.mark.long
 def test_the_keys_of_a_lease_are_gone_at_once_however_many_they_are() -> None:
     store, index = KeyValueStore(), LARGE_MIN + 2
     store.apply_batch(1, 1, 0, [encode_command(Grant(7, 60)), encode_put(b"a", b"stays")])
@@ -142,6 +146,7 @@ def test_each_batch_does_a_part_of_a_large_deletion() -> None:
     assert KEYS / 2_000 <= batches <= KEYS / 500
 
 
+@pytest.mark.long
 def test_a_snapshot_has_a_deletion_that_is_under_way() -> None:
     store = filled()
     store.apply_batch(KEYS + 3, 1, 0, [DELETE, encode_command(Put(b"a000001", b"back"))])
@@ -156,6 +161,7 @@ def test_a_snapshot_has_a_deletion_that_is_under_way() -> None:
     assert count(copy, copy.revision - 2) == KEYS
 
 
+@pytest.mark.long
 def test_memory_is_freed_before_and_behind_a_large_deletion() -> None:
     store, other = filled(), filled()
     for each in (store, other):

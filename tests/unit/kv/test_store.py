@@ -267,6 +267,7 @@ def test_what_was_compacted_is_refused_at_once_and_its_memory_freed_while_writes
     assert store.versions.count(b"\0", TO_THE_END) == 2000
 
 
+@pytest.mark.long
 def test_the_garbage_collector_has_nearly_nothing_to_look_at_in_a_large_store() -> None:
     """It would hold everybody up: for 70 ms with a million keys."""
     gc.collect()

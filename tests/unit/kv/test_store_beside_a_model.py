@@ -6,6 +6,7 @@ import io
 from collections.abc import Sequence
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -56,6 +57,7 @@ def expected(model: Model, wanted: Range) -> object:
 steps = st.lists(st.tuples(any_command, st.sampled_from([0, 0, 0, 1000, 5000]), st.booleans()), max_size=14)
 
 
+@pytest.mark.long
 @given(steps, st.lists(ranges, min_size=1, max_size=3))
 def test_the_store_does_what_the_model_does(steps: Sequence[tuple[Command, int, bool]], asked: list[Range]) -> None:
     store, model, time = KeyValueStore(), Model(), 0
@@ -89,6 +91,7 @@ def test_the_store_does_what_the_model_does(steps: Sequence[tuple[Command, int, 
         assert changed == {key for key in {*before, *after} if before.get(key) != after.get(key)}
 
 
+@pytest.mark.long
 @given(st.lists(payloads, max_size=12), st.lists(st.integers(0, 12), max_size=4))
 def test_batches_may_be_cut_anywhere(commands: list[bytes], cuts: list[int]) -> None:
     whole, parts = KeyValueStore(), KeyValueStore()
@@ -105,6 +108,7 @@ def test_batches_may_be_cut_anywhere(commands: list[bytes], cuts: list[int]) -> 
     assert parts.history == whole.history
 
 
+@pytest.mark.long
 @given(transactions)
 def test_what_can_never_be_done_is_refused_without_a_state(transaction: Transaction) -> None:
     """Whoever proposes can ask beforehand, and save an entry in the log."""

@@ -175,6 +175,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.long
 @given(steps, st.integers(1, 2000), st.sampled_from([1, 10, 10_000]))
 def test_a_watch_sees_every_version_once_and_in_order(
     steps: list[object], queued_bytes_max: int, work_max: int

@@ -57,6 +57,7 @@ def test_a_command_that_later_draws_a_number_or_asks_a_clock_is_named(
     assert watchdog.calls == 3 * CALLS, "nobody is stopped by it"
 
 
+@pytest.mark.long
 def test_commands_that_do_the_same_each_time_are_not_blamed(caplog: pytest.LogCaptureFixture) -> None:
     accounts = Accounts()
     machine = alone(accounts)

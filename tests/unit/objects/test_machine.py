@@ -113,6 +113,7 @@ CALLS = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(calls=CALLS, cut=st.integers(0, 30), batch=st.integers(1, 30))
 def test_batches_snapshots_and_failures_lead_to_the_state_of_the_plain_class(
@@ -254,6 +255,7 @@ def test_a_snapshot_that_is_none_is_refused_and_the_state_stays(body: bytes) -> 
     assert flags.get("dark")
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(st.binary(max_size=40))
 def test_bytes_that_nobody_meant_are_refused(payload: bytes) -> None:

@@ -56,6 +56,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.long
 @given(limit=st.integers(1, 3), steps=STEPS)
 def test_no_more_than_the_limit_hold_a_lock_and_none_after_its_time(limit: int, steps: list[Any]) -> None:
     locks, ends = Locks(), dict[str, int]()
@@ -148,6 +149,7 @@ def test_a_job_that_ends_its_workers_is_set_aside_too() -> None:
     assert not queue.failed()
 
 
+@pytest.mark.long
 @given(
     st.lists(
         st.tuples(
@@ -272,6 +274,7 @@ def check(seed: int = 1, **options: Any) -> None:
     assert report.raising
 
 
+@pytest.mark.long
 def test_the_rules_of_state_machines_hold_for_replicated_objects() -> None:
     check(seeds=0, processes=False)
 

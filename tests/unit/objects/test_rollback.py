@@ -161,6 +161,7 @@ def shared():
     return hosted(34)
 
 
+@pytest.mark.long
 @settings(max_examples=80)
 @given(data=st.data())
 def test_any_sequence_of_changes_is_rolled_back(shared, data):
@@ -175,6 +176,7 @@ def test_a_list_that_is_drained_and_refilled_is_rolled_back():
     check_rollback(*hosted(35), changes)
 
 
+@pytest.mark.long
 def test_an_alias_that_the_state_already_had_is_kept_and_rolled_back():
     store, machine = hosted(2_000)  # too large for the check that refuses aliases
     apply(machine, store.share)

@@ -49,6 +49,7 @@ def test_the_order_of_a_set_decides_neither_over_a_command_nor_over_its_result()
     assert results == [msgspec.msgpack.encode({1: [{"members": [7, 15]}]})] * 2
 
 
+@pytest.mark.long
 def test_the_suite_for_state_machines_tries_states_with_numbers_and_sets_as_keys() -> None:
     calls = [encode_call(Teams().add, {frozenset(members): "new"}) for members in ((1, 2), (7, 15), ())]
 

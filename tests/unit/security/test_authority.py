@@ -51,6 +51,7 @@ def shaken_hands(server: CertificateFiles, client: CertificateFiles, name: str =
     return seen[0], seen[1]
 
 
+@pytest.mark.long
 def test_nodes_and_clients_know_each_other_by_their_certificates(authority: Authority, tmp_path: Path) -> None:
     node = authority.certify_node(str(tmp_path / "n1"), "n1", ["10.0.0.1", "n1.example.org", "localhost"])
     client = authority.certify_client(str(tmp_path / "anna"), "anna", Role.WRITER)

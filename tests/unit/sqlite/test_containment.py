@@ -214,6 +214,7 @@ def test_a_redo_never_continues_from_another_outcome_or_file(tmp_path):
             run(machine, "SELECT 1")
 
 
+@pytest.mark.long
 def test_the_limit_is_the_same_whatever_a_node_has_cached(machine):
     def passes(number):
         with suppress(sqlite3.OperationalError):

@@ -49,6 +49,7 @@ def test_a_loop_of_large_inserts_ends_at_the_step_limit_before_the_disk_is_full(
     assert (machine.calls, rows(machine, "SELECT count(*) FROM big")) == (2, "[(0,)]")  # with the redo of CREATE
 
 
+@pytest.mark.long
 def test_a_full_text_index_without_free_segments_fails_only_its_command(machine):
     run(machine, "CREATE VIRTUAL TABLE f USING fts5(a)")
     run(machine, "INSERT INTO f (f, rank) VALUES ('automerge', 0), ('crisismerge', 1999)")

@@ -56,6 +56,7 @@ def test_a_start_on_a_full_disk_records_its_run_with_the_reserve():
     assert open_virtual_storage(disk, CONFIG).recovered.run.number == storage.recovered.run.number + 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("installs", [False, True])
 def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
     interrupted = 0

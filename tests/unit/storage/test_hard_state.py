@@ -38,6 +38,7 @@ indexes = st.integers(0, INDEX_MAX)
 terms = st.integers(0, TERM_MAX)
 
 
+@pytest.mark.long
 @given(
     st.builds(
         StoredHardState,

@@ -198,7 +198,7 @@ def test_another_encoding_is_kept() -> None:
     assert storage.recovered.memberships[0][1].voters == ("n1",)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_crash_inside_the_recovery_leaves_a_directory_to_plan_again() -> None:
     def run(files: FileSystem, mark: Mark) -> None:
         execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=files), fs=files)

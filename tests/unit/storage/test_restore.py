@@ -119,7 +119,7 @@ def test_a_source_that_fails_midway_changes_nothing():
     assert files.files() == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("has_data", [False, True])
 def test_a_crash_leaves_the_old_data_or_the_new_and_never_an_empty_node(has_data):
     outcomes = set()

@@ -43,7 +43,7 @@ def check(image: Image, marks: Sequence[object]) -> bool:
     return True
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("run", sweep(SCRIPTS, always=SCRIPTS[:2]), ids=[run.__name__ for run in SCRIPTS])
 def test_every_crash_leaves_the_old_state_or_the_new_one(run: Callable[[FileSystem, Mark], None]) -> None:
     coverage = enumerate_crashes(run, check, base=MemoryFileSystem(directories=["data"]), random_per_prefix=6, seed=5)

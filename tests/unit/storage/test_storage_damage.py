@@ -42,6 +42,7 @@ from replog.types import EntryKind, HardState, SnapshotMeta
 from tests.unit.storage.support import changed, nothing, refused_unchanged, segments, used
 
 
+@pytest.mark.long
 def test_a_torn_hard_state_is_refused_at_every_byte() -> None:
     files = used()
     good = files.files()["data/hard_state"]

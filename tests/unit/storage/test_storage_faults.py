@@ -56,7 +56,7 @@ def faults(kind: str, number: int) -> list[Fault]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("run", sweep(SCRIPTS, always=SCRIPTS[:2]), ids=[run.__name__ for run in SCRIPTS])
 def test_every_call_that_fails_is_named_and_loses_nothing_acknowledged(run: Callable[[FileSystem, Mark], None]) -> None:
     counted = FaultyFileSystem(MemoryFileSystem(directories=["data"]))
@@ -79,7 +79,7 @@ def test_every_call_that_fails_is_named_and_loses_nothing_acknowledged(run: Call
     assert failed > 60
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("run", SCRIPTS, ids=[run.__name__ for run in SCRIPTS])
 def test_a_disk_that_fills_up_anywhere_loses_nothing_and_goes_on_with_room(
     run: Callable[[FileSystem, Mark], None],

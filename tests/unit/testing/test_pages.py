@@ -8,6 +8,8 @@ import sys
 from io import StringIO
 from pathlib import Path
 
+import pytest
+
 from replog.testing.command import main
 from tests import ROOT
 
@@ -16,6 +18,7 @@ def programs(page: str) -> list[str]:
     return re.findall(r"```python\n(.*?)```", (ROOT / "docs" / page).read_text(encoding="utf-8"), re.DOTALL)
 
 
+@pytest.mark.long
 def test_the_state_machine_of_the_page_keeps_all_rules(tmp_path: Path) -> None:
     machine, *_ = programs("state-machines.md")
     (tmp_path / "tickets.py").write_text(machine)

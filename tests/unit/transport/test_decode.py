@@ -331,6 +331,7 @@ def test_entries_without_their_frames_are_our_own_mistake() -> None:
         encode_envelope([message])
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=200))
 def test_any_bytes_are_messages_or_malformed(data: bytes) -> None:
@@ -341,6 +342,7 @@ def test_any_bytes_are_messages_or_malformed(data: bytes) -> None:
     assert all(message.source == "a" and message.target == "b" for message in messages)
 
 
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_a_flipped_byte_gives_messages_in_range_or_malformed(data: st.DataObject) -> None:

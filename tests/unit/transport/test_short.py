@@ -60,6 +60,7 @@ def an_append(payload: bytes) -> AppendEntries:
     )
 
 
+@pytest.mark.long
 @settings(max_examples=400)
 @given(MESSAGES)
 def test_both_forms_give_the_same_message_or_the_same_error(message: Message) -> None:

@@ -13,7 +13,7 @@ from tests import ROOT
 EXAMPLE = ROOT / "examples" / "wal_only.py"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_example_runs_and_survives_what_it_does_to_its_log(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, str(EXAMPLE), str(tmp_path / "wal")], capture_output=True, text=True, timeout=50

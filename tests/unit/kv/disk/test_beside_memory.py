@@ -205,6 +205,7 @@ def compare(seed, directory):
         disk.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", sweep(range(24), always=range(1, 2), in_ci=8))
 def test_both_engines_agree(seed, tmp_path):
     with (

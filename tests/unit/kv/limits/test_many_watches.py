@@ -81,6 +81,7 @@ async def test_a_deletion_may_be_compacted_in_the_middle_of_its_round(monkeypatc
 names = st.lists(st.sampled_from(b"\0ab\xff"), max_size=3).map(bytes)
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(names, names), max_size=8), st.lists(names.filter(bool), max_size=8))
 def test_each_range_is_found_once_with_its_versions(ranges: list[tuple[bytes, bytes]], keys: list[bytes]) -> None:
     watchers: Watchers[int] = Watchers()

@@ -76,6 +76,7 @@ def test_all_that_is_in_an_answer_counts_for_its_limit(parts: list[Operation]) -
         assert apply(store, together(*parts[:-1])) == "done"
 
 
+@pytest.mark.long
 @given(st.lists(operations.simple | st.builds(Range, key=operations.keys, end=operations.ends), max_size=6))
 def test_the_size_of_an_answer_is_known_before_anything_is_written(parts: list[Operation]) -> None:
     free, limited, transaction = KeyValueStore(), KeyValueStore(), together(*map(together, parts))

@@ -228,7 +228,7 @@ async def test_many_random_clients(kind: Callable[[int], Awaitable[None]], caplo
         await hold(kind, seed, caplog)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @settings(max_examples=300, deadline=None)
 @given(data=st.binary(max_size=400), is_greeted=st.booleans())
 def test_any_bytes(data: bytes, is_greeted: bool) -> None:

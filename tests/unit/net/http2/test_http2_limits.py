@@ -90,7 +90,7 @@ async def test_a_header_bomb_is_not_unpacked() -> None:
     assert peak < MIB
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_one_request_too_many_is_refused_and_may_be_tried_again() -> None:
     client = RawClient(Site(), HELLO)
     for n in range(limits.STREAMS_MAX + 1):

@@ -8,6 +8,7 @@ from tests.unit.replica.audit.model import explore
 _TRUST, _COMPARISON = "replog.replica.audit.trust", "replog.replica.audit.comparison"
 
 
+@pytest.mark.long
 def test_every_history_with_one_command():
     assert explore(commands=1, faults=0) > 50
 

@@ -145,7 +145,7 @@ def test_the_log_is_told_which_results_may_be_forgotten(own: bool) -> None:
     assert all(node.replica.application.sessions.result_count < 8_000 for node in cluster.nodes.values())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("own", [True, False], ids=["proposed on the leader", "by a client"])
 def test_results_of_lone_commands_do_not_pile_up(own: bool) -> None:
     """Each is a list of its own. Tens of thousands would stop all nodes at the same moment."""
@@ -266,6 +266,7 @@ def test_results_go_when_their_client_has_them() -> None:
     assert sessions.result_count == 1
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(seed=st.integers(0, 2**32))
 def test_each_number_is_applied_at_most_once_in_any_order_of_arrival(seed: int) -> None:

@@ -179,7 +179,7 @@ def test_a_history_in_which_nothing_was_changed_holds_with_a_note(tmp_path: Path
     assert "no completed operation changed anything" in said.getvalue()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_the_history_of_a_simulated_run_can_be_checked(tmp_path: Path) -> None:
     file = tmp_path / "h.jsonl"
 

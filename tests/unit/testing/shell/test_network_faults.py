@@ -318,6 +318,7 @@ def test_a_connection_that_is_never_closed_is_found() -> None:
 # -- speed ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_small_message_costs_few_calls() -> None:
     class Answers(asyncio.Protocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:

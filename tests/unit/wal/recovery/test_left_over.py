@@ -57,6 +57,7 @@ def opens(content: bytes, expected: list[bytes], options: WalOptions = SMALL) ->
     return True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 @pytest.mark.parametrize("zeros", [0, 5000])
 def test_what_the_go_library_left_of_a_torn_entry_is_put_aside(
@@ -81,6 +82,7 @@ def is_put_aside(content: bytes) -> bool:
         return False
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 def test_no_entry_that_was_damaged_at_the_end_of_the_log_passes_for_left_over_bytes(
     encoding: LengthEncoding, checksum: ChecksumType

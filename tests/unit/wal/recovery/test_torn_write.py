@@ -30,7 +30,7 @@ def filler(start: int) -> bytes:
     return bytes([0xEE]) * start
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 def test_a_write_that_ended_at_any_byte_is_torn(encoding: LengthEncoding, checksum: ChecksumType) -> None:
     of = codec(encoding, checksum)
@@ -58,6 +58,7 @@ def test_any_missing_sectors_of_a_batch_are_torn(encoding: LengthEncoding, check
         assert judge(of, bytes(content), start) in TORN | CLEAN
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("encoding", "checksum"), sweep(SETTINGS, always=SETTINGS[::3]))
 def test_any_changed_byte_is_damage_and_not_torn(encoding: LengthEncoding, checksum: ChecksumType) -> None:
     of = codec(encoding, checksum)
@@ -80,6 +81,7 @@ def test_a_changed_byte_in_an_entry_full_of_zeros_is_damage() -> None:
         assert judge(of, changed, 16) not in TORN | CLEAN, at
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("length", [0x7F, 0x80, 0x3FFF, 0x4000])
 def test_a_changed_byte_of_a_length_that_varies_in_its_own_length_is_damage(length: int) -> None:
     of = codec(LengthEncoding.UVARINT)
@@ -91,6 +93,7 @@ def test_a_changed_byte_of_a_length_that_varies_in_its_own_length_is_damage(leng
         assert judge(of, changed, 16) not in TORN | CLEAN, (at, value)
 
 
+@pytest.mark.long
 def test_random_torn_batches_are_hardly_ever_called_damage() -> None:
     chance = random.Random(3)
     of = codec()
