@@ -151,8 +151,8 @@ class BatchCall(Call):
 class ProposeCall(BatchCall):
     what = "propose"
     largest_bytes = 0
-    """The largest command of a `propose_many` that spans several calls. If it is too large, all are
-    rejected.
+    """The largest command of a `propose_many`, which may span several calls, or of a batch that may
+    have been appended. If it is too large, all fail.
     """
 
     def __init__(self, numbers: NumberedBatch, *, timeout: float, on_failure: OnFailure) -> None:
@@ -163,7 +163,11 @@ class ProposeCall(BatchCall):
         self._numbers.welcomed(welcome.time)
         limit = welcome.entry_bytes_max
         if self.whole is None:
-            return self._refuse_larger_than(limit, ProposalTooLarge)
+            if not self.maybe_appended:
+                return self._refuse_larger_than(limit, ProposalTooLarge)
+            # An earlier node may have had a higher limit. Dropping a command now would give its
+            # number, and so its result, to the next one.
+            self.largest_bytes = max(map(len, self.items), default=0)
         if limit and self.largest_bytes > limit:
             self.end(ProposalTooLarge(self.largest_bytes, limit))
             return False
