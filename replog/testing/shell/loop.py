@@ -149,6 +149,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
             return False
         if timers[0][0] > self.time_max:
             raise TimeOver(f"not done after {self.time_max - START_SECONDS:g} s: {self._describe_waiting()}")
+        if timers[0][0] == float("inf"):  # it never fires
+            return False
         self._step = int(timers[0][0] * _STEPS_PER_SECOND) + 1
         self._now = self._step / _STEPS_PER_SECOND
         return True

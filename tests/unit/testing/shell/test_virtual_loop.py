@@ -55,6 +55,11 @@ def test_a_deadlock_names_the_tasks_that_wait() -> None:
         run(main())
 
 
+def test_an_endless_sleep_without_a_time_limit_is_a_deadlock() -> None:
+    with pytest.raises(Deadlock, match="task 1 in sleep"):
+        run(asyncio.sleep(float("inf")), seconds_max=float("inf"))
+
+
 def test_a_livelock_names_who_goes_round() -> None:
     async def main() -> None:
         while True:
