@@ -20,8 +20,10 @@ _TOKENS: Final = re.compile(
 
 def keywords(sql: str) -> str:
     """The statement without its strings, quoted names and comments."""
-    head, bracket, tail = sql.rpartition("]")  # each unclosed bracket would be a scan to the end
-    return _NOT_KEYWORDS.sub(" ", head + bracket + tail.replace("[", "?"))
+    if isinstance(sql, str):  # the error that `re` raises for another type is a command's result
+        head, bracket, tail = sql.rpartition("]")  # each unclosed bracket would be a scan to the end
+        sql = head + bracket + tail.replace("[", "?")
+    return _NOT_KEYWORDS.sub(" ", sql)
 
 
 def has_keyword(sql: str, pattern: str) -> bool:

@@ -200,3 +200,12 @@ def test_unclosed_brackets_do_not_stall_a_node(machine):
     """In quadratic time this would take many minutes."""
     with pytest.raises(sqlite3.OperationalError, match="unrecognized token"):
         run(machine, "python:db.execute('SELECT ' + '[' * 1_000_000)")
+
+
+@pytest.mark.parametrize(
+    ("sql", "message"),
+    [(b"SELECT 1", "cannot use a string pattern on a bytes-like object"), (None, "expected string or bytes-like")],
+)
+def test_sql_that_is_not_text_has_its_released_result(machine, sql, message):
+    with pytest.raises(TypeError, match=message):
+        run(machine, f"python:db.execute({sql!r})")
