@@ -191,6 +191,7 @@ class DatabaseFile:
             raise
         except BaseException:
             if redo is not None and self.may_be_large(time.monotonic() - began):
+                self._database._reset()  # a redo that fails may leave its connection closed
                 redo()
                 raise
             with as_local_failure(self.path):

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from replog import Entry
+from replog import Entry, LocalFailure
 from replog.sqlite import SQLService, files, protocol, transaction
 from replog.sqlite.protocol import RunStatements, Speculate, SQLStep, Statement, StepKind
 from replog.statemachine import finish
@@ -95,3 +95,12 @@ def test_a_speculation_is_undone_in_little_memory(tmp_path):
             request = Speculate(1, [SQLStep(StepKind.WRITE, statement(REWRITE))], None)
             assert protocol.REPLIES.decode(service._respond(protocol.pack(secret, request)).result(60)).rowcount == 128
             assert write(STATE).rows == [(65000, 1)]
+
+
+def test_a_failure_to_reopen_is_no_result_of_a_command(machine, monkeypatch):
+    def connect():
+        raise OSError("too many open files")
+
+    monkeypatch.setattr(machine._file, "_connect", connect)
+    with pytest.raises(LocalFailure, match="too many open files"):
+        run(machine, f"PRAGMA defer_foreign_keys = ON; {REWRITE}; INSERT INTO t VALUES (1)")
