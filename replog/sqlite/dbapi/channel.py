@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from itertools import chain, count
+from itertools import chain, count, islice
 from typing import Any, Final, TypeVar
 
 from replog import errors
@@ -26,6 +26,8 @@ _RETRY_SECONDS: Final = 0.05
 _CLEANUP_SECONDS: Final = 1.0
 _SECONDS_PER_PART: Final = 2.0
 """Added to the timeout of a write for each of its parts."""
+_OUT_OF_STEPS: Final = "look for an endless recursion"
+"""In the errors of both limits on steps, which have no code of their own."""
 _NOT_SQL: Final = "the cluster does not seem to run the SQL service (replog up sql)"
 
 
@@ -171,19 +173,27 @@ class SQLChannel:
         """
         if not needs_dry_run(first):
             return self.write(chain([first], rest)) if rest else self._command(protocol.RunStatements([first]))
-        steps, began = [SQLStep(StepKind.WRITE, first)], time.monotonic()
+        second, began = [*islice(rest := iter(rest), 1)], time.monotonic()
         try:
-            reply = SQLReply(Status.STALE)
-            while reply.status is Status.STALE:
-                self.check(began + 2 * self._timeout)
-                reply = self.query(protocol.Speculate(self.serial(), steps, None), is_timed=True)
-            self.rows(reply).close()
-            if reply.error:
-                raise error_of(reply.error)  # noqa: TRY301
-            return self.write(chain([first], rest), seconds=int(2 * (time.monotonic() - began)))
+            try:
+                self._dry_run(first)
+            except sqlite3.OperationalError as error:
+                if not (second and _OUT_OF_STEPS in str(error)):  # later parts add to the commit's steps
+                    raise
+            return self.write(chain([first], second, rest), seconds=int(2 * (time.monotonic() - began)))
         except BaseException:
             self.unlock()
             raise
+
+    def _dry_run(self, statement: Statement) -> None:
+        steps, deadline = [SQLStep(StepKind.WRITE, statement)], time.monotonic() + 2 * self._timeout
+        reply = SQLReply(Status.STALE)
+        while reply.status is Status.STALE:
+            self.check(deadline)
+            reply = self.query(protocol.Speculate(self.serial(), steps, None), is_timed=True)
+        self.rows(reply).close()
+        if reply.error:
+            raise error_of(reply.error)
 
     def write(
         self,

@@ -11,7 +11,7 @@ import pytest
 from replog.sqlite import protocol, space
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
-from replog.sqlite.service import commands, lock, machine
+from replog.sqlite.service import commands, lock, machine, speculation
 from tests.integration.sql.conftest import column
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
@@ -103,3 +103,12 @@ def test_a_write_that_no_checkpoint_could_store_is_refused(level, auto, connect,
         with pytest.raises(sqlite3.OperationalError, match="disk is full"):
             db.execute("INSERT INTO other VALUES (zeroblob(6e6))")
     assert column(auto, "SELECT length(v) FROM other") == [2e6]
+
+
+def test_the_first_part_of_executemany_may_use_the_steps_of_later_ones(auto, monkeypatch):
+    monkeypatch.setattr(speculation, "STEPS_MAX", 10_000)
+    sql, row = "INSERT INTO other VALUES (instr(?, 'x'))", ["x" * 600_000]
+    with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
+        auto.executemany(sql, [row])
+    assert auto.executemany(sql, [row] * 3).rowcount == 3
+    assert column(auto, "SELECT v FROM other") == [1, 1, 1]
