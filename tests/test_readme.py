@@ -53,16 +53,6 @@ def test_a_recording_shows_its_lines_one_after_the_other_without_long_pauses() -
     assert re.findall(r"1ms ([0-9.]+)s", picture) == ["0.50", f"{0.5 + PAUSE_SECONDS_MAX:.2f}"]
 
 
-def test_its_figures_are_those_of_the_benchmarks_page() -> None:
-    section = README.split("## Performance")[1].split("\n## ")[0]
-    benchmarks = (ROOT / "docs" / "benchmarks.md").read_text(encoding="utf-8")
-
-    figures = re.findall(r"\d+(?:[.,]\d+)*", section)
-
-    assert figures
-    assert [figure for figure in figures if figure not in benchmarks] == []
-
-
 def test_it_links_to_every_page() -> None:
     pages = {page.relative_to(ROOT).as_posix() for page in (ROOT / "docs").rglob("*.md")}
 

@@ -60,7 +60,7 @@ class Run:
 
     @property
     def widths(self) -> list[int]:
-        return self.pick([1, 64, 1024], [1, 1024])
+        return self.pick([1, 64, 1024, 4096], [1, 1024])
 
     @property
     def keys(self) -> int:

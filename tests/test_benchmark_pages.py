@@ -1,0 +1,19 @@
+"""The published figures are those that `python -m cluster bench --publish` writes."""
+
+from cluster.bench.pages import NOT_MEASURED, PAGE, README, headline, read_blocks
+from cluster.bench.sections import SECTIONS
+from tests import ROOT
+
+BLOCKS = read_blocks(ROOT / PAGE)
+
+
+def test_the_page_has_a_block_for_each_section_and_no_other():
+    assert list(BLOCKS) == ["machine", *SECTIONS]
+
+
+def test_the_readme_has_the_figures_of_the_page():
+    assert read_blocks(ROOT / README) == {"headline": headline(BLOCKS)}
+
+
+def test_every_section_was_measured():
+    assert [name for name, text in (BLOCKS | read_blocks(ROOT / README)).items() if NOT_MEASURED in text] == []
