@@ -25,8 +25,10 @@ from replog.errors import (
     LocalFailure,
     NodeStopped,
     NotLeader,
+    OutcomeUnknown,
     ReplayDiverged,
     ReplogError,
+    SessionExpired,
     SnapshotCorrupt,
     StateCorrupt,
     StateMachineFailed,
@@ -431,27 +433,35 @@ class Group:
         else:
             waiter.set_result([])
 
-    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
+    async def propose_numbered(
+        self, commands: Sequence[bytes], numbers: Numbers, interrupted: Interrupted | None = None
+    ) -> list[Result]:
         """Propose, here or through the leader, until the outcome is known.
 
-        Commands without a session are numbered too, since they may need a retry. Raises
-        `OutcomeUnknown` once so much time has passed that the session may have expired.
+        Commands without a session are numbered too, since they may need a retry. Once an attempt
+        was `interrupted`, no error claims that nothing was appended. Also raises `OutcomeUnknown`
+        once so much time has passed that the session may have expired.
         """
         ends = self.clock() + SESSION_MS_MAX / 2000
-        while True:
-            future = self.propose_local(commands, numbers if numbers.session else None)
-            try:
-                return await future
-            except Interrupted as interrupted:
-                if self.clock() > ends:
-                    raise
-                numbers = interrupted.numbers_of(future)
-            except NotLeader:
-                forwarder = await self.forwarder()
-                if forwarder is not None:
-                    if not numbers.session:
-                        return await forwarder.propose_many(commands)
-                    return await forwarder.propose_again(commands, numbers)
+        try:
+            while True:
+                future = self.propose_local(commands, numbers if numbers.session else None)
+                try:
+                    return await future
+                except Interrupted as error:
+                    if self.clock() > ends:
+                        raise
+                    interrupted, numbers = error, error.numbers_of(future)
+                except NotLeader:
+                    forwarder = await self.forwarder()
+                    if forwarder is not None:
+                        if not numbers.session:
+                            return await forwarder.propose_many(commands)
+                        return await forwarder.propose_again(commands, numbers)
+        except ReplogError as error:
+            if interrupted is None or isinstance(error, (OutcomeUnknown, SessionExpired)):
+                raise
+            raise interrupted from error
 
     async def propose_again(self, commands: Sequence[bytes], interrupted: Interrupted, waiter: Waiter) -> list[Result]:
         """Retry a `propose_local` or `propose_for` whose `waiter` got `interrupted`."""

@@ -12,13 +12,12 @@ from functools import partial
 from typing import Any
 
 from replog.client.client import ReplogClient
-from replog.errors import Busy, DiskFull, NodeStopped, Unavailable
 from replog.node.driver.waiters import error_of
 from replog.replica.effects import Result
 from replog.replica.pending import Interrupted
 from replog.types import CommandError, Numbers, Refusal
 
-ProposeNumbered = Callable[[Sequence[bytes], Numbers], Awaitable[list[Result]]]
+ProposeNumbered = Callable[[Sequence[bytes], Numbers, Interrupted | None], Awaitable[list[Result]]]
 Forwarder = Callable[[], Awaitable[ReplogClient | None]]
 
 
@@ -48,17 +47,14 @@ class Reproposer:
         forwarder = await self._forwarder()
         if forwarder is not None:
             return await forwarder.propose(command)
-        return _alone(await self._propose_numbered([command], Numbers()))
+        return _alone(await self._propose_numbered([command], Numbers(), None))
 
     async def _again(self, commands: Sequence[bytes], interrupted: Interrupted, numbers: Numbers) -> bytes:
         return _alone(await self.many_again(commands, interrupted, numbers))
 
     async def many_again(self, commands: Sequence[bytes], interrupted: Interrupted, numbers: Numbers) -> list[Result]:
         """Retry commands that may be committed. Their numbers make this exactly-once."""
-        try:
-            results = await self._propose_numbered(commands, numbers)
-        except (Unavailable, NodeStopped, Busy, DiskFull) as error:
-            raise interrupted from error  # `error` would claim that nothing was appended
+        results = await self._propose_numbered(commands, numbers, interrupted)
         for result in results:
             if isinstance(result, Refusal):  # the result of `apply` is lost, or there will be none
                 raise result.error

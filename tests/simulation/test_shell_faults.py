@@ -9,7 +9,7 @@ from typing import BinaryIO
 import pytest
 
 from replog.client import ReplogClient
-from replog.errors import OutcomeUnknown, ReplogError
+from replog.errors import Busy, OutcomeUnknown, PermissionDenied, ProposalTooLarge, ReplogError, Unavailable
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
@@ -177,5 +177,36 @@ def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: st
                 machine = cluster.nodes[name].state_machine
                 assert isinstance(machine, Log)
                 assert sorted(machine.commands) == sorted(given)
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [Unavailable("no leader"), Busy("proposals", 2, 1), ProposalTooLarge(2, 1), PermissionDenied("no role")],
+    ids=lambda error: type(error).__name__,
+)
+def test_the_outcome_stays_unknown_if_a_retry_is_refused(refusal):
+    async def refuse():
+        raise refusal
+
+    async def main():
+        async with VirtualCluster(Log) as cluster:
+            leader = await cluster.leader()
+            node = cluster.nodes[leader]
+            await node.propose(b"first")
+            node._group.forwarder = refuse
+            for other in {*cluster.names} - {leader}:
+                cluster.silence(other, leader)
+            with cluster.machine(leader):
+                calls = node.propose(b"a"), node.propose_many([b"b"]), node._group.propose_numbered([b"c"], NO_NUMBERS)
+                errors = await asyncio.gather(*calls, return_exceptions=True)
+                with pytest.raises(type(refusal)):
+                    await node._group.propose_numbered([b"never appended"], NO_NUMBERS)
+            cluster.heal()
+            await cluster.advance(8)
+
+            assert sorted(node.state_machine.commands) == [b"a", b"b", b"c", b"first"]
+            assert [isinstance(error, OutcomeUnknown) for error in errors] == [True] * 3
 
     run(main())
