@@ -39,7 +39,7 @@ def test_a_property_finds_the_mutant_and_holds_without_it(mutant: Mutant) -> Non
     assert verdict.is_killed, verdict.describe()
 
 
-def test_the_costly_mutants_match_the_source() -> None:
+def test_all_mutants_match_the_source() -> None:
     for mutant in ALL:
         with planted(mutant):
             function = resolve_name(f"{mutant.edits[0].module}:{mutant.edits[0].function}")
