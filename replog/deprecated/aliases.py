@@ -98,6 +98,26 @@ def add_renamed(cls: type, name: str, new: str, advice: str = "") -> None:
         setattr(cls, name, alias)
 
 
+def add_overridable(cls: type[Any], methods: Mapping[str, str], *, keywords: Mapping[str, str]) -> None:
+    """Keep methods under their former names, and still call a subclass's override of one."""
+    former_keywords = {new: old for old, new in keywords.items()}
+
+    def init_subclass(subclass: type[Any], /, **options: Any) -> None:
+        super(cls, subclass).__init_subclass__(**options)
+        for old, new in methods.items():
+            if not is_deprecated(override := getattr(subclass, old)) and new not in vars(subclass):
+                warn(f"{subclass.__name__}.{old}", f"rename it to {new}")
+                setattr(subclass, new, _translating(override, former_keywords))
+
+    for old, new in methods.items():
+        add_method(cls, old, f"use {new}", _translating(getattr(cls, new), keywords))
+    cls.__init_subclass__ = classmethod(init_subclass)  # type: ignore[assignment]
+
+
+def _translating(function: Callable[..., _T], keywords: Mapping[str, str]) -> Callable[..., _T]:
+    return lambda *args, **kwargs: function(*args, **{keywords.get(name, name): each for name, each in kwargs.items()})
+
+
 def accept_keywords(
     function: Callable[..., _T], label: str, renamed: Mapping[str, str], *, old_wins: bool = False
 ) -> Callable[..., _T]:

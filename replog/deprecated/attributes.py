@@ -16,6 +16,7 @@ from replog.deprecated.aliases import (
     accept_keywords,
     add_internal,
     add_method,
+    add_overridable,
     add_property,
     add_renamed,
     current_names,
@@ -144,19 +145,10 @@ def of_identity(cls: _Class) -> _Class:
     return cls
 
 
-def of_key_value_client(cls: _Class) -> _Class:
-    add_renamed(cls, "ask", "execute")
-    return cls
-
-
 def of_etcd_api(cls: _Class) -> _Class:
-    def ask(self: Any, command: Any, *, needs_room: bool = False) -> Any:
-        return self.execute(command, adds_data=needs_room)
-
     cls.__init__ = accept_keywords(cls.__init__, "EtcdApi", {"on_lone_read": "on_single_read"})
-    add_method(cls, "ask", "use execute()", ask)
-    add_renamed(cls, "has_room", "fits_quota")
-    add_renamed(cls, "tell_refused", "audit_refusal")
+    methods = {"ask": "execute", "has_room": "fits_quota", "tell_refused": "audit_refusal"}
+    add_overridable(cls, methods, keywords={"needs_room": "adds_data"})
     cls.rooms = Alias(
         "EtcdApi.rooms", "use call_quotas", attrgetter("call_quotas"), lambda api, new: setattr(api, "call_quotas", new)
     )

@@ -10,7 +10,6 @@ from typing import Final, Self, TypeVar
 from replog.client.client import ReplogClient
 from replog.client.follow import LongPolls
 from replog.client.requests import Consistency
-from replog.deprecated import attributes
 from replog.errors import ClientClosed, CommandFailed, QueryFailed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
@@ -52,7 +51,6 @@ _AGE_SECONDS_MAX: Final = 2.0
 """A watch leaves a node whose state is older than this, because it may be partitioned."""
 
 
-@attributes.of_key_value_client
 class KeyValueClient:
     """A client of the key-value store, built on a `ReplogClient` and raising the same errors.
 
@@ -75,7 +73,7 @@ class KeyValueClient:
         check_bytes("value", value)
         if lease:
             _check_lease(lease)
-            return (await self.execute(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
+            return (await self.ask(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
         return commands.decode_revision(await self.client.propose(commands.encode_put(key, value), timeout=timeout))
 
     async def put_many(self, items: Sequence[tuple[bytes, bytes]], *, timeout: float | None = None) -> list[int]:
@@ -95,7 +93,7 @@ class KeyValueClient:
     async def delete(self, key: bytes, *, timeout: float | None = None) -> int:
         """Delete `key` and return the revision of the deletion, or 0 if the key was absent."""
         check_bytes("key", key)
-        answer = await self.execute(Delete(commands.check_key(key)), timeout=timeout)
+        answer = await self.ask(Delete(commands.check_key(key)), timeout=timeout)
         return answer.revision if _result(answer, Deleted).count else 0
 
     async def compare_and_set(
@@ -143,6 +141,10 @@ class KeyValueClient:
 
     async def execute(self, command: Command, *, timeout: float | None = None) -> Answer:
         """Propose any command of `replog.kv.commands` and return its answer."""
+        return await self.ask(command, timeout=timeout)
+
+    async def ask(self, command: Command, *, timeout: float | None = None) -> Answer:
+        """The same as `execute`. Other methods call this one, which subclasses may override."""
         return commands.decode_answer(await self.client.propose(commands.encode_checked(command), timeout=timeout))
 
     # -- leases -----------------------------------------------------------------------------------
@@ -151,18 +153,18 @@ class KeyValueClient:
         """Create a lease that expires after `ttl` seconds without a renewal, and return its ID."""
         check_number("ttl", ttl, 1, TTL_SECONDS_MAX)
         lease = commands.new_lease_id()
-        await self.execute(Grant(lease, ttl), timeout=timeout)
+        await self.ask(Grant(lease, ttl), timeout=timeout)
         return lease
 
     async def renew(self, lease: int, *, timeout: float | None = None) -> bool:
         """Reset a lease to its full TTL. Returns False if the lease no longer exists."""
         _check_lease(lease)
-        return _result(await self.execute(Renew(lease), timeout=timeout), Leased).ttl > 0
+        return _result(await self.ask(Renew(lease), timeout=timeout), Leased).ttl > 0
 
     async def revoke(self, lease: int, *, timeout: float | None = None) -> None:
         """Revoke a lease and delete the keys attached to it."""
         _check_lease(lease)
-        await self.execute(Revoke(lease), timeout=timeout)
+        await self.ask(Revoke(lease), timeout=timeout)
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
         """Discard the versions replaced or deleted before `revision`. Needs the admin role."""

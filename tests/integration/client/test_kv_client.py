@@ -279,9 +279,28 @@ async def test_put_many_raises_what_the_store_refused() -> None:
 
 async def test_former_names_still_work() -> None:
     async with store_of() as (client, etcd, _):
-        with deprecated("use execute"):
-            assert (await client.ask(Put(b"k", b"1"))).revision == 2
+        assert (await client.ask(Put(b"k", b"1"))).revision == 2
         with deprecated("use execute"):
             assert (await etcd.api.ask(Put(b"k", b"2"), needs_room=True)).revision == 3
         with deprecated("use call_quotas"):
             assert etcd.api.rooms is etcd.api.call_quotas
+
+
+@virtual_time
+async def test_a_subclass_may_override_ask_and_have_its_own_execute():
+    seen = []
+
+    class Logging(KeyValueClient):
+        async def ask(self, command, *, timeout=None):
+            seen.append(type(command).__name__)
+            return await super().ask(command, timeout=timeout)
+
+        def execute(self, plan):
+            raise NotImplementedError
+
+    async with VirtualCluster(KeyValueStore, count=1) as cluster, Logging(cluster.client()) as client:
+        lease = await client.grant(5)
+        await client.put(b"k", b"v", lease=lease)
+        await client.delete(b"k")
+
+    assert seen == ["Grant", "Put", "Delete"]
