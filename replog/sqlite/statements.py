@@ -21,9 +21,14 @@ _TOKENS: Final = re.compile(
 def keywords(sql: str) -> str:
     """The statement without its strings, quoted names and comments."""
     if isinstance(sql, str):  # the error that `re` raises for another type is a command's result
-        head, bracket, tail = sql.rpartition("]")  # each unclosed bracket would be a scan to the end
-        sql = head + bracket + tail.replace("[", "?")
+        sql = _without_unclosed_brackets(sql)
     return _NOT_KEYWORDS.sub(" ", sql)
+
+
+def _without_unclosed_brackets(sql: str) -> str:
+    """Each would cost a scan to the end. SQLite refuses them anyway."""
+    head, bracket, tail = sql.rpartition("]")
+    return head + bracket + tail.replace("[", "]")
 
 
 def has_keyword(sql: str, pattern: str) -> bool:
@@ -41,7 +46,9 @@ def tokens(sql: str) -> list[str]:
 
 
 def calls(sql: str, function: str) -> bool:
-    return function in sql.lower() and (function, "(") in pairwise(token.strip('"`[]') for token in tokens(sql))
+    if function not in sql.lower():
+        return False
+    return (function, "(") in pairwise(token.strip('"`[]') for token in tokens(_without_unclosed_brackets(sql)))
 
 
 def without_prefix(sql: str) -> str:

@@ -196,10 +196,11 @@ def test_only_a_command_sets_the_user_version(machine):
     assert rows(machine, "PRAGMA user_version") == "[(7,)]"
 
 
-def test_unclosed_brackets_do_not_stall_a_node(machine):
+@pytest.mark.parametrize("start", ["SELECT", "CREATE TABLE fts3_tokenizer"])
+def test_unclosed_brackets_do_not_stall_a_node(machine, start):
     """In quadratic time this would take many minutes."""
     with pytest.raises(sqlite3.OperationalError, match="unrecognized token"):
-        run(machine, "python:db.execute('SELECT ' + '[' * 1_000_000)")
+        run(machine, f"python:db.execute('{start} ' + '[' * 1_000_000)")
 
 
 @pytest.mark.parametrize(
