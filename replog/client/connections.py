@@ -14,7 +14,7 @@ from replog.client.retry import NotSent
 from replog.config import MIB
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
-from replog.net.scheduling import ConnectPermit
+from replog.net.scheduling import ConnectPermit, cancel_and_wait
 
 MESSAGE_BYTES_MAX: Final = 80 * MIB
 """Limit on a message from a node. The node's own limit is lower."""
@@ -88,11 +88,7 @@ class Connections:
 
     async def close(self) -> None:
         """Close all connections, failing the calls in flight."""
-        opening = [task for _, task in self._opening.values()]
-        for task in opening:
-            task.cancel()
-        if opening:
-            await asyncio.wait(opening)
+        await cancel_and_wait(*(task for _, task in self._opening.values()))
         for connection in list(self._open.values()):
             await connection.close()
         self._open.clear()

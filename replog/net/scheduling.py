@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 _T = TypeVar("_T")
@@ -319,3 +319,12 @@ class ConnectPermit:
             self._timer.cancel()
             self._timer = None
             self._free.release()
+
+
+async def cancel_and_wait(*tasks: asyncio.Task[Any] | None) -> None:
+    """Cancel the tasks that exist, and wait until they end. Their errors are not raised."""
+    existing = [task for task in tasks if task is not None]
+    for task in existing:
+        task.cancel()
+    if existing:
+        await asyncio.wait(existing)

@@ -14,6 +14,7 @@ from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, NodeStopped
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http1 import Response
+from replog.net.scheduling import cancel_and_wait
 from replog.net.slots import slots_allowed
 from replog.net.streams import UNIMPLEMENTED, Refused, Stream
 from replog.node.backup.exporter import Exporter
@@ -234,9 +235,7 @@ class Endpoints:
 
     async def stop(self) -> None:
         self.collector.close()
-        if self._health is not None:
-            self._health.cancel()
-            await asyncio.wait([self._health])
+        await cancel_and_wait(self._health)
         if self._owner is not None:
             self._health_service.set_serving(serving=False)
             self._status_page.close()

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replog.errors import NodeStopped
-from replog.net.scheduling import BackgroundBudget
+from replog.net.scheduling import BackgroundBudget, cancel_and_wait
 from replog.node.driver.running import RunningGroup
 from replog.node.gate import Gate
 from replog.objects.machine import ObjectMachine
@@ -79,9 +79,7 @@ class NodeObjects:
         )
 
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     def observe(self, observed: Observe) -> None:
         if any(isinstance(event, LeaderChanged | SnapshotInstalled) for event in observed.events):

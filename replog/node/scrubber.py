@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from replog.errors import NodeStopped, StorageFailed
+from replog.net.scheduling import cancel_and_wait
 from replog.node.driver.owner import Owner
 from replog.storage.corruption.scrub import STEP_BYTES, Finding, Step
 from replog.storage.repairs import ScrubReport
@@ -37,10 +38,7 @@ class Scrubber:
             self._tasks["periodic"] = asyncio.get_running_loop().create_task(self._repeat(), name="replog-scrub")
 
     async def stop(self) -> None:
-        for task in self._tasks.values():
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks.values())
+        await cancel_and_wait(*self._tasks.values())
 
     async def scrub_now(self) -> ScrubReport:
         """See `replog.node.node.Node.scrub`."""

@@ -18,6 +18,7 @@ from typing import Final
 
 from replog.codec import encode_membership
 from replog.errors import ConfigError, ReplogError
+from replog.net.scheduling import cancel_and_wait
 from replog.node.group import Group
 from replog.node.joining import founding
 from replog.node.joining.profile import Profile, View
@@ -88,9 +89,7 @@ class Joiner:
             self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
 
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     @property
     def waiting_for(self) -> str:

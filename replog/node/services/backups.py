@@ -13,6 +13,7 @@ import msgspec
 from replog.backup.create import BackupExport, ExportBlock, OpenExport
 from replog.config import MIB
 from replog.errors import Busy, StorageError, Unavailable
+from replog.net.scheduling import cancel_and_wait
 from replog.rpc import admin_pb2 as pb
 
 DOWNLOADS_MAX: Final = 4
@@ -90,9 +91,7 @@ class BackupDownloads:
         return pb.AdminReply(message=f"backup of index {index} {outcome}", index=index)
 
     async def close(self) -> None:
-        if self._expiry is not None:
-            self._expiry.cancel()
-            await asyncio.wait([self._expiry])
+        await cancel_and_wait(self._expiry)
         for number in [*self._downloads]:
             await self._close(number)
 

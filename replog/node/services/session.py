@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from replog.config import KIB, MIB
 from replog.errors import Busy, MalformedMessage, PermissionDenied, QueryFailed
 from replog.net.quotas import Quota, bytes_for
-from replog.net.scheduling import TaskBudget
+from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
 from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
@@ -147,10 +147,7 @@ class ServedStream:
         finally:
             self._replies.close()
             leftover = [task for task in (reading, writing, *self._tasks, *self._proposals.tasks) if not task.done()]
-            for task in leftover:
-                task.cancel()
-            if leftover:
-                await asyncio.wait(leftover)
+            await cancel_and_wait(*leftover)
             for task in (reading, writing):
                 if not task.cancelled() and task.exception() is not None:
                     logger.debug("session of %s: %r", self._stream.peer, task.exception())

@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError, Message
 
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
+from replog.net.scheduling import cancel_and_wait
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -53,7 +54,7 @@ class UnaryCalls:
             task = asyncio.get_running_loop().create_task(work(call, request), name=f"replog-admin-{name}")
             self._tasks.add(task)
             task.add_done_callback(partial(self._worked, call))
-            call.on_cancelled = partial(_cancel, task)
+            call.on_cancelled = task.cancel
 
         return serve
 
@@ -65,11 +66,4 @@ class UnaryCalls:
 
     async def close(self) -> None:
         """Cancel the calls in flight."""
-        for task in [*self._tasks]:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
-
-
-def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
+        await cancel_and_wait(*self._tasks)
