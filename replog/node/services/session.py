@@ -14,13 +14,12 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from replog.config import KIB, MIB
-from replog.errors import Busy, MalformedMessage, PermissionDenied, QueryFailed
+from replog.errors import Busy, MalformedMessage, NodeStopped, PermissionDenied, QueryFailed, Unavailable
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
 from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
-from replog.node.services.following import WAITING_BYTES_MAX, Followers
 from replog.node.services.interfaces import ServedGroup
 from replog.node.services.open_requests import OpenRequests
 from replog.node.services.proposals import SessionProposals
@@ -35,6 +34,7 @@ from replog.statemachine import internal_hooks
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 from replog.transport.limits import WireLimits
+from replog.types import Page
 
 logger = named_logger("replog.client_service")
 _Read = TypeVar("_Read", pb.Query, pb.Follow)
@@ -47,6 +47,12 @@ SESSION_BYTES_MAX: Final = 32 * MIB
 """Limit on a session's bytes of requests and responses in flight. A single request may exceed
 it.
 """
+LONG_POLLS_MAX: Final = 4_096
+"""Limit on long polls per session."""
+WAITING_BYTES_MAX: Final = 4 * KIB
+"""A larger long poll is answered immediately, to avoid keeping it in memory."""
+WAIT_SECONDS_MAX: Final = 30.0
+"""The longest that a poll is held. The client then repeats it."""
 _UNCOUNTED_READS_MAX: Final = 4
 """Small reads bypass the quota while the session has fewer requests in flight."""
 _TASK_BYTES: Final = 8 * KIB
@@ -111,12 +117,7 @@ class ServedStream:
         )
         self._proposals = SessionProposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
         self._queries = SessionQueries(shared.group, shared.query_time, self._until_bytes_free)
-        self._followers = Followers(
-            shared.group,
-            shared.follow_age_max,
-            lambda: self._replies.bytes_open >= SESSION_BYTES_MAX,
-            self._until_bytes_free,
-        )
+        self._long_polls = 0
         self._queries_bytes = 0
         """Bytes of queries in flight, which are held until a quorum confirms them."""
         self._is_bound = shared.roles.is_bound(stream.caller)
@@ -153,11 +154,11 @@ class ServedStream:
                     logger.debug("session of %s: %r", self._stream.peer, task.exception())
             # Break reference cycles, which would otherwise wait for the garbage collector.
             self._reading = broken = None
-            del self._queries, self._followers, reading, writing, leftover, task
+            del self._queries, reading, writing, leftover, task
 
     @property
     def is_idle(self) -> bool:
-        return not self._replies.requests_open and not self._followers.count
+        return not self._replies.requests_open and not self._long_polls
 
     def stop_reading(self) -> None:
         if self._reading is not None:
@@ -348,15 +349,20 @@ class ServedStream:
         try:
             self._shared.reads.check(self._client, kept_bytes)
             if waits:
-                self._followers.begin()
+                self._begin_long_poll()
         except Busy as busy:
             self._replies.open(0)
             self._replies.fail(request_id, busy, 0)
             return False
         return True
 
-    def _end_to_wait(self) -> None:
-        self._followers.end()
+    def _begin_long_poll(self) -> None:
+        if self._long_polls >= LONG_POLLS_MAX:
+            raise Busy("long polls in one session", self._long_polls, LONG_POLLS_MAX)
+        self._long_polls += 1
+
+    def _end_long_poll(self) -> None:
+        self._long_polls -= 1
         self._replies.open(0)
 
     async def _barrier(self, request_id: int, timeout_ms: int) -> None:
@@ -368,10 +374,24 @@ class ServedStream:
         try:
             await self._confirm(query)
             async with self._group.gate.guard():
-                await self._followers.until_true(query)
+                await self._until_true(query)
         finally:
-            self._end_to_wait()
+            self._end_long_poll()
         await self._answer(request_id, query)
+
+    async def _until_true(self, query: pb.Query) -> None:
+        """Return when a long-polling query should be answered. This may rewrite the query."""
+        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._group.query_waiters
+        if waiters is not None:
+            await self._group.gate.enter()
+            query.requests[0] = await waiters.hold_back(query.requests[0], seconds)
+            return
+        try:
+            await self._group.query_until_true(query.requests[0], seconds)
+        except NodeStopped:
+            raise
+        except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered
+            return
 
     async def _query(self, request_id: int, query: pb.Query, size: int) -> None:
         try:
@@ -404,13 +424,29 @@ class ServedStream:
         try:
             async with self._group.gate.guard():
                 await self._group.gate.enter(GATE_SECONDS_MAX)
-                page = await self._followers.page(follow)
+                page = await self._page(follow)
             self._shared.answers.check(self._client)
         finally:
-            self._end_to_wait()
+            self._end_long_poll()
         size = replies.size_of(page)
         self._replies.count_answers(size)
         self._replies.reply(request_id, partial(replies.fill_page, page), size, answer_bytes=size)
+
+    async def _page(self, follow: pb.Follow) -> Page:
+        """The requested page, or an empty one. Raises `Unavailable` or `UnknownCall`.
+
+        Each page needs its own request, so a slow client costs nothing but its connection.
+        """
+        await self._group.check_objects(follow.objects)
+        while True:
+            page = await self._group.applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
+            if self._replies.bytes_open < SESSION_BYTES_MAX:
+                break
+            del page  # free it while waiting; it is read again
+            await self._until_bytes_free()
+        if not page.commands and self._group.staleness_seconds() > self._shared.follow_age_max:
+            raise Unavailable(f"{self._shared.node_id} has no leader, so it receives no changes; use another node")
+        return page
 
     def _spawn(self, request_id: int, work: Coroutine[Any, Any, None], kept_bytes: int = 0) -> None:
         if kept_bytes:

@@ -11,7 +11,7 @@ import pytest
 import replog
 from replog.client import follow
 from replog.errors import HistoryCompacted, IndexUnknown, NodeStopped, ReplogError, Unavailable, UnknownCall
-from replog.node.services import following, session
+from replog.node.services import session
 from replog.objects import Counter
 from replog.objects.changes import Changes
 from replog.testing.shell import VirtualCluster, run
@@ -335,7 +335,7 @@ class Follower(ServedNode):
 
 async def test_readers_that_wait_hold_up_no_commands_and_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "WAIT_SECONDS", 0.1)
-    monkeypatch.setattr(following, "FOLLOWERS_MAX", 10)
+    monkeypatch.setattr(session, "LONG_POLLS_MAX", 10)
     monkeypatch.setattr(session, "SESSION_REQUESTS_MAX", 5)
     node = Follower("n1")
     async with served(node) as client:

@@ -9,7 +9,7 @@ import weakref
 
 import pytest
 
-from replog.node.services import following, session
+from replog.node.services import session
 from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods
 from replog.types import CommandError
@@ -167,7 +167,7 @@ async def test_one_message_of_very_many_requests_that_wait_takes_no_more_than_is
     waits: cpb.Request, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also while no majority confirms the queries."""
-    monkeypatch.setattr(following, "FOLLOWERS_MAX", 50)
+    monkeypatch.setattr(session, "LONG_POLLS_MAX", 50)
     monkeypatch.setattr(session, "SESSION_REQUESTS_MAX", 50)
     node = ServedNode("a")
     node.confirms_reads = False
