@@ -310,7 +310,7 @@ class Endpoints:
     def _service_metrics(self) -> Iterator[Metric]:
         services = self._services
         more = services.requests if services is not None else {}
-        yield from request_metrics({"native": self._client_service.requests, **more})
+        yield from request_metrics({"native": self._client_service.shared.requests, **more})
         if services is not None:
             yield from services.metrics()
 

@@ -17,7 +17,6 @@ from typing import Final
 from replog.errors import MalformedMessage
 from replog.net import streams
 from replog.net.http1 import Request, Response
-from replog.net.quotas import Quota, bytes_for
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
 from replog.node.services.interfaces import ServedGroup
@@ -42,16 +41,11 @@ class ClientService:
     """
 
     def __init__(self, group: ServedGroup, roles: Roles | None = None) -> None:
-        self.node_id = group.config.node_id
-        bytes_max = group.config.caller_bytes_max
-        self.proposals = Quota("bytes of proposals", bytes_for("proposals", bytes_max))
-        self.answers = Quota("bytes of unread responses", bytes_for("answers", bytes_max))
         self.malformed = 0
         self.deadlines_missed = 0
         self._sessions_refused = 0
         self.message_bytes_max = WireLimits.of(group.cluster).envelope_bytes_max
-        self._shared = Shared(group, roles if roles is not None else Roles(), self.proposals, self.answers)
-        self.requests = self._shared.requests
+        self.shared = Shared(group, roles if roles is not None else Roles())
         self._sessions: dict[ServedStream, None] = {}
         """The oldest first."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -64,7 +58,7 @@ class ClientService:
     @property
     def refused_for_room(self) -> int:
         """Requests and sessions rejected by a quota."""
-        return self.answers.requests_refused + self._sessions_refused
+        return self.shared.answers.requests_refused + self._sessions_refused
 
     def close(self) -> None:
         """Refuse new sessions, and end open ones once their requests are answered."""
@@ -106,7 +100,7 @@ class ClientService:
             streams.drop_traceback(refused)
         except StreamBroken as error:
             if isinstance(error.__cause__, MalformedMessage):
-                self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
+                self.shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             logger.debug("session of %s: %s", stream.peer, error)
             streams.drop_traceback(error)
         finally:
@@ -121,7 +115,7 @@ class ClientService:
             raise Refused(streams.UNAVAILABLE, "this node is stopping")
         if len(self._sessions) >= SESSIONS_MAX:
             self._evict_idle()
-        session = ServedStream(self._shared, stream)
+        session = ServedStream(self.shared, stream)
         self._sessions[session] = None
         if slot is not None:
             slot.drain = session.stop_reading
@@ -131,9 +125,9 @@ class ClientService:
             self.deadlines_missed += refused.status == streams.DEADLINE_EXCEEDED
             raise
         except MalformedMessage as error:
-            self._shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
+            self.shared.roles.audit.refused(stream.peer, stream.caller, CLIENT_PROTOCOL, str(error))
             self.malformed += 1
-            logger.warning("%s: ended the session of %s: %s", self.node_id, stream.peer, error)
+            logger.warning("%s: ended the session of %s: %s", self.shared.node_id, stream.peer, error)
             raise Refused(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}") from None
         finally:
             self._sessions.pop(session, None)

@@ -75,16 +75,16 @@ READ_SECONDS_MAX: Final = 30.0
 class Shared:
     """What all sessions of a node share."""
 
-    def __init__(self, group: ServedGroup, roles: Roles, proposals: Quota, answers: Quota) -> None:
+    def __init__(self, group: ServedGroup, roles: Roles) -> None:
         cluster, limits = group.cluster, WireLimits.of(group.cluster)
         self.group = group
         self.roles = roles
-        self.proposals = proposals
-        self.answers = answers
         self.requests = RequestCounts()
         self.query_time = TaskBudget()
         self.reading_time = TaskBudget()
         bytes_max = group.config.caller_bytes_max
+        self.proposals = Quota("bytes of proposals", bytes_for("proposals", bytes_max))
+        self.answers = Quota("bytes of unread responses", bytes_for("answers", bytes_max))
         self.messages = Quota("bytes of queued requests", bytes_for("messages", bytes_max))
         self.reads = Quota("bytes of pending reads", bytes_for("reads", bytes_max))
         self.node_id = group.config.node_id

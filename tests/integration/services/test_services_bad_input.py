@@ -126,7 +126,7 @@ async def test_commands_with_impossible_numbers_end_the_stream(propose: cpb.Prop
     assert code == "INVALID_ARGUMENT"
     assert words in details
     assert node.appended == []
-    assert node.service.proposals.used == 0
+    assert node.service.shared.proposals.used == 0
 
 
 async def test_a_command_over_the_limit_takes_no_capacity_from_others() -> None:
@@ -141,7 +141,7 @@ async def test_a_command_over_the_limit_takes_no_capacity_from_others() -> None:
                 replies += cpb.Replies.FromString(await call.read()).replies
 
         assert replies[1].failure.code == cpb.Failure.TOO_LARGE
-        assert node.service.proposals.used == 0
+        assert node.service.shared.proposals.used == 0
         assert await client.propose(b"y") == b"did y"
 
 
@@ -297,11 +297,11 @@ async def test_answers_that_no_client_takes_are_bounded_for_all_sessions_of_a_cl
     monkeypatch.setitem(PARTS, "answers", 1_000)
     node = ServedNode("a")
     async with served(node) as client:
-        node.service.answers.add("127.0.0.1", 501)  # another connection of this client does not read
+        node.service.shared.answers.add("127.0.0.1", 501)  # another connection of this client does not read
 
         with pytest.raises(Busy, match="unread responses of one client is 501, the limit is 500"):
             await client.query(b"x", timeout=0.3)
 
-        node.service.answers.add("127.0.0.1", -501)
+        node.service.shared.answers.add("127.0.0.1", -501)
         assert await client.query(b"x") == b"state of x"
-    assert node.service.answers.used == 0
+    assert node.service.shared.answers.used == 0

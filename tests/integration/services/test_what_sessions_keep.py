@@ -139,7 +139,7 @@ async def test_empty_commands_are_counted(monkeypatch: pytest.MonkeyPatch) -> No
     served = log.ClientService(node)
 
     async with talking(served.converse, Caller(requests(HELLO, pb.Request(propose=pb.Propose(commands=[b""] * 100))))):
-        assert served.proposals.used > 800
+        assert served.shared.proposals.used > 800
 
 
 def field(number: int, content: bytes) -> bytes:
