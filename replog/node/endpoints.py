@@ -97,7 +97,7 @@ class Endpoints:
         for_nodes: Mapping[str, Answer],
     ) -> None:
         """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
-        self._services = services
+        self.services = services
         self._for_nodes = for_nodes
         self._host = host
         self._node = node
@@ -115,7 +115,7 @@ class Endpoints:
             self._peer_seen,
         )
         self._repair_log = repair_log
-        self._certificates, self._audit = certificates, audit = host.certificates, host.audit
+        self.certificates, self._audit = certificates, audit = host.certificates, host.audit
         self.transport, self.ticker = host.connect(self.identity)
         roles = self._roles = Roles(
             audit,
@@ -173,28 +173,6 @@ class Endpoints:
             elif isinstance(event, LeaderChanged) and event.leader is not None:
                 self._client_service.announce_leader()
 
-    def peer_errors(self) -> dict[NodeId, str]:
-        """The last error of each disconnected peer."""
-        return {node: error for node in self._replica.core.peers if (error := self.transport.peer_error(node))}
-
-    @property
-    def services(self) -> MoreServices | None:
-        return self._services
-
-    @property
-    def revocation_error(self) -> str:
-        """As in `NodeStatus`."""
-        return self._certificates.revocation_error if self._certificates is not None else ""
-
-    @property
-    def certificate_seconds_left(self) -> int | None:
-        """As in `NodeStatus`."""
-        return int(self._certificates.seconds_left) if self._certificates is not None else None
-
-    def silent_seconds(self) -> dict[NodeId, float]:
-        """How long each disconnected peer has been unreachable."""
-        return {node: self.transport.silent_seconds(node) for node in self.peer_errors()}
-
     async def start(self, owner: Owner) -> None:
         """Bind the listeners, then start serving. Raises `PortTaken`."""
         self._owner = owner
@@ -202,8 +180,8 @@ class Endpoints:
         peer_address = await self._bind()
         self.identity.address = self.identity.address or peer_address
         await self._host.start(owner)
-        if self._services is not None:
-            self._services.start(self._audit)
+        if self.services is not None:
+            self.services.start(self._audit)
         self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")
 
     async def _bind(self) -> str:
@@ -240,8 +218,8 @@ class Endpoints:
             self._health_service.set_serving(serving=False)
             self._status_page.close()
             self._client_service.close()
-            if self._services is not None:
-                await self._services.stop()
+            if self.services is not None:
+                await self.services.stop()
             await self._admin_service.close()
 
     def _peer_seen(self, node: NodeId, settings: ClusterConfig | None, state_machine: str, commands: bytes) -> None:
@@ -287,8 +265,8 @@ class Endpoints:
             self._exporter.sample_clock()
             self._audit.report_suppressed()
             report_suppressed()
-            if self._certificates is not None:
-                self._certificates.poll()
+            if self.certificates is not None:
+                self.certificates.poll()
                 removed = self._roles.removed()
                 for listener in self._host.listeners:
                     listener.poll(removed)
@@ -308,7 +286,7 @@ class Endpoints:
         return f"failed: {failure}" if failure is not None else ""
 
     def _service_metrics(self) -> Iterator[Metric]:
-        services = self._services
+        services = self.services
         more = services.requests if services is not None else {}
         yield from request_metrics({"native": self._client_service.shared.requests, **more})
         if services is not None:
@@ -325,7 +303,7 @@ class Endpoints:
             + self._client_service.refused_for_room
             + self._admin_service.calls.refused_for_room
             + self._status_page.refused_for_room
-            + (self._services.refused_for_room if self._services is not None else 0)
+            + (self.services.refused_for_room if self.services is not None else 0)
         )
         return node.status(), Counts(
             turns=owner.turns,

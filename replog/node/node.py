@@ -559,15 +559,8 @@ class Node(ObjectAccess):
     def status(self) -> NodeStatus:
         """Return the node's current status. This also works after it has stopped or failed."""
         owner, endpoints = self._group.started(), self._endpoints
-        if endpoints is None:
-            return describe(owner, {}, {})
-        status = describe(
-            owner,
-            endpoints.peer_errors(),
-            endpoints.silent_seconds(),
-            endpoints.certificate_seconds_left,
-            endpoints.revocation_error,
-        )
+        assert endpoints is not None  # they are created before the owner
+        status = describe(owner, endpoints.transport, endpoints.certificates)
         if self._joiner.waiting_for:
             status = replace(status, bootstrap_pending=self._joiner.waiting_for)
         return status if self._shipper is None else replace(status, backup=self._shipper.status())
@@ -576,7 +569,7 @@ class Node(ObjectAccess):
         """Return why the node is not ready for requests, as `/readyz` does; empty if it is."""
         if self._group.owner is None or self._endpoints is None or self._stop is not None:
             return "not running"
-        reason = not_ready_reason(self._group.owner, self._endpoints.peer_errors())
+        reason = not_ready_reason(self._group.owner, self._endpoints.transport)
         return "; ".join(filter(None, (reason, self._joiner.waiting_for))) if reason else ""
 
     @property

@@ -12,6 +12,7 @@ from typing import Final
 from replog.backup.status import BackupStatus
 from replog.cluster_version import VERSION_2
 from replog.deprecated import attributes
+from replog.net.certificates import Certificates
 from replog.node.driver.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
@@ -19,6 +20,7 @@ from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.rpc.methods import STATUS_FORMAT
 from replog.statemachine import StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
+from replog.transport import PeerTransport
 from replog.types import Index, Membership, NodeId, Term
 from replog.version import __version__
 
@@ -188,15 +190,15 @@ def machine_name(state_machine: StateMachine) -> str:
     return str(vars(kind).get("_counts_as", kind).__name__)  # engines of one state machine may be mixed
 
 
-def describe(
-    owner: Owner,
-    peer_errors: Mapping[NodeId, str],
-    silent_seconds: Mapping[NodeId, float],
-    certificate_seconds_left: int | None = None,
-    revocation_error: str = "",
-) -> NodeStatus:
+def _peer_errors(replica: Replica, transport: PeerTransport) -> dict[NodeId, str]:
+    """The last error of each disconnected peer."""
+    return {node: error for node in replica.core.peers if (error := transport.peer_error(node))}
+
+
+def describe(owner: Owner, transport: PeerTransport, certificates: Certificates | None) -> NodeStatus:
     """Build the status. This also works after the node has stopped or failed."""
     replica = owner.replica
+    errors = _peer_errors(replica, transport)
     tick_seconds = replica.config.cluster.tick_ms / 1000
     staleness = owner.staleness_seconds()
     core = replica.core.status()
@@ -243,8 +245,8 @@ def describe(
         disputed_since=replica.state.auditor.disputes.since,
         divergences=replica.state.repair.divergences,
         incarnations_seen=dict(sorted(admission.directories.seen.items())),
-        peer_errors=peer_errors,
-        silent_seconds=silent_seconds,
+        peer_errors=errors,
+        silent_seconds={node: transport.silent_seconds(node) for node in errors},
         leaderless_seconds=replica.core.leaderless_ticks * tick_seconds,
         staleness_seconds=staleness if math.isfinite(staleness) else None,
         disk_stalls=owner.disk.stalls,
@@ -260,8 +262,8 @@ def describe(
             HookFailures(hook=hook, count=count, last=last)
             for hook, (count, last) in sorted(replica.application.failures.by_hook.items())
         ),
-        certificate_seconds_left=certificate_seconds_left,
-        revocation_error=revocation_error,
+        certificate_seconds_left=int(certificates.seconds_left) if certificates is not None else None,
+        revocation_error=certificates.revocation_error if certificates is not None else "",
         failure=str(owner.failure) if owner.failure is not None else None,
     )
 
@@ -278,7 +280,7 @@ def _repairs(replica: Replica, membership: Membership) -> tuple[Repair, ...]:
     return tuple(repair for repair in storage.repairs if repair.kind != RepairKind.DIRECTORY_RESTORED.value)
 
 
-def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
+def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
     """Why a running node is not ready for requests; empty if it is."""
     replica = owner.replica
     if owner.failure is not None:
@@ -297,7 +299,7 @@ def not_ready_reason(owner: Owner, peer_errors: Mapping[NodeId, str]) -> str:
     if refusal is not None:
         return str(refusal)
     if replica.core.leader is None:
-        refusals = [error for error in peer_errors.values() if "refused" in error]
+        refusals = [error for error in _peer_errors(replica, transport).values() if "refused" in error]
         is_explained = any("refused this node" in error or error.startswith("refused ") for error in refusals)
         missing = "" if is_explained else replica.admission.missing_commit()
         causes = (replica.admission.bootstrap_pending(), *refusals[:1], missing)

@@ -90,7 +90,7 @@ def test_a_change_that_is_not_safe_is_refused(version, settings, words):
             await cluster.leader()
             await cluster.advance(1.0)
             await restart(cluster, "n1", **settings)
-            return cluster.nodes["n1"]._endpoints.peer_errors()
+            return cluster.nodes["n1"].status().peer_errors
 
     errors = run(main(), seed=1)
 

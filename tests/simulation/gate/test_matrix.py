@@ -27,7 +27,7 @@ ANSWER_SECONDS = 12
 
 
 def etcd_api(scene):
-    return scene.node._endpoints._services
+    return scene.node._endpoints.services
 
 
 def entries_of(scene):

@@ -63,7 +63,7 @@ async def converged(scene, *names):
 
 
 def refusal(scene, node, peer):
-    return scene.cluster.nodes[node]._endpoints.peer_errors().get(peer, "")
+    return scene.cluster.nodes[node].status().peer_errors.get(peer, "")
 
 
 @pytest.mark.parametrize("seed", sweep(range(3)))
