@@ -216,7 +216,7 @@ class Endpoints:
         await cancel_and_wait(self._health)
         if self._owner is not None:
             self._health_service.set_serving(serving=False)
-            self._status_page.close()
+            self._status_page.feed.close()
             self._client_service.close()
             if self.services is not None:
                 await self.services.stop()
@@ -332,7 +332,7 @@ class Endpoints:
             requests_refused_for_quota=refused_for_room,
             requests_refused_for_backlog=owner.inbox.refused,
             deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
-            status_pages=self._status_page.watchers,
+            status_pages=self._status_page.feed.watchers,
             divergences=replica.state.repair.divergences,
             peers_with_other_settings=len(replica.peers.settings.differing),
             commands_refused_for_disk=replica.space.refused,

@@ -4,6 +4,6 @@
 statuses of this node and the other members. Nothing runs while no page is open.
 """
 
-from replog.node.status_page.site import StatusPage
+from replog.node.status_page.view import StatusPage
 
 __all__ = ["StatusPage"]

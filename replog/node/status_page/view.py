@@ -1,4 +1,4 @@
-"""The cluster as seen from one node: its own status and those of the other members.
+"""The page's routes, and the cluster as seen from one node: its own status and the others'.
 
 A follower does not know the others' progress, so while a page is open the node fetches each
 member's status once per sample, on a separate connection. A slow member delays nothing: its last
@@ -11,24 +11,52 @@ import asyncio
 import json
 import re
 from base64 import b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from hashlib import sha256
 from importlib.resources import files
 from typing import Final
 
 from replog.client.cluster_report import Status, report_of
-from replog.errors import ReplogError
+from replog.errors import Busy, ReplogError
 from replog.net.certificates import Certificates
 from replog.net.dial import PageReader
 from replog.net.http1 import Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
+from replog.node.status_page.feed import SampleFeed
 
 ANSWER_SECONDS_MAX: Final = 2.0
 """After this, the member counts as unreachable."""
 WAIT_SECONDS_MAX: Final = 0.2
 """How long a sample waits for responses."""
+
+
+class StatusPage:
+    """`pages` are the routes for the listener. Close `feed` before stopping that."""
+
+    def __init__(
+        self,
+        read: Callable[[], tuple[NodeStatus, Counts]],
+        other_addresses: Callable[[], Sequence[str]],
+        certificates: Certificates | None = None,
+    ) -> None:
+        """`other_addresses` returns the addresses of the other members."""
+        self.refused_for_room = 0
+        view = ClusterView(read, other_addresses, certificates)
+        self.feed = SampleFeed(view.sample, view.rest)
+        self.pages: Mapping[str, Callable[[], Response]] = {
+            "/": lambda: PAGE,
+            "/events": self._events,
+            "/status": lambda: Response(200, read()[0].to_json().encode() + b"\n", "application/json"),
+        }
+
+    def _events(self) -> Response:
+        try:
+            return Response(200, b"", "text/event-stream", parts=self.feed.watch())
+        except Busy as busy:
+            self.refused_for_room += 1
+            return Response(503, f"{busy}\n".encode())
 
 
 class ClusterView:
