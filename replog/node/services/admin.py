@@ -125,8 +125,9 @@ class AdminService:
         return pb.AdminReply(message=done, index=index)
 
     async def _replace_member(self, request: pb.ReplaceMemberRequest, timeout: float | None) -> Message:
-        outgoing, incoming = _checked_name("outgoing", request.outgoing), _checked_name("incoming", request.incoming)
-        address = _checked_address("address", request.address) if request.address else ""
+        outgoing = _checked(check_name, "outgoing", request.outgoing)
+        incoming = _checked(check_name, "incoming", request.incoming)
+        address = _checked(check_address, "address", request.address) if request.address else ""
         plan = MembershipPlan(self._node, timeout)
         if outgoing == incoming:
             done = await plan.readmit(outgoing, address, force=request.force)
@@ -137,7 +138,7 @@ class AdminService:
 
     async def _transfer_leadership(self, request: pb.TransferLeadershipRequest, timeout: float | None) -> Message:
         if request.target:
-            _checked_name("target", request.target)
+            _checked(check_name, "target", request.target)
         await self._node.transfer_leadership(request.target or None, timeout=timeout)
         leader = self._node.status().leader
         return pb.AdminReply(message=f"leadership was transferred{f'; the leader is {leader}' if leader else ''}")
@@ -157,14 +158,14 @@ class AdminService:
 
 def change_of(change: pb.MemberChange) -> MembershipChange:
     """Convert a change from protobuf. Raises `MalformedMessage`, naming the invalid field."""
-    node = _checked_name("node", change.node)
+    node = _checked(check_name, "node", change.node)
     match change.kind:
         case pb.MemberChange.ADD_LEARNER:
             return AddLearner(
-                node=node, address=_checked_address("address", change.address), stays=change.stays_learner
+                node=node, address=_checked(check_address, "address", change.address), stays=change.stays_learner
             )
         case pb.MemberChange.ADD_VOTER:
-            return AddVoter(node=node, address=_checked_address("address", change.address))
+            return AddVoter(node=node, address=_checked(check_address, "address", change.address))
         case pb.MemberChange.PROMOTE:
             return AddVoter(node=node)
         case pb.MemberChange.DEMOTE:
@@ -172,7 +173,7 @@ def change_of(change: pb.MemberChange) -> MembershipChange:
         case pb.MemberChange.REMOVE:
             return RemoveNode(node=node)
         case pb.MemberChange.UPDATE_ADDRESS:
-            return UpdateMember(node=node, address=_checked_address("address", change.address))
+            return UpdateMember(node=node, address=_checked(check_address, "address", change.address))
     raise MalformedMessage(f"kind: found {change.kind}, allowed: 1 to {max(pb.MemberChange.Kind.values())}")
 
 
@@ -189,17 +190,9 @@ def describe(change: MembershipChange) -> str:
             return f"{change.node} is at {change.address}"
 
 
-def _checked_name(field: str, value: str) -> str:
+def _checked(check: Callable[[str, str], object], field: str, value: str) -> str:
     try:
-        check_name(field, value)
-    except ConfigError as error:
-        raise MalformedMessage(str(error)) from None
-    return value
-
-
-def _checked_address(field: str, value: str) -> str:
-    try:
-        check_address(field, value)
+        check(field, value)
     except ConfigError as error:
         raise MalformedMessage(str(error)) from None
     return value
