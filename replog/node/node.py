@@ -181,11 +181,10 @@ class Node(ObjectAccess):
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
         services = self._services(self) if self._services is not None else None
-        self._join_service = joins = JoinService(self._group, self._joiner)
+        self._join_service = joins = JoinService(self._group, self._joiner, host.audit)
         self._endpoints = endpoints = Endpoints(
             self, host, self._group, replica, repair_log, self._exporter, self.registry, services, joins.methods
         )
-        joins.audit = host.audit
         self._joiner.open(replica.storage, lambda: endpoints.identity.address)
         owner = self._group.connect(
             replica, endpoints.transport, endpoints.ticker, host.writer, endpoints.observe, self._observers

@@ -32,11 +32,11 @@ _Handler = Callable[[Profile, Callable[[str], None]], Awaitable[None]]
 class JoinService:
     """`methods` are the gRPC handlers for the listeners."""
 
-    def __init__(self, group: Group, joiner: Joiner) -> None:
+    def __init__(self, group: Group, joiner: Joiner, audit: AuditLog) -> None:
         self._group = group
         self._joiner = joiner
         self.accepts_joins = group.config.accept_joins
-        self.audit = AuditLog(group.config.node_id)
+        self._audit = audit
         self.calls = UnaryCalls(group.config.node_id)
 
     @property
@@ -58,17 +58,17 @@ class JoinService:
         identity = stream.caller.identity
         if identity is not None and identity.name != sender.node_id:
             refusal = f"the certificate is that of {identity.name}, not of {sender.node_id}"
-            self.audit.refused(*origin, refusal)
+            self._audit.refused(*origin, refusal)
             call.fail(streams.PERMISSION_DENIED, refusal)
             return
         refusal = "" if sender.cluster_id == self._group.cluster.cluster_id else "the cluster_id differs"
         try:
             if not refusal:
-                await handler(sender, partial(self.audit.called, *origin))
+                await handler(sender, partial(self._audit.called, *origin))
         except ReplogError as error:
             refusal = str(error)
         if refusal:
-            self.audit.refused(*origin, f"{sender.node_id}: {refusal}")
+            self._audit.refused(*origin, f"{sender.node_id}: {refusal}")
         call.reply(pb.JoinReply(sender=self._joiner.profile().encode(), refusal=refusal).SerializeToString())
 
     async def _discover(self, sender: Profile, _audit: Callable[[str], None]) -> None:
