@@ -12,11 +12,13 @@ from replog.validation.arguments import WrongArgument, check_seconds
 _T = TypeVar("_T")
 
 
-async def within(timeout: float, work: Awaitable[_T], *, reads: bool = False) -> _T:
-    """Await `work` for at most `timeout` seconds.
+async def within(timeout: float | None, work: Awaitable[_T], *, reads: bool = False) -> _T:
+    """Await `work` for at most `timeout` seconds; None sets no limit.
 
     On timeout, raises `OutcomeUnknown`, or `DeadlineExceeded` if the work only `reads`.
     """
+    if timeout is None:
+        return await work
     try:
         check_seconds("timeout", timeout)
     except WrongArgument:

@@ -404,8 +404,7 @@ class Node(ObjectAccess):
         if (objects := self._group.objects) is None:
             raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
         if not (reads or objects.announced.is_set()):
-            waiting = objects.announced.wait()
-            await (waiting if timeout is None else within(timeout, waiting, reads=True))
+            await within(timeout, objects.announced.wait(), reads=True)
         self._objects_ready = objects.announced.is_set()
 
     async def wait_for(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from replog.client.requests import CONSISTENCIES, Consistency
@@ -120,18 +120,13 @@ async def query(
         await group.lease_read(timeout=timeout)
     gate = group.running().gate
     if consistency == "stale" and max_age is not None:
-        await _within(timeout, bound_age(group, max_age, gate.wait))
+        await within(timeout, bound_age(group, max_age, gate.wait), reads=True)
     elif gate.refusal() is not None:
-        await _within(timeout, gate.wait())
+        await within(timeout, gate.wait(), reads=True)
     answer = start_answers(group.state_machine, [request])[0]
     if isinstance(answer, bytes):
         return answer
     if isinstance(answer, Exception):
         raise answer
     assert group.queries is not None
-    finishing = group.queries.finish(answer)
-    return await (finishing if timeout is None else within(timeout, finishing, reads=True))
-
-
-async def _within(timeout: float | None, waiting: Awaitable[None]) -> None:
-    await (waiting if timeout is None else within(timeout, waiting, reads=True))
+    return await within(timeout, group.queries.finish(answer), reads=True)
