@@ -58,13 +58,10 @@ _ANY_NUMBER: Final = re.compile(r"(?i)[0-9a-f]{2}(?:[: -]?[0-9a-f]){14,}")
 class Credential:
     """What is kept of a certificate while its connection is open."""
 
-    serial: str
-    key: str
-    """See `key_mark`."""
     certificate: x509.Certificate
     ends: float
     """Expiry as a Unix time."""
-    marks: frozenset[str] = frozenset()
+    marks: frozenset[str]
     """See `marks_of`."""
 
 
@@ -76,13 +73,7 @@ def parse_peer_certificate(certificate: bytes) -> tuple[Identity | None, Credent
     try:
         presented = x509.load_der_x509_certificate(certificate)
         presented.issuer.public_bytes()  # it is parsed lazily, and must not fail later
-        credential = Credential(
-            serial_of(presented),
-            key_mark(presented),
-            presented,
-            presented.not_valid_after_utc.timestamp(),
-            marks_of(presented),
-        )
+        credential = Credential(presented, presented.not_valid_after_utc.timestamp(), marks_of(presented))
         return identity_in(presented), credential
     except (x509.InvalidVersion, UnsupportedAlgorithm) as error:
         raise ValueError(str(error)) from None
@@ -150,7 +141,7 @@ class TrustStore:
         return ""
 
     def revokes(self, credential: Credential) -> bool:
-        return not self.revoked.isdisjoint((credential.serial, credential.key, *credential.marks))
+        return not self.revoked.isdisjoint(credential.marks)
 
     def ends(self, credential: Credential) -> float:
         """Expiry of the certificate or its CA, whichever is earlier."""
