@@ -21,7 +21,7 @@ from replog.client.admin import AdminClient
 from replog.client.client import ReplogClient
 from replog.config import CertificateFiles
 from replog.errors import OperatorError, ReplogError, UnknownNode
-from replog.filesystem import private
+from replog.filesystem import OS_FILE_SYSTEM, private
 from replog.security.discovery import CLUSTER_FILE
 from replog.server.local_files import (
     LocalNode,
@@ -31,7 +31,7 @@ from replog.server.local_files import (
     plan_nodes,
     read_cluster,
     renew,
-    write_cluster,
+    write_list,
     write_node,
 )
 from replog.system import platform
@@ -85,15 +85,20 @@ class LocalCluster:
         port: int = 0,
         secure: bool = False,
     ) -> LocalCluster:
-        """Write the files of a new cluster; see `write_cluster`. Nothing is started.
+        """Write the files of a new cluster. Nothing is started. Raises `ConfigError`.
 
+        `cluster`, `node` and `process`: fields that differ from the defaults of these sections.
         `secure`: also create certificates. Without them the nodes use plaintext on loopback.
         """
-        nodes = plan_nodes(directory, count, port)
+        nodes, root = plan_nodes(directory, count, port), Path(directory).resolve()
         if secure:
-            certify(str(Path(directory).resolve()), nodes)
-        write_cluster(directory, nodes, cluster_id=cluster_id, cluster=cluster, node=node, process=process)
-        return cls(str(Path(directory).resolve()), cluster_id, nodes)
+            certify(str(root), nodes)
+        members = {local.node_id: local.address for local in nodes}
+        for local in nodes:
+            OS_FILE_SYSTEM.make_dirs(local.directory)
+            write_node(cluster_id, local, {"initial_members": members, **(cluster or {})}, node or {}, process or {})
+        write_list(root, cluster_id, nodes)
+        return cls(str(root), cluster_id, nodes)
 
     def configure(
         self, local: LocalNode, cluster: Mapping[str, object], node: Mapping[str, object], process: Mapping[str, object]

@@ -28,7 +28,7 @@ from typing import Final
 
 from replog.config import AUTHORITY_FILE, CertificateFiles, is_loopback
 from replog.errors import ConfigError
-from replog.filesystem import OS_FILE_SYSTEM, private
+from replog.filesystem import private
 from replog.security.authority import KEY_FILE, Authority
 from replog.security.discovery import CLUSTER_FILE
 from replog.security.identity import Role
@@ -96,27 +96,6 @@ def plan_nodes(directory: str, count: int, port: int = 0) -> list[LocalNode]:
     ]
 
 
-def write_cluster(
-    directory: str,
-    nodes: list[LocalNode],
-    *,
-    cluster_id: str,
-    cluster: Mapping[str, object] | None = None,
-    node: Mapping[str, object] | None = None,
-    process: Mapping[str, object] | None = None,
-) -> None:
-    """Write the configuration of `nodes`, and the list of them.
-
-    `cluster`, `node` and `process`: fields that differ from the defaults of these sections. Raises
-    `ConfigError`.
-    """
-    members = {local.node_id: local.address for local in nodes}
-    for local in nodes:
-        OS_FILE_SYSTEM.make_dirs(local.directory)
-        write_node(cluster_id, local, {"initial_members": members, **(cluster or {})}, node or {}, process or {})
-    _write_list(Path(directory).resolve(), cluster_id, nodes)
-
-
 def write_node(
     cluster_id: str,
     local: LocalNode,
@@ -156,7 +135,7 @@ def change_app(local: LocalNode, app: str) -> None:
 
 
 def read_cluster(directory: str) -> tuple[str, str, list[LocalNode]]:
-    """The full path, cluster id and nodes that `write_cluster` wrote in `directory`.
+    """The full path, cluster id and nodes that `write_list` wrote in `directory`.
 
     Raises `ConfigError`.
     """
@@ -168,7 +147,7 @@ def read_cluster(directory: str) -> tuple[str, str, list[LocalNode]]:
         root = path.parent.resolve()
         nodes = [_relocated(local, root) for local in written]
         if nodes != written:
-            _write_list(root, content["cluster_id"], nodes)
+            write_list(root, content["cluster_id"], nodes)
         return str(root), content["cluster_id"], nodes
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise ConfigError(
@@ -242,7 +221,7 @@ def _in_toml(path: str) -> str:
     return render({"": {"": path}}).split('"')[1]
 
 
-def _write_list(root: Path, cluster_id: str, nodes: list[LocalNode]) -> None:
+def write_list(root: Path, cluster_id: str, nodes: list[LocalNode]) -> None:
     content = {"cluster_id": cluster_id, "nodes": [asdict(local) for local in nodes]}
     write_atomically(str(root / CLUSTER_FILE), json.dumps(content, indent=2) + "\n")
 
