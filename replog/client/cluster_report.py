@@ -126,7 +126,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     return ClusterReport(
         cluster_id=best["cluster_id"],
         leader=_leader_of(witness) if witness is not None else None,
-        leaderless_seconds=_leaderless_seconds(best, by_node),
+        leaderless_seconds=_leaderless_seconds(by_node) if witness is None else None,
         term=(witness or best)["term"],
         epoch=membership["epoch"],
         cluster_version=max(status["cluster_version"] for status in by_node.values()),
@@ -138,7 +138,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,
         nodes=rows,
-        notes=tuple(_notes(best, rows, by_node)),
+        notes=tuple(_notes(best, witness, rows, by_node)),
     )
 
 
@@ -201,24 +201,19 @@ def _lag(node: str, best: Status, status: Status | None) -> int | None:
     return last - match
 
 
-def _leaderless_seconds(best: Status, by_node: _ByNode) -> float | None:
-    if _witness(best, by_node) is not None:
-        return None
+def _leaderless_seconds(by_node: _ByNode) -> float:
     return min(float(status["leaderless_seconds"]) for status in by_node.values())
 
 
-def _notes(best: Status, rows: tuple[NodeRow, ...], by_node: _ByNode) -> list[str]:
+def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_node: _ByNode) -> list[str]:
     notes: list[str] = []
-    witness = _witness(best, by_node)
     if witness is not None and witness["role"] != "leader":
         notes.append(
             f"{witness['node_id']} reports {witness['leader']} as leader, which is unreachable at its member address: "
             "list every node in --endpoints to see them all"
         )
     elif witness is None:
-        notes.append(
-            "no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(best, by_node) or 0.0)
-        )
+        notes.append("no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(by_node)))
     if best["transfer_target"]:
         notes.append(f"leadership is being transferred to {best['transfer_target']}")
     for row in rows:
