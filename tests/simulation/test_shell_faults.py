@@ -210,3 +210,26 @@ def test_the_outcome_stays_unknown_if_a_retry_is_refused(refusal):
             assert [isinstance(error, OutcomeUnknown) for error in errors] == [True] * 3
 
     run(main())
+
+
+def test_the_outcome_stays_unknown_if_a_stalled_leader_fails_during_the_retry():
+    async def main():
+        async with VirtualCluster(Log) as cluster:
+            leader = await cluster.leader()
+            node, disk = cluster.nodes[leader], cluster.disks[leader]
+            await node.propose(b"first")
+            await cluster.advance(2)
+            disk.space, disk.free_bytes = lambda _: None, 0
+            pending = node.submit(b"a")
+            for other in {*cluster.names} - {leader}:
+                cluster.silence(other, leader)
+            await cluster.advance(5)
+            assert not pending.done()
+            disk.free_bytes, disk.fail_syncs = None, 1
+            with pytest.raises(ReplogError) as caught:
+                await pending
+
+            assert cluster.nodes[other].state_machine.commands == [b"first", b"a"]
+            assert isinstance(caught.value, OutcomeUnknown)
+
+    run(main())

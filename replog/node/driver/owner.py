@@ -368,11 +368,15 @@ class Owner:
         for effect in self.replica.close(error):
             if isinstance(effect, Fail):
                 fail(effect.waiters, effect.error)
+        unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
+        unknown.__cause__ = error
         if isinstance(self._effect, (Reply, ReplyGroup, Resolve)):
-            unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
-            unknown.__cause__ = error
             fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)
-        fail(self._taken.all_waiters(), error)
+        fail(self.replica.take_unstarted().all_waiters(), error)
+        # The turn has reached these writes, so they may be in the log, or with `propose_again`.
+        taken = self._taken
+        fail([*taken.waiters, *(each[1] for each in (*taken.groups, *taken.changes))], unknown)
+        fail(taken.all_waiters(), error)
         fail(self.inbox.close().all_waiters(), error)
         self.gate.poll()
         if self.after_turn is not None:
