@@ -384,7 +384,9 @@ class Group:
 
     async def commit_change(self, append: Callable[[], EntryId], timeout: float | None = None) -> EntryId:
         """As `in_turn`, and wait until the entry that it appends is applied."""
-        return await self._request(timeout, lambda inputs, waiter: inputs.changes.append((append, waiter)))
+        if timeout is not None:
+            return await within(timeout, self.commit_change(append))
+        return await self._request(None, lambda inputs, waiter: inputs.changes.append((append, waiter)))
 
     async def take_snapshot(self, timeout: float | None = None) -> SnapshotMeta | None:
         taken: list[SnapshotMeta | None] = await self._request(

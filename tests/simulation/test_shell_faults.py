@@ -13,6 +13,7 @@ from replog.errors import Busy, OutcomeUnknown, PermissionDenied, ProposalTooLar
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
+from replog.raft.rules.membership import AddLearner
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import Connection, VirtualCluster, network, run
 from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
@@ -230,6 +231,25 @@ def test_the_outcome_stays_unknown_if_a_stalled_leader_fails_during_the_retry():
                 await pending
 
             assert cluster.nodes[other].state_machine.commands == [b"first", b"a"]
+            assert isinstance(caught.value, OutcomeUnknown)
+
+    run(main())
+
+
+def test_a_membership_change_that_times_out_has_an_unknown_outcome():
+    async def main():
+        async with VirtualCluster(Log) as cluster:
+            leader = await cluster.leader()
+            await cluster.advance(3)
+            group = cluster.nodes[leader]._group
+            core, learner = group.started().replica.core, AddLearner(node="n4", address="n4:7000")
+            cluster.cut(leader)
+            with pytest.raises(ReplogError) as caught:
+                await group.commit_change(lambda: core.change_membership([learner]), 0.1)
+            cluster.heal()
+            await cluster.advance(3)
+
+            assert "n4" in core.membership_at(core.committed_index).nodes
             assert isinstance(caught.value, OutcomeUnknown)
 
     run(main())
