@@ -10,13 +10,17 @@ import pytest
 
 from replog.client import ReplogClient
 from replog.errors import Busy, OutcomeUnknown, PermissionDenied, ProposalTooLarge, ReplogError, Unavailable
-from replog.kv import commands
+from replog.kv import EtcdApi, commands
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.raft.rules.membership import AddLearner
+from replog.rpc.etcd import api_pb2 as pb
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import Connection, VirtualCluster, network, run
+from replog.testing.shell.cluster import PORT
+from replog.testing.stores import ChannelFailed
 from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
+from tests.simulation.end_to_end.grpc_client import GrpcClient
 from tests.sweeps import sweep
 
 PUT = commands.encode_put(b"key", b"value")
@@ -251,5 +255,25 @@ def test_a_membership_change_that_times_out_has_an_unknown_outcome():
 
             assert "n4" in core.membership_at(core.committed_index).nodes
             assert isinstance(caught.value, OutcomeUnknown)
+
+    run(main())
+
+
+@pytest.mark.parametrize("prev_kv", [False, True], ids=["batched", "general"])
+def test_an_etcd_write_with_an_unknown_outcome_times_out_even_without_a_leader(prev_kv):
+    async def main():
+        async with VirtualCluster(KeyValueStore, services=EtcdApi) as cluster:
+            leader = await cluster.leader()
+            await cluster.advance(3)
+            revision = cluster.nodes[leader].state_machine.revision
+            for other in {*cluster.names} - {leader}:
+                cluster.silence(other, leader)
+            client, put = GrpcClient([leader], PORT), pb.PutRequest(key=b"k", value=b"v", prev_kv=prev_kv)
+            with pytest.raises(ChannelFailed) as caught:
+                await client.call("/etcdserverpb.KV/Put", put.SerializeToString(), 30.0)
+            await client.close()
+
+            assert cluster.nodes[other].state_machine.revision == revision + 1
+            assert "etcdserver: request timed out" in str(caught.value)
 
     run(main())

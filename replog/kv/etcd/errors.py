@@ -91,7 +91,9 @@ def refused(error: Exception, *, has_leader: bool) -> Refused | None:
             return Refused(*STOPPED)
         case errors.NotLeader():
             return Refused(*LEADER_CHANGED)
-        case errors.OutcomeUnknown() | errors.DeadlineExceeded() | TimeoutError() | errors.TryLater():
+        case errors.OutcomeUnknown() | TimeoutError():  # "no leader" would imply that nothing was proposed
+            return Refused(*TIMED_OUT)
+        case errors.TryLater():
             return Refused(*(TIMED_OUT if has_leader else NO_LEADER))
         case errors.UnknownNode():
             return Refused(*MEMBER_UNKNOWN)
