@@ -169,6 +169,15 @@ def join(directory: str, name: str) -> str:
     return f"{directory.rstrip('/') or ''}/{name}" if directory else name
 
 
+def list_if_present(fs: FileSystem, directory: str) -> list[str]:
+    return fs.list(directory) if fs.exists(directory) else []
+
+
+def remove_if_present(fs: FileSystem, path: str) -> None:
+    if fs.exists(path):
+        fs.remove(path)
+
+
 def write_all(file: File, data: Bytes, offset: int) -> None:
     """Write all of `data`. After an `OSError` it is unknown how much was written."""
     view = memoryview(data)

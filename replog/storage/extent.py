@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from replog import wal
 from replog.errors import DiskFull
-from replog.filesystem import FileSystem, join, write_all
+from replog.filesystem import FileSystem, join, list_if_present, write_all
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import (
     CHECKSUM_BYTES,
@@ -85,8 +85,7 @@ def shortfall(fs: FileSystem, directory: str, log_directory: str, last_run: Run 
     extent = load(fs, directory)
     if extent is None or (last_run is not None and extent.run != _identify(last_run)):
         return ""
-    names = fs.list(log_directory) if fs.exists(log_directory) else []
-    last = max(firsts_among(names), default=0)
+    last = max(firsts_among(list_if_present(fs, log_directory)), default=0)
     path = join(log_directory, segment_name(extent.segment))
     if last < extent.segment:
         return f"{path}: the last segment is missing"

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 from typing import Final
 
 from replog.errors import DiskFull, StorageError, StorageFailed
-from replog.filesystem import File, FileSystem, join, write_all
+from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 
 _MEDIUM_ERRORS: Final = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
 """Media errors: an unreadable sector, or corruption that the filesystem detected (btrfs, ZFS).
@@ -53,8 +53,7 @@ def replace_file(fs: FileSystem, directory: str, name: str, content: Callable[[F
     path = join(directory, name)
     temporary = f"{path}.tmp"
     with storage_errors(f"{path}: writing"):
-        if fs.exists(temporary):
-            fs.remove(temporary)
+        remove_if_present(fs, temporary)
         with closing(fs.create(temporary)) as file:
             write_all(file, content(file), 0)
             file.sync()

@@ -34,7 +34,7 @@ from replog.errors import (
     WalEntriesLost,
     WalMissing,
 )
-from replog.filesystem import FILE_MODE, File, FileSystem, OsFile, file_number, join, write_all
+from replog.filesystem import FILE_MODE, File, FileSystem, OsFile, file_number, join, remove_if_present, write_all
 from replog.storage import format_1
 from replog.storage import hard_state as hard_state_file
 from replog.storage.consistency import check_ends, check_identity, check_terms, extend_terms
@@ -290,7 +290,7 @@ def _write(fs: FileSystem, path: str, pieces: Iterable[bytes], preallocation: in
 
 def _create(fs: FileSystem, path: str) -> File:
     """A private file with the owner of the one that it replaces, also if root migrates."""
-    _remove_if_present(fs, path)
+    remove_if_present(fs, path)
     file = fs.create(path)
     if isinstance(file, OsFile):
         with suppress(OSError):  # a filesystem without owners or modes
@@ -310,7 +310,7 @@ def _fill(file: File, pieces: Iterable[bytes], preallocation: int = 0) -> None:
 
 def _discard_staged(fs: FileSystem, directory: str) -> None:
     for name in (_STAGED_MARKER, _OLD_HARD_STATE, _HARD_STATE + _STAGED):
-        _remove_if_present(fs, join(directory, name))
+        remove_if_present(fs, join(directory, name))
     for parent in filter(fs.exists, _subdirectories(directory)):
         _remove_suffixed(fs, parent, _STAGED)
 
@@ -319,8 +319,3 @@ def _remove_suffixed(fs: FileSystem, directory: str, suffix: str) -> None:
     for name in fs.list(directory):
         if name.endswith(suffix):
             fs.remove(join(directory, name))
-
-
-def _remove_if_present(fs: FileSystem, path: str) -> None:
-    if fs.exists(path):
-        fs.remove(path)

@@ -37,7 +37,7 @@ from replog.errors import (
     WalCorrupt,
     WalEntriesLost,
 )
-from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, disk_space, join
+from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, disk_space, join, list_if_present
 from replog.storage import applied_mark, migration, moved_addresses, staging
 from replog.storage import hard_state as hard_state_file
 from replog.storage.consistency import check_ends, check_identity, check_terms, extend_terms
@@ -243,10 +243,9 @@ def _create(
 
 def _is_used(fs: FileSystem, path: str) -> bool:
     """Whether the log has ever had an entry. Opening it could truncate its end."""
-    names = fs.list(path) if fs.exists(path) else []
     return bool(salvage.plans(fs, path)) or any(
         first != 1 or any(read_written(fs, join(path, name))[HEADER_BYTES:])
-        for name in names
+        for name in list_if_present(fs, path)
         if (first := parse_segment_name(name)) is not None
     )
 

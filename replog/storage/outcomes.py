@@ -22,7 +22,7 @@ from zlib import crc32
 
 import msgspec
 
-from replog.filesystem import File, FileSystem, join
+from replog.filesystem import File, FileSystem, join, remove_if_present
 from replog.storage.files import open_or_create, read_file
 from replog.types import Index, Term, Time
 
@@ -121,8 +121,7 @@ class OutcomesFile:
     def clear(self) -> None:
         self.close()
         with suppress(OSError):
-            if self._fs.exists(self._path):
-                self._fs.remove(self._path)
+            remove_if_present(self._fs, self._path)
 
     def close(self) -> None:
         file, self._file = self._file, None

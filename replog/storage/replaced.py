@@ -10,7 +10,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final
 
-from replog.filesystem import FileSystem, join
+from replog.filesystem import FileSystem, join, remove_if_present
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.files import BodySink
 from replog.storage.snapshots.store import write_file
@@ -59,8 +59,7 @@ class ReplacedStates:
 
     def _remove(self, path: str) -> None:
         with suppress(OSError):
-            if self._fs.exists(path):
-                self._fs.remove(path)
+            remove_if_present(self._fs, path)
 
     def describe(self, reason: Reason) -> str:
         return f"{self.path(reason)} holds the state that a peer's snapshot has replaced: {reason.value}."

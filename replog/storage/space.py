@@ -18,6 +18,7 @@ from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull
 from replog.filesystem import FileSystem, disk_space, join
 from replog.storage import state_directory
+from replog.storage.files import open_or_create
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 
@@ -118,7 +119,7 @@ def _size(fs: FileSystem, path: str) -> int:
 
 
 def _resize(fs: FileSystem, path: str, size_bytes: int) -> None:
-    with suppress(OSError), closing(fs.open(path, writable=True) if fs.exists(path) else fs.create(path)) as file:
+    with suppress(OSError), closing(open_or_create(fs, path)) as file:
         if size_bytes > file.size():
             file.allocate(size_bytes)
         else:

@@ -26,7 +26,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from replog.errors import WalMissing
-from replog.filesystem import File, FileSystem, join, write_all
+from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 from replog.wal.format import Codec, Scan, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, HeaderFault, decode_header, encode_header
 
@@ -197,8 +197,7 @@ def copy_aside(
 ) -> None:
     """Durably and atomically copy the bytes `start` to `stop` of `source` to the file `target`."""
     temporary = join(directory, target + ".tmp")
-    if fs.exists(temporary):
-        fs.remove(temporary)
+    remove_if_present(fs, temporary)
     with closing(fs.open(join(directory, source))) as origin, closing(fs.create(temporary)) as copy:
         offset = start
         while block := origin.pread(BLOCK_BYTES if stop is None else min(BLOCK_BYTES, stop - offset), offset):
@@ -211,8 +210,7 @@ def copy_aside(
 
 def make_blank(fs: FileSystem, path: str, preallocate_bytes: int) -> File:
     """Create a preallocated temporary file without a header."""
-    if fs.exists(path):
-        fs.remove(path)
+    remove_if_present(fs, path)
     file = fs.create(path)
     try:
         if preallocate_bytes:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from typing import Final
 
-from replog.filesystem import FileSystem, join, write_all
+from replog.filesystem import FileSystem, join, list_if_present, write_all
 from replog.storage.corruption import salvage
 from replog.storage.snapshots.format import CORRUPT_SUFFIX, parse_snapshot_name
 from replog.types import Index
@@ -60,7 +60,7 @@ class Evidence:
             salvage.prune_tails(self._fs, log_directory, self._bytes_max)
 
     def _files(self, directory: str, suffix: str) -> list[tuple[str, str]]:
-        names = self._fs.list(directory) if self._fs.exists(directory) else []
+        names = list_if_present(self._fs, directory)
         return [(name, join(directory, name)) for name in names if name.endswith(suffix)]
 
     def _remove_beyond(self, files: list[tuple[str, str]], left_bytes: int) -> None:

@@ -33,7 +33,7 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from replog.errors import MalformedMessage
-from replog.filesystem import FileSystem, disk_space, join, write_all
+from replog.filesystem import FileSystem, disk_space, join, list_if_present, remove_if_present, write_all
 from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, read_range, read_written, scan_file
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.entry_frames import EntryFrameCodec
@@ -297,8 +297,7 @@ def _kept(fs: FileSystem, directory: str) -> list[tuple[str, int, str]]:
 
 def _copy(fs: FileSystem, directory: str, source: str, target: str) -> None:
     data, temporary = read_written(fs, source), target + ".tmp"
-    if fs.exists(temporary):
-        fs.remove(temporary)
+    remove_if_present(fs, temporary)
     if (space := disk_space(fs, directory)) is not None and space[0] < len(data):
         _trim(fs, source, len(data))
     try:
@@ -326,10 +325,8 @@ def _marker(directory: str, number: int, plan: SalvagePlan, state: str) -> str:
 
 
 def _markers(fs: FileSystem, directory: str) -> list[tuple[int, SalvagePlan, str]]:
-    names = fs.list(directory) if fs.exists(directory) else []
-    return [
-        (int(match[1]), SalvagePlan.decoded(match[2]), match[3]) for name in names if (match := _MARKER.fullmatch(name))
-    ]
+    matches = filter(None, map(_MARKER.fullmatch, list_if_present(fs, directory)))
+    return [(int(match[1]), SalvagePlan.decoded(match[2]), match[3]) for match in matches]
 
 
 def _keep_unmarked(fs: FileSystem, directory: str) -> None:

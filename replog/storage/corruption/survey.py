@@ -27,7 +27,7 @@ from typing import NamedTuple
 
 from replog.cluster_version import VERSION_2
 from replog.errors import MalformedMessage
-from replog.filesystem import FileSystem, join
+from replog.filesystem import FileSystem, join, list_if_present
 from replog.storage.corruption.blocks import (
     FRAME_BYTES_MIN,
     Block,
@@ -81,7 +81,7 @@ class Survey:
         self._snapshot = snapshot
         self._files = [
             scan_file(fs, join(directory, name), first, codec)
-            for name in (fs.list(directory) if fs.exists(directory) else [])
+            for name in list_if_present(fs, directory)
             if (first := parse_segment_name(name)) is not None
         ]
         self._blocks = [block for file in self._files for block in file.blocks]

@@ -11,7 +11,7 @@ from the last sync point after rereading that prefix for its checksum.
 from __future__ import annotations
 
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
-from replog.filesystem import File, FileSystem, join, write_all
+from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 from replog.storage.files import is_medium_error, storage_errors
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
 from replog.storage.snapshots.files import SYNC_BYTES, checksum_of
@@ -121,8 +121,7 @@ class SnapshotReceiver:
                 f"the limit is {HEADER_BYTES_MAX}"
             )
         path = join(self._directory, part_name(meta.index, meta.term))
-        if self._fs.exists(path):
-            self._fs.remove(path)
+        remove_if_present(self._fs, path)
         file = self._fs.create(path)
         try:
             write_all(file, header, 0)
@@ -180,8 +179,7 @@ class SnapshotReceiver:
             return
         path = self.path
         self.forget()
-        if self._fs.exists(path):
-            self._fs.remove(path)
+        remove_if_present(self._fs, path)
 
     def close(self) -> None:
         """Close the partial file, and keep it for the next run."""

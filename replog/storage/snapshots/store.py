@@ -20,7 +20,7 @@ from typing import BinaryIO, Final, cast
 
 from replog.deprecated import attributes
 from replog.errors import SnapshotCorrupt, StorageFailed
-from replog.filesystem import File, FileSystem, join, write_all
+from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 from replog.storage.files import is_medium_error, storage_error, storage_errors
 from replog.storage.snapshots.files import BUFFER_BYTES, SYNC_BYTES, BodySink, read_header, reader, verify
 from replog.storage.snapshots.format import (
@@ -209,8 +209,7 @@ class SnapshotStore:
             surplus = list(self._headers)[:-retained]
         for key in surplus:
             with suppress(OSError):
-                if self._fs.exists(self._path(key)):
-                    self._fs.remove(self._path(key))
+                remove_if_present(self._fs, self._path(key))
                 with self._lock:
                     self._headers.pop(key, None)
                     self._verified.discard(key)
@@ -306,8 +305,7 @@ def write_file(
 ) -> tuple[str, SnapshotHeader]:
     """Write and sync a temporary file, to be renamed to `path`. A failure leaves none."""
     temporary, offset = path + ".tmp", header_bytes(meta)
-    if fs.exists(temporary):
-        fs.remove(temporary)
+    remove_if_present(fs, temporary)
     file = fs.create(temporary)
     try:
         write_all(file, bytes(offset), 0)
