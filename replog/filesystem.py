@@ -169,6 +169,10 @@ def join(directory: str, name: str) -> str:
     return f"{directory.rstrip('/') or ''}/{name}" if directory else name
 
 
+def is_disk_full(error: OSError) -> bool:
+    return error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
 def list_if_present(fs: FileSystem, directory: str) -> list[str]:
     return fs.list(directory) if fs.exists(directory) else []
 

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 from typing import Final
 
 from replog.errors import DiskFull, StorageError, StorageFailed
-from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
+from replog.filesystem import File, FileSystem, is_disk_full, join, remove_if_present, write_all
 
 _MEDIUM_ERRORS: Final = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
 """Media errors: an unreadable sector, or corruption that the filesystem detected (btrfs, ZFS).
@@ -22,8 +22,7 @@ CHECKSUM_BYTES: Final = 4
 
 def storage_error(error: OSError, doing: str) -> StorageError:
     """Translate an `OSError` to `DiskFull` or `StorageFailed`."""
-    full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-    return DiskFull(f"{doing}: no space left") if full else StorageFailed(f"{doing}: {error}")
+    return DiskFull(f"{doing}: no space left") if is_disk_full(error) else StorageFailed(f"{doing}: {error}")
 
 
 @contextmanager
@@ -37,6 +36,12 @@ def storage_errors(doing: str) -> Iterator[None]:
 def is_medium_error(error: OSError) -> bool:
     """Whether the error comes from the storage medium, rather than from permissions or the like."""
     return error.errno in _MEDIUM_ERRORS
+
+
+def is_unreadable(error: StorageError) -> bool:
+    """Whether `error` was translated from a medium error."""
+    cause = error.__cause__
+    return isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
 
 
 def read_file(fs: FileSystem, path: str, bytes_max: int) -> bytes:

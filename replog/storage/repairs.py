@@ -22,7 +22,7 @@ from replog.errors import (
     WalCorrupt,
     WalFormatUnknown,
 )
-from replog.storage.files import is_medium_error
+from replog.storage.files import is_unreadable
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, EntryFrames, Index, NodeId, SnapshotMeta
@@ -145,9 +145,7 @@ def with_remedy(error: StorageError, directory: str, node_id: str) -> StorageErr
 
     Returns `error` itself if they do not apply.
     """
-    cause = error.__cause__
-    is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
-    if not is_unreadable and not isinstance(error, HardStateCorrupt | CommittedEntriesLost | WalCorrupt):
+    if not is_unreadable(error) and not isinstance(error, HardStateCorrupt | CommittedEntriesLost | WalCorrupt):
         return error
     here = quote(directory)
     way = (

@@ -7,7 +7,6 @@ mean nothing, and it may be deleted at any time.
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -16,7 +15,7 @@ from typing import Final, NamedTuple
 from replog import wal
 from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull
-from replog.filesystem import FileSystem, disk_space, join
+from replog.filesystem import FileSystem, disk_space, is_disk_full, join
 from replog.storage import state_directory
 from replog.storage.files import open_or_create
 from replog.storage.snapshots.store import SnapshotStore
@@ -100,7 +99,7 @@ def spending_reserve(fs: FileSystem, directory: str, step: Callable[[], None]) -
         try:
             step()
         except (OSError, DiskFull) as error:
-            is_full = isinstance(error, DiskFull) or error.errno in (errno.ENOSPC, errno.EDQUOT)
+            is_full = isinstance(error, DiskFull) or is_disk_full(error)
             if not is_full or not (held_bytes := _size(fs, path)):
                 raise
             _resize(fs, path, held_bytes // 2 if held_bytes > _METADATA_BYTES else 0)

@@ -42,7 +42,7 @@ from replog.errors import (
     WalFailed,
     WalSequenceUnknown,
 )
-from replog.filesystem import Bytes, File, FileSystem, OsFile, join
+from replog.filesystem import Bytes, File, FileSystem, OsFile, is_disk_full, join
 from replog.filesystem import Lock as DirectoryLock
 from replog.system import platform
 from replog.wal.append_fast import AppendPosition
@@ -76,8 +76,7 @@ _RELEASED_BYTES: Final = 1024 * 1024
 
 def disk_error(error: OSError, doing: str) -> StorageError:
     """Translate an `OSError` to `DiskFull` or `WalFailed`."""
-    full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-    return DiskFull(f"{doing}: no space left") if full else WalFailed(f"{doing}: {error}")
+    return DiskFull(f"{doing}: no space left") if is_disk_full(error) else WalFailed(f"{doing}: {error}")
 
 
 def _next_piece(buffer: Bytes, ends: Sequence[int], first: int, bytes_max: int) -> tuple[Bytes, Sequence[int]]:

@@ -26,7 +26,6 @@ Corruption during a repair makes another salvage, with a higher number.
 
 from __future__ import annotations
 
-import errno
 import re
 from bisect import bisect_right
 from contextlib import closing, suppress
@@ -40,7 +39,7 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryFrames, EntryId, Index
 from replog.wal.format.header import HEADER_BYTES, Header
 from replog.wal.options import WalOptions
-from replog.wal.recovery.apply import cut_and_zero
+from replog.wal.recovery.apply import cut_and_zero, regrow
 from replog.wal.segment import firsts_among, last_nonzero_end, make_segment, parse_segment_name, segment_name
 
 _MARKER: Final = re.compile(r"salvage-([0-9]+)((?:-[0-9]+){12})\.(moving|open|closed)")
@@ -250,12 +249,7 @@ def preallocate_last(fs: FileSystem, directory: str, options: WalOptions) -> Non
     last = max(firsts_among(fs.list(directory)))
     with closing(fs.open(join(directory, segment_name(last)), writable=True)) as file:
         if file.size() < options.preallocation:
-            try:
-                file.allocate(options.preallocation)
-            except OSError as error:
-                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                    raise
-            file.sync()
+            regrow(file, options.preallocation)
 
 
 def load(fs: FileSystem, directory: str, codec: EntryFrameCodec) -> list[Salvage]:

@@ -9,7 +9,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
-from replog.errors import CommittedEntriesLost, HardStateCorrupt, StorageError, StorageFailed, WalCorrupt
+from replog.errors import CommittedEntriesLost, HardStateCorrupt, StorageError, WalCorrupt
 from replog.filesystem import FileSystem, join
 from replog.storage import applied_mark, extent, hard_state
 from replog.storage.corruption import salvage
@@ -17,7 +17,7 @@ from replog.storage.corruption.blocks import read_written
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.files import is_medium_error
+from replog.storage.files import is_unreadable
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
 from replog.storage.repairs import Repair, RepairKind, extended, name_entries
@@ -67,7 +67,7 @@ class StartupRepair:
                 raise CommittedEntriesLost(shortfall)
             return open_log(stored, mark.entry.index if mark is not None else 0)
         except StorageError as error:
-            if not _is_corruption(error):
+            if not is_unreadable(error) and not isinstance(error, WalCorrupt | CommittedEntriesLost):
                 raise
             fault = error
         if fs.exists(directory) and any(parse_reset_name(name) is not None for name in fs.list(directory)):
@@ -151,12 +151,6 @@ def witnesses(
     if stored.is_copy or salvage.plans(fs, log_directory):
         return None, shortfall
     return applied_mark.load(fs, directory, hard_state.next_run(stored, 0)), shortfall
-
-
-def _is_corruption(error: StorageError) -> bool:
-    cause = error.__cause__
-    is_unreadable = isinstance(error, StorageFailed) and isinstance(cause, OSError) and is_medium_error(cause)
-    return is_unreadable or isinstance(error, WalCorrupt | CommittedEntriesLost)
 
 
 def _name_missing(survey: Survey) -> str:

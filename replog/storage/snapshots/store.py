@@ -21,7 +21,7 @@ from typing import BinaryIO, Final, cast
 from replog.deprecated import attributes
 from replog.errors import SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
-from replog.storage.files import is_medium_error, storage_error, storage_errors
+from replog.storage.files import is_medium_error, is_unreadable, storage_error, storage_errors
 from replog.storage.snapshots.files import BUFFER_BYTES, SYNC_BYTES, BodySink, read_header, reader, verify
 from replog.storage.snapshots.format import (
     CORRUPT_SUFFIX,
@@ -349,7 +349,6 @@ def newest_usable(fs: FileSystem, directory: str) -> SnapshotMeta | None:
         except SnapshotCorrupt:
             continue
         except StorageFailed as error:
-            if isinstance(error.__cause__, OSError) and is_medium_error(error.__cause__):
-                continue
-            raise
+            if not is_unreadable(error):
+                raise
     return None

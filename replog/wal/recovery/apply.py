@@ -10,11 +10,10 @@ could reappear:
 
 from __future__ import annotations
 
-import errno
 from contextlib import closing
 from dataclasses import dataclass, field
 
-from replog.filesystem import File, FileSystem, join
+from replog.filesystem import File, FileSystem, is_disk_full, join
 from replog.wal.format.header import HEADER_BYTES
 from replog.wal.options import WalOptions
 from replog.wal.recovery.decisions import Action
@@ -96,12 +95,17 @@ def cut_and_zero(file: File, offset: int, preallocation: int) -> None:
     file.sync()
     keep = min(size, max(offset, preallocation))
     if keep > offset:
-        try:
-            file.allocate(keep)
-        except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                raise
-        file.sync()
+        regrow(file, keep)
+
+
+def regrow(file: File, size_bytes: int) -> None:
+    """Preallocate a segment again, unless the disk is full. Durable on return."""
+    try:
+        file.allocate(size_bytes)
+    except OSError as error:
+        if not is_disk_full(error):
+            raise
+    file.sync()
 
 
 def finish_reset(fs: FileSystem, directory: str) -> None:
