@@ -35,6 +35,7 @@ from replog.cluster_version import check_supported
 from replog.config import KIB, MIB
 from replog.errors import BackupCorrupt, FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
+from replog.storage.files import with_checksum
 from replog.types import EntryFrames
 
 try:
@@ -62,10 +63,6 @@ class _RecordKind(IntEnum):
     END = 4
 
 
-def _checked(data: bytes) -> bytes:
-    return data + _CHECK.pack(zlib.crc32(data))
-
-
 class ArchiveWriter:
     """Writes one file: first the snapshot's body, if the manifest has one, and then the log."""
 
@@ -77,7 +74,7 @@ class ArchiveWriter:
         self._snapshot_checksum = 0
 
     def begin(self) -> None:
-        self._write(_checked(_START.pack(MAGIC, VERSION)))
+        self._write(with_checksum(_START.pack(MAGIC, VERSION)))
         self._record(_RecordKind.MANIFEST, msgspec.json.encode(self._manifest))
 
     def add(self, block: bytes) -> None:
@@ -99,7 +96,7 @@ class ArchiveWriter:
         self._upload.commit()
 
     def _record(self, kind: _RecordKind, data: bytes) -> None:
-        self._write(_checked(_HEAD.pack(kind, len(data)) + data))
+        self._write(with_checksum(_HEAD.pack(kind, len(data)) + data))
 
     def _write(self, data: bytes) -> None:
         self._hash.update(data)
@@ -179,7 +176,7 @@ class ArchiveReader:
         if not MAGIC.startswith(self._buffer[: len(MAGIC)]):
             raise BackupCorrupt(f"{self.path}: not a replog backup, or its first bytes are corrupt")
         start = self._take(_START.size)
-        if start + self._take(_CHECK.size) != _checked(start):
+        if start + self._take(_CHECK.size) != with_checksum(start):
             raise self._corrupt("checksum mismatch in the header")
         if (version := _START.unpack(start)[1]) != VERSION:
             raise FormatUnknown(self.path, version, VERSION, "backup format")

@@ -15,7 +15,6 @@ common is still byte-identical on both.
 from __future__ import annotations
 
 import zlib
-from contextlib import closing
 from dataclasses import replace
 from struct import Struct
 from typing import Final
@@ -23,7 +22,7 @@ from typing import Final
 from replog.errors import HardStateCorrupt, MalformedMessage
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state as hard_state_file
-from replog.storage.files import is_medium_error, storage_error
+from replog.storage.files import is_medium_error, read_file, storage_error, with_checksum
 from replog.storage.hard_state import StoredHardState
 from replog.storage.snapshots.files import checksum_of
 from replog.storage.snapshots.format import SnapshotHeader
@@ -71,8 +70,7 @@ def hard_state_version(fs: FileSystem, directory: str) -> int | None:
 def _read_hard_state(fs: FileSystem, directory: str) -> bytes:
     path = join(directory, hard_state_file.FILE_NAME)
     try:
-        with closing(fs.open(path)) as file:
-            return file.pread(_HARD_STATE_BYTES_MAX + 1, 0)
+        return read_file(fs, path, _HARD_STATE_BYTES_MAX + 1)
     except OSError as error:
         if is_medium_error(error):
             raise HardStateCorrupt(f"{path}: {error.strerror}") from error
@@ -121,7 +119,7 @@ def encode_hard_state(state: StoredHardState) -> bytes:
     content = _HARD_STATE.pack(hard_state_file.MAGIC, VERSION, 0, *numbers, *(state.installing or (0, 0)))
     for name in (state.hard_state.vote or "", state.cluster_id, state.node_id):
         content += bytes((len(name.encode()),)) + name.encode()
-    return content + _CHECK.pack(zlib.crc32(content))
+    return with_checksum(content)
 
 
 # -- entries --

@@ -48,7 +48,7 @@ from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5, check_suppor
 from replog.errors import DiskFull, FormatUnknown, HardStateCorrupt, MalformedMessage
 from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join
 from replog.history import NO_RECORD, HistoryRecord
-from replog.storage.files import is_medium_error, replace_file, storage_error
+from replog.storage.files import is_medium_error, replace_file, storage_error, with_checksum
 from replog.storage.interface import Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
@@ -139,20 +139,16 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     met = [_text(one.node) + _MET.pack(one.incarnation, one.run.number, one.run.keys[0]) for one in state.met]
     head = fixed + keys + b"".join(texts) + bytes((len(met),)) + b"".join(met)
     if state.cluster_version < VERSION_4:
-        return _with_checksum(head)
+        return with_checksum(head)
     head += _LEASE.pack(state.lease_promise_ms) + _REPAIR.pack(state.led_term, state.reclaimable)
     if state.cluster_version >= VERSION_5:
         record = history.encode(state.history)
         head += _HISTORY.pack(len(record)) + record
-    return _with_checksum(2 * _with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
-
-
-def _with_checksum(data: bytes) -> bytes:
-    return data + _CHECK.pack(zlib.crc32(data))
+    return with_checksum(2 * with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
 
 
 def _is_intact(data: bytes) -> bool:
-    return data == _with_checksum(data[: -_CHECK.size])
+    return data == with_checksum(data[: -_CHECK.size])
 
 
 def _text(text: str) -> bytes:
@@ -206,7 +202,7 @@ def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
             if len(record) == size and _is_intact(record):
                 state = _decode_record(record, path, number)
                 if state.cluster_version >= VERSION_4:
-                    is_whole = data == _with_checksum(2 * record)
+                    is_whole = data == with_checksum(2 * record)
                     return state if is_whole else replace(state, corruption=f"{path}: checksum mismatch")
     return _decode_record(data, path, number)
 

@@ -17,7 +17,6 @@ so while it exists, every file under a regular name is an original.
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -39,7 +38,7 @@ from replog.storage import format_1
 from replog.storage import hard_state as hard_state_file
 from replog.storage.consistency import check_ends, check_identity, check_terms, extend_terms
 from replog.storage.entry_frames import EntryFrameCodec, memberships_in
-from replog.storage.files import storage_error, storage_errors
+from replog.storage.files import storage_error, storage_errors, with_checksum
 from replog.storage.hard_state import StoredHardState
 from replog.storage.snapshots.files import BUFFER_BYTES, verify
 from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
@@ -63,7 +62,7 @@ _OLD_HARD_STATE: Final = _HARD_STATE + ".unmigrated"
 _STAGED_MARKER: Final = "marker" + _STAGED
 _MARKER_VERSION: Final = 0x8001
 _MARKER_TEXT: Final = struct.pack("<4sH", hard_state_file.MAGIC, _MARKER_VERSION) + b"migration from format 1\n"
-_MARKER: Final = _MARKER_TEXT + struct.pack("<I", zlib.crc32(_MARKER_TEXT))
+_MARKER: Final = with_checksum(_MARKER_TEXT)
 
 
 def migrate(fs: FileSystem, directory: str, cluster_id: str, node_id: str, options: wal.WalOptions) -> bool:

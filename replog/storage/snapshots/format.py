@@ -29,6 +29,7 @@ from replog import history
 from replog.cluster_version import VERSION_2, check_supported
 from replog.codec import decode_membership, encode_membership
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
+from replog.storage.files import with_checksum
 from replog.types import INDEX_MAX, TERM_MAX, Index, SnapshotMeta, Term
 
 MAGIC: Final = b"RSNP"
@@ -108,8 +109,7 @@ def encode_header(meta: SnapshotMeta, body_checksum: int) -> bytes:
     membership = _description(meta)
     versions = (_WITHOUT_CLUSTER_VERSION, 0) if meta.cluster_version == VERSION_2 else (VERSION, meta.cluster_version)
     fixed = _FIXED.pack(MAGIC, *versions, meta.index, meta.term, meta.size_bytes, body_checksum, len(membership))
-    head = fixed + membership
-    return head + _CHECK.pack(zlib.crc32(head))
+    return with_checksum(fixed + membership)
 
 
 def _is_newer(data: bytes, version: int, end: int) -> bool:
