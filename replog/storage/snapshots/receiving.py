@@ -13,7 +13,7 @@ from __future__ import annotations
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 from replog.storage.files import is_medium_error, storage_errors
-from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
+from replog.storage.snapshots.chunks import IncomingSnapshot
 from replog.storage.snapshots.files import SYNC_BYTES, checksum_of
 from replog.storage.snapshots.format import (
     HEADER_BYTES_MAX,
@@ -34,13 +34,9 @@ class SnapshotReceiver:
         self._directory = directory
         self._sync_bytes = sync_bytes
         self._arrival: IncomingSnapshot | None = None
+        """The snapshot that is arriving, or has arrived and is not installed."""
         self._file: File | None = None
         self._body_offset = 0
-
-    @property
-    def current(self) -> IncomingSnapshot | None:
-        """The snapshot that is arriving, or has arrived and is not installed."""
-        return self._arrival
 
     @property
     def path(self) -> str:
@@ -91,21 +87,9 @@ class SnapshotReceiver:
         arrival.received_bytes, arrival.checksum = held, checksum_of(file, header.body_offset, held)
         return arrival
 
-    def receive(
-        self,
-        meta: SnapshotMeta,
-        offset: int,
-        data: bytes,
-        *,
-        checksum: int,
-        body_checksum: int,
-        done: bool,
-        newest: SnapshotMeta | None,
-    ) -> tuple[int, bool]:
-        """See `Storage.receive_chunk`. `newest` is the latest local snapshot."""
-        check_chunk(meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done, newest=newest)
-        doing = f"{self._directory}: receiving snapshot {meta.index}-{meta.term}"
-        with storage_errors(doing):
+    def receive(self, meta: SnapshotMeta, offset: int, data: bytes, body_checksum: int) -> tuple[int, bool]:
+        """Store a chunk that has passed `check_chunk`. See `Storage.receive_chunk`."""
+        with storage_errors(f"{self._directory}: receiving snapshot {meta.index}-{meta.term}"):
             if self._arrival is None or not self._arrival.is_same(meta, body_checksum):
                 if offset:
                     return 0, False
@@ -144,33 +128,30 @@ class SnapshotReceiver:
         if is_last or arrival.received_bytes // self._sync_bytes > marks_before:
             try:
                 file.sync()
-            except OSError:
-                self.discard()  # the contents are unknown after a failed sync
-                raise
-        if is_last:
-            try:
-                arrival.complete()
-            except MalformedMessage:
-                self.discard()
+                if is_last:
+                    arrival.complete()
+            except (OSError, MalformedMessage):
+                self.discard()  # the contents are wrong, or unknown after a failed sync
                 raise
         return arrival.received_bytes, arrival.is_complete
 
     @property
-    def is_complete(self) -> bool:
-        """Whether there is a part to `take`."""
-        return self._arrival is not None and self._arrival.is_complete
+    def received(self) -> SnapshotMeta | None:
+        """The snapshot that has arrived completely, if there is one to `take`."""
+        arrival = self._arrival
+        return arrival.meta if arrival is not None and arrival.is_complete else None
 
     def take(self) -> SnapshotHeader:
         """Close the complete part. The caller renames the file at `path`, and calls `forget`."""
         arrival = self._arrival
         assert arrival is not None
         assert arrival.is_complete
-        self._close()
+        self.close()
         return SnapshotHeader(arrival.meta, arrival.body_checksum, self._body_offset)
 
     def forget(self) -> None:
         """The part has become a snapshot."""
-        self._close()
+        self.close()
         self._arrival = None
 
     def discard(self) -> None:
@@ -183,9 +164,6 @@ class SnapshotReceiver:
 
     def close(self) -> None:
         """Close the partial file, and keep it for the next run."""
-        self._close()
-
-    def _close(self) -> None:
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -22,6 +22,7 @@ from replog.deprecated import attributes
 from replog.errors import SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 from replog.storage.files import is_medium_error, is_unreadable, storage_error, storage_errors
+from replog.storage.snapshots.chunks import check_chunk
 from replog.storage.snapshots.files import BUFFER_BYTES, SYNC_BYTES, BodySink, read_header, reader, verify
 from replog.storage.snapshots.format import (
     CORRUPT_SUFFIX,
@@ -228,21 +229,19 @@ class SnapshotStore:
 
     def has_received(self, meta: SnapshotMeta) -> bool:
         """Whether `meta` is ready for `install`."""
-        arrival = self._arrivals.current
-        return arrival is not None and arrival.is_complete and arrival.meta == meta
+        return self._arrivals.received == meta
 
     def receive(
         self, meta: SnapshotMeta, offset: int, data: bytes, *, checksum: int, body_checksum: int, done: bool
     ) -> tuple[int, bool]:
         """See `Storage.receive_chunk`."""
-        return self._arrivals.receive(
-            meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done, newest=self.newest()
-        )
+        check_chunk(meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done, newest=self.newest())
+        return self._arrivals.receive(meta, offset, data, body_checksum)
 
     def install(self, meta: SnapshotMeta) -> SnapshotMeta:
         """Publish the received snapshot. Durable on return."""
         known = self._headers.get((meta.index, meta.term))
-        if known is not None and not self._arrivals.is_complete:
+        if known is not None and self._arrivals.received is None:
             return known.meta  # a write is repeated, because its later steps found the disk full
         header = self._arrivals.take()
         assert (header.meta.index, header.meta.term) == (meta.index, meta.term)
