@@ -41,7 +41,8 @@ from replog.storage.entry_frames import EntryFrameCodec, memberships_in
 from replog.storage.files import storage_error, storage_errors, with_checksum
 from replog.storage.hard_state import StoredHardState
 from replog.storage.snapshots.files import BUFFER_BYTES, verify
-from replog.storage.snapshots.format import encode_header, parse_part_name, parse_snapshot_name, snapshot_name
+from replog.storage.snapshots.format import encode_header, parse_part_name, snapshot_name, snapshots_among
+from replog.storage.snapshots.store import check_name
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.truncation_bound import possible_end
 from replog.system.ownership import inherit_owner
@@ -182,16 +183,14 @@ def _stage_snapshots(fs: FileSystem, directory: str) -> tuple[SnapshotMeta | Non
     Those stay as they are. Opening falls back to an older snapshot, and reports it.
     """
     newest, corrupt = None, []
-    for key in sorted(key for name in fs.list(directory) if (key := parse_snapshot_name(name)) is not None):
+    for key in snapshots_among(fs.list(directory)):
         path = join(directory, snapshot_name(*key))
         with closing(fs.open(path)) as file:
             try:
                 header = verify(file)
+                check_name(header.meta, path, key)
             except SnapshotCorrupt as error:
                 corrupt.append(error)
-                continue
-            if (header.meta.index, header.meta.term) != key:
-                corrupt.append(SnapshotCorrupt(f"{path}: the header says {header.meta.index}-{header.meta.term}"))
                 continue
             converted = format_1.convert_snapshot_header(file, header)
             head = encode_header(converted.meta, converted.body_checksum) + format_1.NO_SESSIONS

@@ -23,6 +23,7 @@ from __future__ import annotations
 import re
 import struct
 import zlib
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from replog import history
@@ -74,6 +75,11 @@ def part_name(index: Index, term: Term) -> str:
 def parse_snapshot_name(name: str) -> tuple[Index, Term] | None:
     """(index, term); None for any other name."""
     return _parse(_NAME, name)
+
+
+def snapshots_among(names: Iterable[str]) -> list[tuple[Index, Term]]:
+    """The index and term of the snapshots among these file names, oldest first."""
+    return sorted(filter(None, map(parse_snapshot_name, names)))
 
 
 def parse_part_name(name: str) -> tuple[Index, Term] | None:

@@ -30,8 +30,8 @@ from replog.storage.snapshots.format import (
     encode_header,
     header_bytes,
     is_temporary_name,
-    parse_snapshot_name,
     snapshot_name,
+    snapshots_among,
 )
 from replog.storage.snapshots.receiving import SnapshotReceiver
 from replog.types import Index, SnapshotMeta, SnapshotWriter, Term
@@ -84,15 +84,12 @@ class SnapshotStore:
 
     def _load(self, names: list[str]) -> None:
         """Read all headers, and verify bodies from the newest down until one is valid."""
-        found_newest = False
-        for key in sorted((key for name in names if (key := parse_snapshot_name(name)) is not None), reverse=True):
-            header = self._inspect(key, read_header if found_newest else verify)
-            if header is None:
-                continue
-            self._headers[key] = header
-            if not found_newest:
-                found_newest = True
-                self._verified.add(key)
+        for key in reversed(snapshots_among(names)):
+            header = self._inspect(key, read_header if self._headers else verify)
+            if header is not None:
+                if not self._headers:
+                    self._verified.add(key)
+                self._headers[key] = header
         self._headers = dict(sorted(self._headers.items()))
         self.prune(self._retained)
 
@@ -102,7 +99,7 @@ class SnapshotStore:
         try:
             with closing(self._fs.open(path)) as file:
                 header = check(file)
-                _check_name(header.meta, path, key)
+                check_name(header.meta, path, key)
         except SnapshotCorrupt as error:
             self.skipped_index = max(self.skipped_index, key[0])
             self._fs.rename(path, path + CORRUPT_SUFFIX)
@@ -325,7 +322,7 @@ def write_file(
     return temporary, SnapshotHeader(written, sink.checksum, offset)
 
 
-def _check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:
+def check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:
     if (meta.index, meta.term) != key:
         raise SnapshotCorrupt(f"{path}: the header says {meta.index}-{meta.term}")
 
@@ -341,8 +338,7 @@ def newest_usable(fs: FileSystem, directory: str) -> SnapshotMeta | None:
 
     Raises StorageFailed, OSError.
     """
-    keys = sorted(key for name in fs.list(directory) if (key := parse_snapshot_name(name)) is not None)
-    for key in reversed(keys):
+    for key in reversed(snapshots_among(fs.list(directory))):
         try:
             return verify_file(fs, join(directory, snapshot_name(*key))).meta
         except SnapshotCorrupt:
