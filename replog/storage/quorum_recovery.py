@@ -51,6 +51,7 @@ from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import Write
 from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, lock_directory
+from replog.storage.repairs import extended
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.suspects import SuspectsFile
 from replog.text.escaping import escape, quote
@@ -156,24 +157,6 @@ class LostQuorumRecovery:
     membership: Membership
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Survey:
-    stored: StoredHardState
-    newest: SnapshotMeta | None
-    membership: Membership | None
-    last_index: Index
-    last_term: Term
-    cut_bytes: int
-    cluster: ClusterConfig
-    moved: Mapping[NodeId, str]
-    snapshot_alone: bool
-    salvaged_upto: Index
-    """How far the log had reached before corruption split it, as far as that is known; or 0."""
-    applied_index: Index
-    shortfall: str
-    diverged_since: Index
-
-
 def plan_lost_quorum_recovery(
     directory: str, *, address: str | None = None, fs: FileSystem = OS_FILE_SYSTEM
 ) -> LostQuorumPlan:
@@ -184,7 +167,7 @@ def plan_lost_quorum_recovery(
     errors of `DiskStorage.open`.
     """
     with _locked(fs, directory), storage_errors(f"{directory}: reading the data directory"):
-        return _plan(directory, _survey(fs, directory), address)
+        return _plan(directory, _Survey(fs, directory), address)
 
 
 def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FILE_SYSTEM) -> LostQuorumRecovery:
@@ -193,7 +176,7 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
     Raises `CommittedEntriesLost` if the directory has changed since it was planned, and the errors
     of `DiskStorage.open` and `persist`.
     """
-    survey = _survey(fs, plan.directory)
+    survey = _Survey(fs, plan.directory)
     now = _plan(plan.directory, survey, plan.address)
     if now != plan:
         raise CommittedEntriesLost(
@@ -248,7 +231,7 @@ def record_move(
         check_address(f"addresses.{node}", address)
     with _locked(fs, directory):
         with storage_errors(f"{directory}: reading the data directory"):
-            survey = _survey(fs, directory, with_moves=False)  # a corrupt file is replaced
+            survey = _Survey(fs, directory, with_moves=False)  # a corrupt file is replaced
         members = survey.membership.members if survey.membership is not None else {}
         # This log may lack the entry that added or removed a node. Both at once suggest a typo.
         missing = ", ".join(sorted(members.keys() - addresses.keys()))
@@ -327,68 +310,66 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
     )
 
 
-def _survey(fs: FileSystem, directory: str, *, with_moves: bool = True) -> _Survey:
-    """Read everything, change nothing."""
-    stored, is_format_1 = migration.load_hard_state(fs, directory), migration.is_format_1(fs, directory)
-    newest = newest_usable(fs, join(directory, SNAPSHOT_DIRECTORY))
-    path = join(directory, WAL_DIRECTORY)
-    try:
-        inspection = wal.inspect(fs, path, wal.WalOptions(entry_bytes_max=DATA_BYTES_MAX, sole_writer=True))
-    except WalMissing:
-        raise CommittedEntriesLost(_without_log(directory, path, stored, newest)) from None
-    if inspection.corruption:
-        corruption = inspection.corruption[0].error()
-        reason = (
-            f"{corruption.reason}; run `replog wal repair {quote(path)} --yes`, which keeps every byte, then plan again"
-        )
-        raise type(corruption)(corruption.segment, corruption.offset, corruption.sequence, reason)
-    if not inspection.segments:
-        raise CommittedEntriesLost(f"{path}: a reset of the log was interrupted; start the node once, then plan again")
-    first, last = inspection.segments[0].first_sequence, inspection.segments[-1].next_sequence - 1
-    if stored.installing is not None:
-        raise CommittedEntriesLost(
-            f"{path}: the installation of snapshot {stored.installing[0]} was interrupted; "
-            "start the node once, then plan again"
-        )
-    snapshot_alone = newest is not None and not first - 1 <= newest.index <= last
-    if not snapshot_alone:
-        check_ends(path, first, last, newest, None)
-    membership = newest.membership if newest is not None else None
-    last_term = newest.term if newest is not None else 0
-    for sequence, data in wal.Reader(path, first, entry_bytes_max=DATA_BYTES_MAX, fs=fs):
-        if sequence > last or snapshot_alone:
-            break
+class _Survey:
+    """What a stopped node's directory holds. It reads everything, and changes nothing."""
+
+    def __init__(self, fs: FileSystem, directory: str, *, with_moves: bool = True) -> None:
+        stored, is_format_1 = migration.load_hard_state(fs, directory), migration.is_format_1(fs, directory)
+        newest = newest_usable(fs, join(directory, SNAPSHOT_DIRECTORY))
+        path = join(directory, WAL_DIRECTORY)
         try:
-            entry = decode_entry(format_1.convert_entry(data) if is_format_1 else data)
-            if entry.kind is EntryKind.MEMBERSHIP:
-                membership = decode_membership(entry.payload)
-        except MalformedMessage as error:
-            if isinstance(error, UnknownEntryKind):
-                error.raise_if_newer(path)
-            raise WalCorrupt(path, 0, sequence, str(error)) from None
-        last_term = max(last_term, entry.term)
-    codec = inspection.segments[-1].codec
-    cluster = ClusterConfig(
-        cluster_id=stored.cluster_id,
-        length_encoding=codec.length_encoding.label,
-        checksum_type=codec.checksum_type.label,
-    )
-    mark, shortfall = witnesses(fs, directory, path, stored)
-    return _Survey(
-        diverged_since=SuspectsFile(fs, directory).load(),
-        stored=stored,
-        newest=newest,
-        membership=membership,
-        last_index=newest.index if snapshot_alone and newest is not None else last,
-        last_term=last_term,
-        cut_bytes=inspection.cut.bytes_behind if inspection.cut is not None else 0,
-        cluster=cluster,
-        moved=moved_addresses.load(fs, directory) if with_moves else {},
-        snapshot_alone=snapshot_alone,
-        salvaged_upto=max([0, *({each.possible.index for each in salvage.plans(fs, path)} - {INDEX_MAX})]),
-        applied_index=mark.entry.index if mark is not None and mark.entry.term >= last_term else 0,
-        shortfall=shortfall,
-    )
+            inspection = wal.inspect(fs, path, wal.WalOptions(entry_bytes_max=DATA_BYTES_MAX, sole_writer=True))
+        except WalMissing:
+            raise CommittedEntriesLost(_without_log(directory, path, stored, newest)) from None
+        if inspection.corruption:
+            advice = f"run `replog wal repair {quote(path)} --yes`, which keeps every byte, then plan again"
+            raise extended(inspection.corruption[0].error(), advice)
+        if not inspection.segments:
+            raise CommittedEntriesLost(
+                f"{path}: a reset of the log was interrupted; start the node once, then plan again"
+            )
+        first, last = inspection.segments[0].first_sequence, inspection.segments[-1].next_sequence - 1
+        if stored.installing is not None:
+            raise CommittedEntriesLost(
+                f"{path}: the installation of snapshot {stored.installing[0]} was interrupted; "
+                "start the node once, then plan again"
+            )
+        snapshot_alone = newest is not None and not first - 1 <= newest.index <= last
+        if not snapshot_alone:
+            check_ends(path, first, last, newest, None)
+        membership = newest.membership if newest is not None else None
+        last_term = newest.term if newest is not None else 0
+        for sequence, data in wal.Reader(path, first, entry_bytes_max=DATA_BYTES_MAX, fs=fs):
+            if sequence > last or snapshot_alone:
+                break
+            try:
+                entry = decode_entry(format_1.convert_entry(data) if is_format_1 else data)
+                if entry.kind is EntryKind.MEMBERSHIP:
+                    membership = decode_membership(entry.payload)
+            except MalformedMessage as error:
+                if isinstance(error, UnknownEntryKind):
+                    error.raise_if_newer(path)
+                raise WalCorrupt(path, 0, sequence, str(error)) from None
+            last_term = max(last_term, entry.term)
+        codec = inspection.segments[-1].codec
+        self.cluster = ClusterConfig(
+            cluster_id=stored.cluster_id,
+            length_encoding=codec.length_encoding.label,
+            checksum_type=codec.checksum_type.label,
+        )
+        mark, self.shortfall = witnesses(fs, directory, path, stored)
+        self.diverged_since = SuspectsFile(fs, directory).load()
+        self.stored = stored
+        self.newest = newest
+        self.membership = membership
+        self.last_index = newest.index if snapshot_alone and newest is not None else last
+        self.last_term = last_term
+        self.cut_bytes = inspection.cut.bytes_behind if inspection.cut is not None else 0
+        self.moved = moved_addresses.load(fs, directory) if with_moves else {}
+        self.snapshot_alone = snapshot_alone
+        self.salvaged_upto = max([0, *({each.possible.index for each in salvage.plans(fs, path)} - {INDEX_MAX})])
+        """How far the log had reached before corruption split it, as far as is known; or 0."""
+        self.applied_index = mark.entry.index if mark is not None and mark.entry.term >= last_term else 0
 
 
 def _without_log(directory: str, path: str, stored: StoredHardState, newest: SnapshotMeta | None) -> str:
