@@ -13,7 +13,7 @@ comes last. A crash between steps loses no bytes and adds no corruption; run the
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import asdict, dataclass, replace
+from dataclasses import KW_ONLY, asdict, dataclass, replace
 from pathlib import PurePath
 from typing import Final
 
@@ -41,19 +41,20 @@ SET_ASIDE: Final = "set aside"
 CREATE: Final = "create"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class OfflineStep:
     """One change of one file."""
 
     action: str
     """``cut`` at `offset`, ``set aside`` whole, or ``create`` an empty segment."""
     segment: str
-    offset: int
-    bytes: int
+    _: KW_ONLY
+    offset: int = 0
+    bytes: int = 0
     """Taken out of the log."""
-    entries: int
+    entries: int = 0
     """Readable entries that are lost with them."""
-    kept_as: str | None
+    kept_as: str | None = None
     """The file that keeps what the segment was."""
     reason: str
 
@@ -95,8 +96,8 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
     kept = len(firsts)
     reached = firsts[covered]
     for at, (first, scan) in list(enumerate(zip(firsts, inspection.scans, strict=True)))[covered:]:
-        path = join(directory, segment_name(first))
-        found = by_path.get(path, [])
+        name = segment_name(first)
+        found = by_path.get(join(directory, name), [])
         if at == covered > 0:
             found = [finding for finding in found if finding.row.place is not Location.BETWEEN]
         whole = next((finding for finding in found if finding.offset < HEADER_BYTES), None)
@@ -111,30 +112,16 @@ def plan_repair(fs: FileSystem, inspection: Inspection) -> RepairPlan:
             continue
         kept_as = free_broken_name(fs, directory, first)
         cut_bytes = scan.size_bytes - end.offset
-        steps.append(
-            OfflineStep(
-                action=CUT,
-                segment=segment_name(first),
-                offset=end.offset,
-                bytes=cut_bytes,
-                entries=0,
-                kept_as=kept_as,
-                reason=end.detail,
-            )
-        )
+        steps.append(OfflineStep(CUT, name, offset=end.offset, bytes=cut_bytes, kept_as=kept_as, reason=end.detail))
         trailing_only = end.row.error is WalTrailingBytes and at + 1 < len(firsts) and reached == firsts[at + 1]
         if not trailing_only:
-            steps += _set_aside(fs, inspection, firsts, at + 1, f"it is behind the corruption in {segment_name(first)}")
+            steps += _set_aside(fs, inspection, firsts, at + 1, f"it is behind the corruption in {name}")
             kept = at + 1
             break
     if kept == covered:
         reached = firsts[0]
         reason = "no segment is left, and the log continues at this sequence number"
-        steps.append(
-            OfflineStep(
-                action=CREATE, segment=segment_name(reached), offset=0, bytes=0, entries=0, kept_as=None, reason=reason
-            )
-        )
+        steps.append(OfflineStep(CREATE, segment_name(reached), reason=reason))
     return RepairPlan(
         directory=directory,
         steps=tuple(steps),
@@ -238,15 +225,5 @@ def _set_aside(fs: FileSystem, inspection: Inspection, firsts: list[int], start:
         entries = scan.segment.next_sequence - scan.segment.first_sequence if scan.segment is not None else 0
         why = reason if at == start else f"it is behind {segment_name(firsts[start])}"
         kept_as = free_broken_name(fs, inspection.directory, firsts[at])
-        steps.append(
-            OfflineStep(
-                action=SET_ASIDE,
-                segment=name,
-                offset=0,
-                bytes=scan.size_bytes,
-                entries=entries,
-                kept_as=kept_as,
-                reason=why,
-            )
-        )
+        steps.append(OfflineStep(SET_ASIDE, name, bytes=scan.size_bytes, entries=entries, kept_as=kept_as, reason=why))
     return steps
