@@ -10,9 +10,9 @@ from replog.deprecated import attributes
 from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, join
 from replog.wal.format import codec_of
-from replog.wal.format.header import Header
+from replog.wal.format.header import new_header
 from replog.wal.log import Log, RolloverCallback, disk_error
-from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
+from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import apply
 from replog.wal.recovery.inspect import check, inspect
 from replog.wal.segment import make_segment, parse_reset_name, parse_segment_name
@@ -38,11 +38,7 @@ def create(directory: str, options: WalOptions | None = None, *, fs: FileSystem 
     `WalFailed`.
     """
     options = options or WalOptions()
-    header = Header(
-        options.length_encoding or LengthEncoding.UINT32,
-        options.checksum_type or ChecksumType.CRC32,
-        options.first_sequence,
-    )
+    header = new_header(options, options.first_sequence)
     try:
         fs.make_dirs(directory)
         lock = lock_log(fs, directory)

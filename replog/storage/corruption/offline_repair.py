@@ -22,8 +22,8 @@ from replog.filesystem import FileSystem, join
 from replog.storage import hard_state, migration
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.staging import SNAPSHOT_DIRECTORY
-from replog.wal.format.header import HEADER_BYTES, Header
-from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
+from replog.wal.format.header import HEADER_BYTES, new_header
+from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import cut_and_zero
 from replog.wal.recovery.decisions import Action, Location
 from replog.wal.recovery.inspect import Finding, Inspection
@@ -183,11 +183,7 @@ def repair(fs: FileSystem, plan: RepairPlan, options: WalOptions) -> None:
         with closing(fs.open(join(directory, step.segment), writable=True)) as file:
             cut_and_zero(file, step.offset, 0)
     if any(step.action == CREATE for step in plan.steps):
-        encoding, checksum = (
-            options.length_encoding or LengthEncoding.UINT32,
-            options.checksum_type or ChecksumType.CRC32,
-        )
-        make_segment(fs, directory, Header(encoding, checksum, plan.next_sequence), 0).close()
+        make_segment(fs, directory, new_header(options, plan.next_sequence), 0).close()
 
 
 def _note_loss(fs: FileSystem, plan: RepairPlan) -> None:

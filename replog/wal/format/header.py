@@ -12,7 +12,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final, NamedTuple
 
-from replog.wal.options import ChecksumType, LengthEncoding
+from replog.wal.options import ChecksumType, LengthEncoding, WalOptions
 
 MAGIC: Final = b"WAL\0"
 VERSION: Final = 1
@@ -38,6 +38,13 @@ class HeaderFault(IntEnum):
     VERSION = 3
     LENGTH_ENCODING = 4
     CHECKSUM_TYPE = 5
+
+
+def new_header(options: WalOptions, first_sequence: int) -> Header:
+    """The header of a log's first segment, with the defaults for what `options` leaves open."""
+    return Header(
+        options.length_encoding or LengthEncoding.UINT32, options.checksum_type or ChecksumType.CRC32, first_sequence
+    )
 
 
 def encode_header(header: Header) -> bytes:
