@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
 from replog.deprecated import attributes
@@ -13,9 +13,9 @@ from replog.wal.format import codec_of
 from replog.wal.format.header import new_header
 from replog.wal.log import Log, RolloverCallback, disk_error
 from replog.wal.options import WalOptions
-from replog.wal.recovery.apply import apply
+from replog.wal.recovery.apply import Recovery, apply
 from replog.wal.recovery.inspect import check, inspect
-from replog.wal.segment import make_segment, parse_reset_name, parse_segment_name
+from replog.wal.segment import Segment, make_segment, parse_reset_name, parse_segment_name
 from replog.wal.sync import GroupedSync, SyncPolicy
 
 if TYPE_CHECKING:
@@ -81,27 +81,40 @@ def open_log(
     try:
         if not exists(directory, fs=fs):
             raise WalMissing(directory)
-        lock = lock_log(fs, directory)
-        try:
-            return _open(directory, options, policy, durable_sequence, on_rollover, on_shrink, metrics, fs, lock)
-        except BaseException:
-            lock.release()
-            raise
+        with ExitStack() as on_failure:
+            lock = lock_log(fs, directory)
+            on_failure.callback(lock.release)
+            segments, recovery = _recover(fs, directory, options, durable_sequence, on_shrink)
+            active = segments[-1]
+            codec = codec_of(
+                options.length_encoding or active.codec.length_encoding,
+                options.checksum_type or active.codec.checksum_type,
+                options.entry_bytes_max,
+            )
+            file = on_failure.enter_context(closing(fs.open(active.path, writable=True)))
+            # The previous process may have died before syncing, so what was just read may be only
+            # in the page cache.
+            file.sync()
+            fs.sync_dir(directory)
+            # Readahead has cached the preallocated zeros in large folios. Small writes into those
+            # are slow, because the kernel walks all their blocks.
+            file.drop_cache()
+            log = Log(
+                fs, directory, options, codec, segments, file, lock, recovery, policy, on_rollover, metrics, on_shrink
+            )
+            on_failure.pop_all()
+            return log
     except OSError as error:
         raise disk_error(error, f"{directory}: opening the log") from error
 
 
-def _open(
+def _recover(
+    fs: FileSystem,
     directory: str,
     options: WalOptions,
-    policy: SyncPolicy,
     durable_sequence: int | None,
-    on_rollover: RolloverCallback | None,
     on_shrink: Callable[[], None] | None,
-    metrics: WalMetrics | None,
-    fs: FileSystem,
-    lock: Lock,
-) -> Log:
+) -> tuple[Sequence[Segment], Recovery]:
     _forget_lost_writes(fs, directory)
     inspection = inspect(fs, directory, options)
     check(inspection, durable_sequence)
@@ -111,28 +124,7 @@ def _open(
     if recovered.reset_finished:
         inspection = inspect(fs, directory, options)
         check(inspection, durable_sequence)
-    segments = inspection.segments
-    active = segments[-1]
-    codec = codec_of(
-        options.length_encoding or active.codec.length_encoding,
-        options.checksum_type or active.codec.checksum_type,
-        options.entry_bytes_max,
-    )
-    file = fs.open(active.path, writable=True)
-    try:
-        # The previous process may have died before syncing, so what was just read may be only in
-        # the page cache.
-        file.sync()
-        fs.sync_dir(directory)
-        # Readahead has cached the preallocated zeros in large folios. Small writes into those are
-        # slow, because the kernel walks all their blocks.
-        file.drop_cache()
-        return Log(
-            fs, directory, options, codec, segments, file, lock, recovered, policy, on_rollover, metrics, on_shrink
-        )
-    except BaseException:
-        file.close()
-        raise
+    return inspection.segments, recovered
 
 
 def _forget_lost_writes(fs: FileSystem, directory: str) -> None:

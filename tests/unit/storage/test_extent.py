@@ -244,7 +244,7 @@ MUTANTS = {
     changing_the_checksum: Edit("replog.wal.log", "Log._roll", "self._on_shrink()", "pass"),
     conflicts: Edit("replog.wal.log", "Log.truncate_behind", "self._on_shrink()", "pass"),
     resetting_to_an_earlier_segment: Edit("replog.wal.log", "Log.reset", "self._on_shrink()", "pass"),
-    recovering_from_a_torn_write: Edit("replog.wal.opening", "_open", "on_shrink()", "pass"),
+    recovering_from_a_torn_write: Edit("replog.wal.opening", "_recover", "on_shrink()", "pass"),
     changing_settings: Edit(extent.__name__, "ExtentFile.record", "log.options.segment_bytes_max", "1 << 62"),
 }
 
