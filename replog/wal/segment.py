@@ -217,8 +217,7 @@ def make_blank(fs: FileSystem, path: str, preallocate_bytes: int) -> File:
             file.allocate(preallocate_bytes)
         file.sync()
     except OSError:
-        file.close()
-        _remove_quietly(fs, path)
+        discard_blank(fs, file, path)
         raise
     return file
 
@@ -232,17 +231,15 @@ def publish(fs: FileSystem, directory: str, file: File, header: Header, name: st
         fs.rename(path, join(directory, name))
         fs.sync_dir(directory)
     except OSError:
-        file.close()
-        _remove_quietly(fs, path)
+        discard_blank(fs, file, path)
         raise
     return file
 
 
-def _remove_quietly(fs: FileSystem, path: str) -> None:
-    try:
+def discard_blank(fs: FileSystem, file: File, path: str) -> None:
+    file.close()
+    with suppress(OSError):  # the next open removes it
         fs.remove(path)
-    except OSError:
-        return  # the next open removes it
 
 
 class SegmentScan:
@@ -276,10 +273,7 @@ def scan_segment(
     if not isinstance(decoded, Header):
         result.fault, result.fault_text = decoded
         if result.fault is HeaderFault.MISSING and size > HEADER_BYTES and not is_zero(file, 0, size):
-            result.fault, result.fault_text = (
-                HeaderFault.MAGIC,
-                "header is all zeros, but data follows it",
-            )
+            result.fault, result.fault_text = HeaderFault.MAGIC, "header is all zeros, but data follows it"
         return result
     result.header = decoded
     codec = codec_of(decoded.length_encoding, decoded.checksum_type, entry_bytes_max)
@@ -311,19 +305,11 @@ def scan_segment(
 
 def is_zero(file: File, start: int, stop: int) -> bool:
     """Whether every byte of ``start`` to ``stop`` is zero."""
-    return first_nonzero(file, start, stop) < 0
-
-
-def first_nonzero(file: File, start: int, stop: int) -> int:
-    """Offset of the first byte that is not zero; -1 if there is none."""
-    while start < stop:
-        block = file.pread(min(BLOCK_BYTES, stop - start), start)
-        if not block:
-            return -1
+    while start < stop and (block := file.pread(min(BLOCK_BYTES, stop - start), start)):
         if block != ZEROS[: len(block)]:
-            return start + len(block) - len(block.lstrip(b"\0"))
+            return False
         start += len(block)
-    return -1
+    return True
 
 
 def last_nonzero_end(file: File, start: int, stop: int) -> int:

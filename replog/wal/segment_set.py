@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from replog.errors import WalClosed, WalEntryCorrupt, WalSequenceUnknown
 from replog.filesystem import File, FileSystem, join
 from replog.wal.format import Codec, Stop
-from replog.wal.segment import BLOCK_BYTES, PREPARED_NAME, Segment, make_blank
+from replog.wal.segment import BLOCK_BYTES, PREPARED_NAME, Segment, discard_blank, make_blank
 
 _FILES_OPEN_MAX: Final = 8
 _SINGLE_READ_BYTES: Final = 4096
@@ -147,16 +147,12 @@ class SegmentSet:
     # -- reading --
 
     def locate(self, sequence: int) -> tuple[Segment, int]:
-        """The segment and file offset of an entry, or of the append position.
+        """The segment and file offset of an entry.
 
         Raises `WalSequenceUnknown`, `WalCorrupt` or `OSError`.
         """
         with self._lock:
-            next_sequence, end_offset = self._end()
-            if sequence == next_sequence:
-                return self._segments[-1], end_offset
-            segment, offset, _ = self._locate(sequence, next_sequence, end_offset)
-            return segment, offset
+            return self._locate(sequence, *self._end())[:2]
 
     def _locate(self, sequence: int, next_sequence: int, log_end: int) -> tuple[Segment, int, int]:
         """Segment, offset of the frame, end of the segment's entries. The lock is held."""
@@ -257,7 +253,9 @@ class SegmentPreparer:
         """Wait for the prepared file and pass its ownership to the caller; None if there is
         none.
         """
-        self._join()
+        if self._thread is not None:
+            self._thread.join()
+            self._thread = None
         file, self._file = self._file, None
         return file
 
@@ -265,16 +263,7 @@ class SegmentPreparer:
         """Remove the prepared file."""
         file = self.take()
         if file is not None:
-            file.close()
-            try:
-                self._fs.remove(file.path)
-            except OSError:
-                return  # removed at the next open
-
-    def _join(self) -> None:
-        if self._thread is not None:
-            self._thread.join()
-            self._thread = None
+            discard_blank(self._fs, file, file.path)
 
     def _make(self) -> None:
         try:
