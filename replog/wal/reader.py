@@ -143,16 +143,16 @@ class Reader:
         file = self._reopen()
         decoded = decode_header(file.pread(HEADER_BYTES, 0))
         if not isinstance(decoded, Header) or decoded.first_sequence != first:
-            raise next(iter(self._inspect_corruption()), WalCorrupt(self._path, 0, first, "its header is unusable"))
+            errors = (finding.error() for finding in self._corruption() if finding.path == self._path)
+            raise next(errors, WalCorrupt(self._path, 0, first, "its header is unusable"))
         self._codec: Codec = codec_of(decoded.length_encoding, decoded.checksum_type, self._entry_bytes_max)
         self._first = self._sequence = first
         self._offset = HEADER_BYTES
         self._index = SparseIndex()
         self._kept = b""
 
-    def _inspect_corruption(self) -> Iterator[WalCorrupt]:
-        inspection = inspect.inspect(self._fs, self._directory, WalOptions(entry_bytes_max=self._entry_bytes_max))
-        return (finding.error() for finding in inspection.corruption if finding.path == self._path)
+    def _corruption(self) -> tuple[inspect.Finding, ...]:
+        return inspect.inspect(self._fs, self._directory, WalOptions(entry_bytes_max=self._entry_bytes_max)).corruption
 
     def _reopen(self) -> File:
         """Reopen the segment by name, since the file may have been replaced."""
@@ -266,11 +266,8 @@ class Reader:
     def _gone(self) -> WalSequenceUnknown | WalDiscarded | WalCorrupt:
         """The error that explains why the next entry's segment is missing."""
         firsts = self._firsts()
-        if firsts and firsts[0] > self._sequence:
-            return WalSequenceUnknown(self._sequence, firsts[0], firsts[-1])
-        if firsts and firsts[-1] > self._sequence:
-            inspection = inspect.inspect(self._fs, self._directory, WalOptions(entry_bytes_max=self._entry_bytes_max))
-            return next(
-                (f.error() for f in inspection.corruption), WalSequenceUnknown(self._sequence, firsts[0], firsts[-1])
-            )
-        return WalDiscarded(self._path, self._sequence - 1)
+        if not firsts or firsts[-1] <= self._sequence:
+            return WalDiscarded(self._path, self._sequence - 1)
+        if firsts[0] <= self._sequence and (corruption := self._corruption()):
+            return corruption[0].error()
+        return WalSequenceUnknown(self._sequence, firsts[0], firsts[-1])

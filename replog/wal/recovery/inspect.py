@@ -6,7 +6,7 @@ successor is named.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
@@ -89,7 +89,10 @@ def inspect(
     With a concurrent writer, the tail may look torn. `on_bytes` is called with the size of each
     block, for progress. Corruption is reported in the findings. Raises `WalMissing` or `OSError`.
     """
-    names = _list(fs, directory)
+    try:
+        names = fs.list(directory)
+    except FileNotFoundError:
+        raise WalMissing(directory) from None
     resets = [name for name in names if parse_reset_name(name) is not None]
     temporary = [name for name in names if is_temporary_name(name)]
     firsts = firsts_among(names)
@@ -98,15 +101,14 @@ def inspect(
     findings = [_in_directory(Found.TEMPORARY, join(directory, name)) for name in temporary]
     findings += [_in_directory(Found.RESET, join(directory, name)) for name in resets]
     scans: list[SegmentScan] = []
-    segments: list[Segment] = []
     if not resets:  # a pending reset replaces all segments
         for first in firsts:
             path = join(directory, segment_name(first))
             with closing(fs.open(path)) as file:
-                scan = scan_segment(file, path, first, options.entry_bytes_max, on_bytes)
-                scans.append(scan)
-        findings += _classify_segments(fs, directory, firsts, scans, segments, options)
-    return Inspection(directory=directory, segments=tuple(segments), scans=tuple(scans), findings=tuple(findings))
+                scans.append(scan_segment(file, path, first, options.entry_bytes_max, on_bytes))
+        findings += _classify_segments(fs, directory, firsts, scans, options)
+    segments = tuple(scan.segment for scan in scans if scan.segment is not None)
+    return Inspection(directory=directory, segments=segments, scans=tuple(scans), findings=tuple(findings))
 
 
 def check(inspection: Inspection, durable_sequence: int | None) -> None:
@@ -157,13 +159,6 @@ def classify_end(
     return found, behind
 
 
-def _list(fs: FileSystem, directory: str) -> Sequence[str]:
-    try:
-        return fs.list(directory)
-    except FileNotFoundError:
-        raise WalMissing(directory) from None
-
-
 def _in_directory(found: Found, path: str) -> Finding:
     return _finding(found, Location.DIRECTORY, path, 0, None, found.value)
 
@@ -177,14 +172,8 @@ def _finding(
 
 
 def _classify_segments(
-    fs: FileSystem,
-    directory: str,
-    firsts: list[int],
-    scans: list[SegmentScan],
-    segments: list[Segment],
-    options: WalOptions,
+    fs: FileSystem, directory: str, firsts: list[int], scans: list[SegmentScan], options: WalOptions
 ) -> list[Finding]:
-    """The findings of all segments. Those with a usable header are appended to `segments`."""
     findings: list[Finding] = []
     last = len(firsts) - 1
     # A crash may have left the last segment without a header. Its sealed predecessor is then the
@@ -206,14 +195,11 @@ def _classify_segments(
         if scan.header.first_sequence != first:
             detail = f"the header says first sequence {scan.header.first_sequence}, the name {first}"
             findings.append(_finding(Found.NAME_MISMATCH, place, path, 8, first, detail))
-        segments.append(scan.segment)
         next_first = firsts[at + 1] if at < last else None
         may_be_last = at == last or (is_last_unborn and at == last - 1)
         with closing(fs.open(path)) as file:
             findings.append(
-                _classify_segment_end(
-                    file, path, scan, next_first, may_be_last=may_be_last, sole_writer=options.sole_writer
-                )
+                _classify_segment_end(file, scan, next_first, may_be_last=may_be_last, sole_writer=options.sole_writer)
             )
         previous = scan.segment
     return findings
@@ -231,7 +217,7 @@ def _check_boundary(previous: Segment, first: int, path: str, *, may_end_early: 
 
 
 def _classify_segment_end(
-    file: File, path: str, scan: SegmentScan, next_first: int | None, *, may_be_last: bool, sole_writer: bool
+    file: File, scan: SegmentScan, next_first: int | None, *, may_be_last: bool, sole_writer: bool
 ) -> Finding:
     """The finding for the bytes after a segment's last valid entry."""
     segment = scan.segment
@@ -248,4 +234,4 @@ def _classify_segment_end(
         # but a torn write cannot.
         if may_be_last and ROWS[found, place].action is not Action.OPEN:
             place = Location.SEALED
-    return _finding(found, place, path, offset, segment.next_sequence, detail, behind)
+    return _finding(found, place, segment.path, offset, segment.next_sequence, detail, behind)
