@@ -18,14 +18,14 @@ A killed process leaves a prefix with nothing after the gap, and then nothing is
 from __future__ import annotations
 
 from contextlib import closing
-from itertools import pairwise
 from typing import Final
 
 from replog.codec import ENTRY_HEAD_BYTES
-from replog.filesystem import SECTOR_BYTES, FileSystem, join
+from replog.filesystem import FileSystem, join
 from replog.types import Index
 from replog.wal.format import Codec
 from replog.wal.options import WalOptions
+from replog.wal.recovery.torn_write import has_zero_share
 from replog.wal.segment import firsts_among, last_nonzero_end, scan_segment, segment_name
 
 _SEARCH_BYTES_MAX: Final = 1 << 20
@@ -53,17 +53,10 @@ def possible_end(
         if end <= start:
             return 0
         rest = file.pread(min(end - start, _SEARCH_BYTES_MAX), start)
-        if not _has_hole(rest, start):
+        if not has_zero_share(rest, start):
             return 0
         unsearched = (end - start - len(rest)) // (_FRAMING_BYTES_MIN + entry_head_bytes)
         return _last_index_in(segment.codec, rest, segment.next_sequence, entry_head_bytes) + unsearched
-
-
-def _has_hole(rest: bytes, offset: int) -> bool:
-    """Whether one sector's part of `rest`, which starts at file offset `offset`, is all zeros."""
-    first = -offset % SECTOR_BYTES
-    cuts = [0, *range(first, len(rest), SECTOR_BYTES), len(rest)]
-    return any(start < stop and not any(rest[start:stop]) for start, stop in pairwise(cuts))
 
 
 def _last_index_in(codec: Codec, rest: bytes, first_index: Index, entry_head_bytes: int) -> Index:

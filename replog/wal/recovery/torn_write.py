@@ -42,7 +42,7 @@ def classify_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame
     frame = rest[:frame_bytes]
     if stop is Stop.SHORT:
         torn = Found.FILE_ENDS
-    elif _has_zero_share(frame, offset):
+    elif has_zero_share(frame, offset):
         torn = Found.MISSING_SECTOR
     elif not any(rest[frame_bytes:]) and _is_prefix(codec, frame):
         torn = Found.PREFIX
@@ -68,7 +68,8 @@ def _shares(offset: int, length: int) -> list[tuple[int, int]]:
     return list(pairwise(cuts))
 
 
-def _has_zero_share(frame: bytes, offset: int) -> bool:
+def has_zero_share(frame: bytes, offset: int) -> bool:
+    """Whether one sector's part of `frame`, which starts at file offset `offset`, is all zeros."""
     return any(not any(frame[start:stop]) for start, stop in _shares(offset, len(frame)))
 
 
@@ -87,8 +88,7 @@ def _lost_sector(rest: bytes, offset: int, frame_bytes: int) -> bool:
     A lost sector also takes the following entries with it.
     """
     end = frame_bytes + -(offset + frame_bytes) % SECTOR_BYTES
-    padded = rest[:end].ljust(end, b"\0")
-    return any(not any(padded[start:stop]) for start, stop in _shares(offset, end))
+    return has_zero_share(rest[:end].ljust(end, b"\0"), offset)
 
 
 def _is_prefix(codec: Codec, frame: bytes) -> bool:
