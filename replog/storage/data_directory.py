@@ -43,7 +43,6 @@ from itertools import pairwise
 from typing import BinaryIO
 
 from replog import wal
-from replog.codec import decode_membership
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import (
@@ -62,7 +61,7 @@ from replog.storage.batches import append_several
 from replog.storage.corruption import salvage
 from replog.storage.corruption.lost_hard_state import replace_hard_state
 from replog.storage.corruption.repairer import Repairer
-from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
+from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in, memberships_in
 from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
 from replog.storage.interface import Recovered, Storage, Write
@@ -403,7 +402,7 @@ class DiskStorage:
             log.release_memory()
         for frames in batches:
             if _MEMBERSHIP in frames.kinds:
-                self._note_epoch(frames)
+                self._kept.epoch = max(self._kept.epoch, *(each.epoch for _, each in memberships_in(frames)))
         segment_count = log.segment_count
         if segment_count != self._segment_count:
             if segment_count > self._segment_count:
@@ -415,11 +414,6 @@ class DiskStorage:
         if version > self.recovered.cluster_version:
             self._kept.record_cluster_version(version, self.last_index)
             self.recovered = replace(self.recovered, cluster_version=version)
-
-    def _note_epoch(self, frames: EntryFrames) -> None:
-        for position, kind in enumerate(frames.kinds):
-            if kind == _MEMBERSHIP:
-                self._kept.epoch = max(self._kept.epoch, decode_membership(frames.payloads[position]).epoch)
 
     def read_frames(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
         """See `Storage.read_frames`. It also stops at a segment's end, and works after a failure.

@@ -18,7 +18,7 @@ from replog.filesystem import File, FileSystem
 from replog.storage.corruption.lineage import ends_of
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, memberships_in
 from replog.storage.files import is_medium_error
-from replog.types import EntryId, Index, Membership
+from replog.types import EntryFrames, EntryId, Index, Membership
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, MAGIC, VERSION, Header, decode_header
 from replog.wal.segment import BLOCK_BYTES, last_nonzero_end
@@ -154,11 +154,12 @@ def find_blocks(data: bytes, position: int, first: Index, codec: Codec, entries:
     return blocks
 
 
-def frames_in(data: bytes, first: Index, codec: Codec) -> Frames:
-    """The frames that verify at the start of `data`."""
+def read_block(fs: FileSystem, file: SegmentContents, block: Block, entries: EntryFrameCodec) -> EntryFrames:
+    """The entries that still verify at the start of `block`. Raises `MalformedMessage`, OSError."""
+    data = read_range(fs, file.path, block.start, block.stop)
     ends: list[int] = []
-    stop = codec.scan(data, 0, len(data), ends).position
-    return Frames(first, data[:stop], ends, codec)
+    stop = file.codec.scan(data, 0, len(data), ends).position
+    return entries.from_wal(Frames(block.first, data[:stop], ends, file.codec))
 
 
 def frames_upto_end(data: bytes, codec: Codec) -> int | None:

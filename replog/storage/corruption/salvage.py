@@ -33,7 +33,7 @@ from typing import Final, NamedTuple
 
 from replog.errors import MalformedMessage
 from replog.filesystem import FileSystem, disk_space, join, list_if_present, remove_if_present, write_all
-from replog.storage.corruption.blocks import Block, SegmentContents, frames_in, read_range, read_written, scan_file
+from replog.storage.corruption.blocks import Block, SegmentContents, read_block, read_written, scan_file
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryFrames, EntryId, Index
@@ -126,8 +126,7 @@ class Salvage:
             return None
         block, file = found
         try:
-            data = read_range(self._fs, file.path, block.start, block.stop)
-            frames = self._codec.from_wal(frames_in(data, block.first, file.codec))
+            frames = read_block(self._fs, file, block, self._codec)
             if frames.last_index == block.last:
                 return frames.slice(first, min(last, block.last))
         except (MalformedMessage, FileNotFoundError):

@@ -32,8 +32,8 @@ from replog.storage.corruption.blocks import (
     FRAME_BYTES_MIN,
     Block,
     SegmentContents,
-    frames_in,
     frames_upto_end,
+    read_block,
     read_range,
     scan_file,
 )
@@ -124,9 +124,8 @@ class Survey:
         version = self._snapshot.cluster_version if self._snapshot is not None else VERSION_2
         for file in self._files:
             for block in file.blocks:
-                data = read_range(self._fs, file.path, block.start, block.stop)
                 with suppress(MalformedMessage):  # it has become unreadable since the scan
-                    frames = self._codec.from_wal(frames_in(data, block.first, file.codec))
+                    frames = read_block(self._fs, file, block, self._codec)
                     version = max(version, cluster_version_in(frames, file.path))
         return version
 

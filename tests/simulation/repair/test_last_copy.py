@@ -11,7 +11,6 @@ import pytest
 from replog.config import NodeConfig
 from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
-from replog.storage.corruption.blocks import frames_in
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.interface import Write
@@ -74,7 +73,7 @@ async def own_entries_in_a_foreign_log():
         _, name, _ = await scene.roles()
         await salvage_of_another_log(scene, name)
         path = scene.paths(name, ".wal")[0]
-        scene.truncate(name, path, 16 + frames_in(scene.read(name, path)[16:], 1, CODEC.codec).ends[8])
+        scene.truncate(name, path, 16 + CODEC.codec.skip(scene.read(name, path)[16:], 0, 9)[1])
         scene.remove(name, "data/applied", "data/outcomes", *scene.paths(name, ".wal")[1:])
         disk = scene.cluster.disks[name]
         hard_state.store(disk, "data", replace(hard_state.load(disk, "data"), durable_index=9))
