@@ -44,11 +44,11 @@ from replog.security.discovery import Tls
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
-from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.snapshots import files
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import newest_usable
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.text.escaping import readable
 from replog.types import CommandError, EntryFrames, Index, Membership, Term, Time
 

@@ -66,19 +66,12 @@ from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
-from replog.storage.opening import (
-    SNAPSHOT_DIRECTORY,
-    WAL_DIRECTORY,
-    Opened,
-    adapt_log,
-    lock_directory,
-    open_directory,
-    wal_options,
-)
+from replog.storage.opening import Opened, adapt_log, lock_directory, open_directory, wal_options
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.replaced import ReplacedStates
 from replog.storage.space import DirectorySpace, fitted, free_space_to_start
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.state_directory import StateDirectory
 from replog.storage.suspects import SuspectsFile
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, SnapshotWriter

@@ -51,13 +51,12 @@ from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.store import SnapshotStore
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.truncation_bound import possible_end
 from replog.types import Index, Membership, NodeId, SnapshotMeta, Term
 from replog.wal.format.header import HEADER_BYTES
 from replog.wal.segment import parse_segment_name
 
-WAL_DIRECTORY = staging.WAL_DIRECTORY
-SNAPSHOT_DIRECTORY = staging.SNAPSHOT_DIRECTORY
 RECOVERY_ENTRIES = 3
 """The number of entries that `replog.storage.quorum_recovery` appends."""
 _READ_BYTES = 1 << 20

@@ -50,9 +50,10 @@ from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import Write
-from replog.storage.opening import RECOVERY_ENTRIES, SNAPSHOT_DIRECTORY, WAL_DIRECTORY, lock_directory
+from replog.storage.opening import RECOVERY_ENTRIES, lock_directory
 from replog.storage.repairs import extended
 from replog.storage.snapshots.store import newest_usable
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.suspects import SuspectsFile
 from replog.text.escaping import escape, quote
 from replog.types import INDEX_MAX, EntryKind, HardState, Index, Member, Membership, NodeId, SnapshotMeta, Term

@@ -41,11 +41,12 @@ from replog.storage import migration
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import storage_error
-from replog.storage.opening import SNAPSHOT_DIRECTORY, WAL_DIRECTORY, claim_copy, lock_directory
+from replog.storage.opening import claim_copy, lock_directory
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import CORRUPT_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.system import platform
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
