@@ -144,8 +144,8 @@ def open_directory(
     if newest is not None and check_snapshot is not None:
         with snapshots.open_body(newest) as body:
             check_snapshot(body)
-    evidence = Evidence(fs, directory, snapshots.directory, node.corrupt_bytes_max)
-    startup = StartupRepair(fs, directory, path, cluster, options, evidence)
+    evidence = Evidence(fs, directory, node.corrupt_bytes_max)
+    startup = StartupRepair(fs, directory, cluster, options, evidence)
     extent = ExtentFile(fs, directory)
 
     def open_log(stored: StoredHardState, applied: Index | None) -> Opened:

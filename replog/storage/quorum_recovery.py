@@ -358,7 +358,7 @@ class _Survey:
             length_encoding=codec.length_encoding.label,
             checksum_type=codec.checksum_type.label,
         )
-        mark, self.shortfall = witnesses(fs, directory, path, stored)
+        mark, self.shortfall = witnesses(fs, directory, stored)
         self.diverged_since = SuspectsFile(fs, directory).load()
         self.stored = stored
         self.newest = newest

@@ -17,6 +17,7 @@ from typing import Final
 from replog.filesystem import FileSystem, join, list_if_present, write_all
 from replog.storage.corruption import salvage
 from replog.storage.snapshots.format import CORRUPT_SUFFIX, parse_snapshot_name
+from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.types import Index
 
 DIRECTORY: Final = "corrupt"
@@ -26,10 +27,11 @@ EXCERPT_BYTES_MAX: Final = 1 << 20
 class Evidence:
     """The corrupt bytes of one data directory."""
 
-    def __init__(self, fs: FileSystem, directory: str, snapshot_directory: str, bytes_max: int) -> None:
+    def __init__(self, fs: FileSystem, directory: str, bytes_max: int) -> None:
         self._fs = fs
         self._directory = join(directory, DIRECTORY)
-        self._snapshot_directory = snapshot_directory
+        self._snapshot_directory = join(directory, SNAPSHOT_DIRECTORY)
+        self._log_directory = join(directory, WAL_DIRECTORY)
         self._bytes_max = bytes_max
 
     def keep(self, index: Index, segment: Index, offset: int, data: bytes) -> None:
@@ -43,21 +45,21 @@ class Evidence:
                 with closing(self._fs.create(path)) as file:
                     write_all(file, data, 0)
 
-    def prune(self, log_directory: str, snapshot_index: Index) -> None:
+    def prune(self, snapshot_index: Index) -> None:
         """Enforce the limit. `snapshot_index` is that of the newest valid snapshot.
 
         A corrupt snapshot may be the last copy of a state, so it stays if it is newer than that, or
         if the entries of a kept salvage may build on it.
         """
         with suppress(OSError):
-            covered = 0 if salvage.has_kept(self._fs, log_directory) else snapshot_index
+            covered = 0 if salvage.has_kept(self._fs, self._log_directory) else snapshot_index
             files = [
                 (name, path)
                 for name, path in self._files(self._snapshot_directory, CORRUPT_SUFFIX)
                 if (key := parse_snapshot_name(name.removesuffix(CORRUPT_SUFFIX))) is not None and key[0] <= covered
             ]
             self._remove_beyond(files + self._files(self._directory, ".bin"), self._bytes_max)
-            salvage.prune_tails(self._fs, log_directory, self._bytes_max)
+            salvage.prune_tails(self._fs, self._log_directory, self._bytes_max)
 
     def _files(self, directory: str, suffix: str) -> list[tuple[str, str]]:
         names = list_if_present(self._fs, directory)

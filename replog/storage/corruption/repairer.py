@@ -181,7 +181,7 @@ class Repairer:
         """Enforce `corrupt_bytes_max`, unless a repair is still open."""
         if not self.salvages and not self.replaced:
             newest = self._snapshots.newest()
-            self._evidence.prune(self._open_log().directory, newest.index if newest is not None else 0)
+            self._evidence.prune(newest.index if newest is not None else 0)
 
     def _record_durable(self) -> None:
         self._kept.record_durable(self._log.next_sequence - 1)

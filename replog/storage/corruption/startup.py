@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Concatenate, ParamSpec, TypeVar
+from functools import partial
+from typing import TypeVar
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
@@ -22,12 +23,12 @@ from replog.storage.hard_state import StoredHardState
 from replog.storage.interface import AppliedMark
 from replog.storage.repairs import Repair, RepairKind, extended, name_entries
 from replog.storage.space import spending_reserve
+from replog.storage.staging import WAL_DIRECTORY
 from replog.types import INDEX_MAX, Index, SnapshotMeta
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import finish_reset
 from replog.wal.segment import copy_aside, free_broken_name, parse_reset_name, segment_name
 
-_P = ParamSpec("_P")
 _T = TypeVar("_T")
 OpenLog = Callable[[StoredHardState, Index | None], _T]
 """Opens the log. Given an index, it raises `WalCorrupt` or `CommittedEntriesLost` instead of
@@ -39,21 +40,16 @@ class StartupRepair:
     """One attempt to open a data directory's log. The caller holds the directory's lock."""
 
     def __init__(
-        self,
-        fs: FileSystem,
-        directory: str,
-        log_directory: str,
-        cluster: ClusterConfig,
-        options: WalOptions,
-        evidence: Evidence,
+        self, fs: FileSystem, directory: str, cluster: ClusterConfig, options: WalOptions, evidence: Evidence
     ) -> None:
         self.reports: list[Repair] = []
         self._fs = fs
         self._directory = directory
-        self._log_directory = log_directory
+        self._log_directory = join(directory, WAL_DIRECTORY)
         self._cluster = cluster
         self._options = options
         self._evidence = evidence
+        self._with_space = partial(spending_reserve, fs, directory)
 
     def open(
         self, stored: StoredHardState, snapshot: SnapshotMeta | None, open_log: OpenLog[_T], *, may_split: bool
@@ -61,7 +57,7 @@ class StartupRepair:
         """Return what `open_log` returns. Raises what it raises, or `OSError`."""
         fs, directory = self._fs, self._log_directory
         stored = self._finish_split(stored)
-        mark, shortfall = witnesses(fs, self._directory, directory, stored)
+        mark, shortfall = witnesses(fs, self._directory, stored)
         try:
             if shortfall:
                 raise CommittedEntriesLost(shortfall)
@@ -100,7 +96,7 @@ class StartupRepair:
             return
         source, name = segment_name(plan.segment), free_broken_name(self._fs, directory, plan.last_kept + 1)
         stop = len(read_written(self._fs, join(directory, source)))
-        self._with_space(copy_aside, directory, source, name, plan.offset, stop)
+        self._with_space(lambda: copy_aside(self._fs, directory, source, name, plan.offset, stop))
         named = name_entries(plan.last_kept + 1, plan.possible.index)
         text = (
             f"{join(directory, name)} keeps what is left of {named}: a torn write, unless the disk has lost a sector."
@@ -129,23 +125,17 @@ class StartupRepair:
         extent.remove(self._fs, self._directory)
         if stored.durable_index > plan.last_kept:
             stored = replace(stored, durable_index=plan.last_kept)
-            self._with_space(hard_state.store, self._directory, stored)
-        self._with_space(salvage.move, self._log_directory, number, plan, self._options)
+            self._with_space(lambda: hard_state.store(self._fs, self._directory, stored))
+        self._with_space(lambda: salvage.move(self._fs, self._log_directory, number, plan, self._options))
         return stored
 
-    def _with_space(
-        self, step: Callable[Concatenate[FileSystem, _P], None], *args: _P.args, **kwargs: _P.kwargs
-    ) -> None:
-        spending_reserve(self._fs, self._directory, lambda: step(self._fs, *args, **kwargs))
 
-
-def witnesses(
-    fs: FileSystem, directory: str, log_directory: str, stored: StoredHardState
-) -> tuple[AppliedMark | None, str]:
+def witnesses(fs: FileSystem, directory: str, stored: StoredHardState) -> tuple[AppliedMark | None, str]:
     """The applied mark and the log's `extent.shortfall`, where they can prove a loss.
 
     Raises `StorageFailed` or `OSError`.
     """
+    log_directory = join(directory, WAL_DIRECTORY)
     shortfall = extent.shortfall(fs, directory, log_directory, stored.run)
     # A copy takes a new incarnation, and a split log is already known to be short of its mark.
     if stored.is_copy or salvage.plans(fs, log_directory):

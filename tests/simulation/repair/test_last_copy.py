@@ -301,6 +301,6 @@ def test_a_corrupt_snapshot_is_pruned_only_once_a_valid_one_covers_it(snapshot_i
     contents = {damaged: b"state", **{f"data/wal/{name}": b"" for name in others}}
     files = MemoryFileSystem(contents, ["data", "data/wal", "data/snapshots"])
 
-    Evidence(files, "data", "data/snapshots", bytes_max=0).prune("data/wal", snapshot_index)
+    Evidence(files, "data", bytes_max=0).prune(snapshot_index)
 
     assert files.exists(damaged) == is_kept
