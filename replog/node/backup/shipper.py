@@ -22,8 +22,7 @@ import msgspec
 
 from replog.backup import layout
 from replog.backup.create import BackupExport, write_archive
-from replog.backup.interface import BackupStore
-from replog.backup.keys import Recipients, parse_recipients
+from replog.backup.keys import parse_recipients
 from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
 from replog.backup.receipt import Receipt
@@ -45,7 +44,7 @@ from replog.node.backup.losses import Losses
 from replog.node.backup.verifier import Verifier
 from replog.node.group import Group
 from replog.text.loggers import named_logger
-from replog.types import Index, NodeId, Time
+from replog.types import Index, Time
 
 logger = named_logger("replog.backup")
 
@@ -70,22 +69,9 @@ class Shipper:
 
     def __init__(self, group: Group, exporter: Exporter) -> None:
         """Raises `ConfigError` if the store can never work, as without credentials."""
-        config = group.config
-        location = parse_location("backup_to", config.backup_to)
-        try:
-            self._store = open_store(location)
-        except BackupStoreFailed as error:
-            raise ConfigError("backup_to", str(location), f"a store that can be used ({error})") from None
+        self._target = _Target(group)
         self._group = group
         self._exporter = exporter
-        self._recipients = parse_recipients("backup_recipients", config.backup_recipients)
-        status = BackupStatus(
-            destination=str(location),
-            interval_seconds=config.backup_interval_seconds,
-            recipients=self._recipients.fingerprint,
-        )
-        self._totals = _Totals(config.node_id, status, group.clock())
-        self._losses = Losses(self._store, config.backup_retention_seconds, self._totals.add_gap)
         self._task: asyncio.Task[None] | None = None
         self._tenure: _Tenure | None = None
         self._check_error = ""
@@ -119,7 +105,7 @@ class Shipper:
         if not replica.applied_index or (not has_led and replica.core.leader is not None):
             return  # it has acknowledged nothing, and the leader uploads what it has applied
         with Worker() as worker:
-            tenure = self._new_tenure(self._exporter.after_stop(), worker)
+            tenure = _Tenure(self._group, self._exporter.after_stop(), worker, self._target)
             try:
                 async with asyncio.timeout(_FINAL_UPLOAD_SECONDS):
                     await tenure.finish(may_start=has_led)
@@ -132,7 +118,7 @@ class Shipper:
                 )
 
     def status(self) -> BackupStatus:
-        tenure, status = self._tenure, self._totals.status
+        tenure, status = self._tenure, self._target.status
         if tenure is None:
             return replace(status, error=self._check_error)
         age_seconds = self._group.clock() - tenure.complete_at
@@ -150,13 +136,10 @@ class Shipper:
             with Worker() as worker:
                 await self._while(self._check_store(worker), is_leader=False)
             with Worker() as worker:
-                self._tenure = tenure = self._new_tenure(self._exporter, worker)
+                self._tenure = tenure = _Tenure(self._group, self._exporter, worker, self._target)
                 tenure.complete_at = min(tenure.complete_at, self._unreachable_since)
                 await self._while(tenure.ship(), tenure.maintain(), is_leader=True)
                 self._check_error, self._unreachable_since = "", tenure.complete_at
-
-    def _new_tenure(self, exporter: Exporter, worker: Worker) -> _Tenure:
-        return _Tenure(self._group, exporter, self._store, worker, self._totals, self._losses, self._recipients)
 
     async def _while(self, *work: Coroutine[None, None, None], is_leader: bool) -> None:
         """Run `work` for as long as the node has this role."""
@@ -176,9 +159,9 @@ class Shipper:
         while True:
             self._unreachable_since = min(self._unreachable_since, self._group.clock())
             try:
-                _, folders = await worker.run(self._store.children)
-                await self._losses.check_snapshots(worker)
-                if not self._losses.folder:
+                _, folders = await worker.run(self._target.store.children)
+                await self._target.losses.check_snapshots(worker)
+                if not self._target.losses.folder:
                     await self._find_folder(worker, folders)
             except BackupStoreFailed as error:
                 self._check_error = f"check failed: {error}"
@@ -188,10 +171,11 @@ class Shipper:
 
     async def _find_folder(self, worker: Worker, folders: list[str]) -> None:
         for folder in _candidates(folders, self._group.cluster.cluster_id):
-            if snapshots := await worker.run(layout.list_snapshots, self._store, folder):
+            if snapshots := await worker.run(layout.list_snapshots, self._target.store, folder):
                 with suppress(BackupCorrupt, FormatUnknown):
-                    if self._exporter.is_same_cluster((await worker.run(snapshots[-1].inspect, self._store)).manifest):
-                        await self._losses.watch(worker, folder, snapshots[0].last_index)
+                    receipt = await worker.run(snapshots[-1].inspect, self._target.store)
+                    if self._exporter.is_same_cluster(receipt.manifest):
+                        await self._target.losses.watch(worker, folder, snapshots[0].last_index)
                         return
 
 
@@ -200,13 +184,25 @@ def _candidates(folders: list[str], cluster_id: str) -> list[str]:
     return sorted((each for each in folders if each.startswith(cluster_id + "-")), reverse=True)
 
 
-class _Totals:
-    """The part of the status that outlives a tenure."""
+class _Target:
+    """The store and its keys, and what is known of it beyond one tenure."""
 
-    def __init__(self, node: NodeId, status: BackupStatus, started_at: float) -> None:
-        self._node = node
-        self.status = status
-        self.started_at = started_at
+    def __init__(self, group: Group) -> None:
+        config = group.config
+        location = parse_location("backup_to", config.backup_to)
+        try:
+            self.store = open_store(location)
+        except BackupStoreFailed as error:
+            raise ConfigError("backup_to", str(location), f"a store that can be used ({error})") from None
+        self.recipients = parse_recipients("backup_recipients", config.backup_recipients)
+        self.status = BackupStatus(
+            destination=str(location),
+            interval_seconds=config.backup_interval_seconds,
+            recipients=self.recipients.fingerprint,
+        )
+        self.started_at = group.clock()
+        self.losses = Losses(self.store, config.backup_retention_seconds, self.add_gap)
+        self._node = config.node_id
 
     def add(self, name: str, count: int = 1) -> None:
         self.status = replace(self.status, **{name: getattr(self.status, name) + count})
@@ -219,24 +215,15 @@ class _Totals:
 class _Tenure:
     """The uploads during one period as the leader."""
 
-    def __init__(
-        self,
-        group: Group,
-        exporter: Exporter,
-        store: BackupStore,
-        worker: Worker,
-        totals: _Totals,
-        losses: Losses,
-        recipients: Recipients,
-    ) -> None:
+    def __init__(self, group: Group, exporter: Exporter, worker: Worker, target: _Target) -> None:
         self.index: Index = 0
         """The store has a snapshot, and every entry from there to this index."""
         self.complete_at = group.clock()
         self.errors: dict[str, str] = {}
         """The current error of each activity."""
-        self._group, self._exporter, self._store, self._worker, self._totals = group, exporter, store, worker, totals
-        self._losses, self._recipients = losses, recipients
-        self.verifier = Verifier(store, group.config.backup_verify_seconds, group.clock)
+        self._group, self._exporter, self._worker, self._target = group, exporter, worker, target
+        self._store, self._losses, self._recipients = target.store, target.losses, target.recipients
+        self.verifier = Verifier(target.store, group.config.backup_verify_seconds, group.clock)
         self._config = group.config
         self._folder = ""
         self._snapshot = ""
@@ -268,15 +255,11 @@ class _Tenure:
 
     async def maintain(self) -> None:
         """Separate from `ship`, so that a long snapshot upload does not delay the log."""
+        config = self._config
+        seconds = min(config.backup_retention_seconds / 4, config.backup_verify_seconds)
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    min(
-                        MAINTENANCE_SECONDS_MAX,
-                        self._config.backup_retention_seconds / 4,
-                        self._config.backup_verify_seconds,
-                    )
-                ):
+                async with asyncio.timeout(min(MAINTENANCE_SECONDS_MAX, seconds)):
                     await self._is_maintenance_due.wait()
             self._is_maintenance_due.clear()
             if self._snapshot:
@@ -305,7 +288,7 @@ class _Tenure:
         try:
             await work()
         except Exception as error:
-            self._totals.add("failures")
+            self._target.add("failures")
             if activity not in self.errors:  # once for each streak
                 trace = None if isinstance(error, ReplogError | OSError) else error
                 logger.warning("%s: backup %s failed and will be retried: %s", node, activity, error, exc_info=trace)
@@ -396,7 +379,7 @@ class _Tenure:
     async def _start_folder(self) -> None:
         await self._losses.check_snapshots(self._worker)  # the upload may fail, or take long
         if not self.index:  # no leader has uploaded anything since this node started
-            self.complete_at = min(self.complete_at, self._totals.started_at)
+            self.complete_at = min(self.complete_at, self._target.started_at)
         self._new_folder = self._new_folder or layout.new_name(self._group.cluster.cluster_id)
         self._folder, self._snapshot, self.index = self._new_folder, "", 0
         await self._start_from_snapshot(follows_gap=False)
@@ -422,7 +405,7 @@ class _Tenure:
     async def _skip_gap(self) -> None:
         first = self.index + 1
         await self._start_from_snapshot(follows_gap=True)
-        self._totals.add_gap(
+        self._target.add_gap(
             f"entries {first} to {self.index} were compacted before they could be uploaded; the backup continues "
             "from a snapshot, and has no restore points in between"
         )
@@ -436,7 +419,7 @@ class _Tenure:
     async def _upload(self, export: BackupExport, name: str = "") -> str:
         name = name or layout.part_name(self._folder, export.manifest)
         try:
-            self._totals.add(
+            self._target.add(
                 "uploaded_bytes", await write_archive(self._store, name, export, recipients=self._recipients)
             )
         except SnapshotCorrupt:
@@ -514,7 +497,7 @@ class _Tenure:
     def _report_corrupt(self, defect: str) -> None:
         if defect != self._defect:
             self._defect = defect
-            self._totals.add_gap(f"{defect}; restore points from that file to the next snapshot may be lost")
+            self._target.add_gap(f"{defect}; restore points from that file to the next snapshot may be lost")
 
     async def _check_history(self) -> None:
         with Worker() as worker:  # it may take long

@@ -402,7 +402,7 @@ async def test_a_backup_that_vanishes_with_its_leader_is_reported_by_the_others(
         leader = await cluster.leader()
         await shipped(leader)
         others = cluster.followers()
-        await until(lambda: all(node._shipper._losses.folder for node in others))
+        await until(lambda: all(node._shipper._target.losses.folder for node in others))
         await leader.stop()
         shutil.move(store, tmp_path / "unmounted")
 
