@@ -219,7 +219,12 @@ class DiskStorage:
             except HardStateCorrupt as corruption:
                 repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, corruption),)
                 opened = open_parts()
-            return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
+            try:
+                return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
+            except BaseException:
+                opened.log.close()  # it holds a lock of its own
+                opened.snapshots.close()
+                raise
         except (StorageError, OSError) as error:
             lock.release()
             named = (

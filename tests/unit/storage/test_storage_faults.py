@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
@@ -32,7 +33,7 @@ from replog.testing.disks.storage_samples import (
 from replog.testing.disks.storage_script import observe, open_storage, states
 from replog.types import HardState, SnapshotMeta
 from tests.sweeps import sweep
-from tests.unit.storage.support import SCRIPTS, nothing
+from tests.unit.storage.support import SCRIPTS, nothing, used
 
 
 def run_into(
@@ -170,3 +171,16 @@ def test_on_a_full_disk_whom_a_node_has_met_is_remembered_later() -> None:
     storage.persist(Write(hard_state=HardState(term=4)))
 
     assert hard_state.load(files, "data").met == (met,)
+
+
+@pytest.mark.parametrize("kind", CALL_KINDS)
+def test_an_open_that_fails_leaves_nothing_locked(kind: str) -> None:
+    disk = used(entries=10)
+    counted = FaultyFileSystem(MemoryFileSystem(disk.files(), disk.directories))
+    open_storage(counted)
+
+    for number in range(counted.calls[kind]):
+        files = MemoryFileSystem(disk.files(), disk.directories)
+        with suppress(StorageError):
+            open_storage(FaultyFileSystem(files, Fault(kind=kind, number=number, error=errno.EMFILE))).close()
+        assert not files.locks, number
