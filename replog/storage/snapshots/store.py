@@ -13,7 +13,7 @@ from __future__ import annotations
 import io
 import zlib
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from threading import Lock
 from typing import BinaryIO, Final, cast
@@ -277,10 +277,11 @@ class SnapshotStore:
     def export(self, meta: SnapshotMeta, path: str) -> None:
         """Write a verified copy to the new file `path`. Durable on return."""
         temporary = path + ".tmp"
-        with storage_errors(f"{path}: exporting the snapshot"):
+        with storage_errors(f"{path}: exporting the snapshot"), ExitStack() as on_failure:
             if self._fs.exists(path):
                 raise FileExistsError(f"the file exists: {path}")
             with self.open_body(meta) as body, closing(self._fs.create(temporary)) as target:
+                on_failure.callback(_discard, self._fs, temporary)  # it would block the next attempt
                 head = encode_header(self._header(meta).meta, self.checksum(meta))
                 write_all(target, head, 0)
                 offset = len(head)
@@ -289,6 +290,7 @@ class SnapshotStore:
                     offset += len(data)
                 target.sync()
             self._fs.rename(temporary, path)
+            on_failure.pop_all()
             self._fs.sync_dir(path.rpartition("/")[0] or ".")
 
     def close(self) -> None:
@@ -315,11 +317,15 @@ def write_file(
         file.sync()
     except BaseException:
         file.close()
-        with suppress(OSError):  # removed at the next open too
-            fs.remove(temporary)
+        _discard(fs, temporary)  # removed at the next open too
         raise
     file.close()
     return temporary, SnapshotHeader(written, sink.checksum, offset)
+
+
+def _discard(fs: FileSystem, path: str) -> None:
+    with suppress(OSError):
+        fs.remove(path)
 
 
 def check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:

@@ -19,6 +19,7 @@ from replog.filesystem import FileSystem
 from replog.storage import hard_state
 from replog.storage.interface import Write
 from replog.storage.process_runs import PeerRun, Run
+from replog.storage.snapshots.store import SnapshotStore, verify_file
 from replog.testing.disks.enumerator import Mark
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import (
@@ -184,3 +185,19 @@ def test_an_open_that_fails_leaves_nothing_locked(kind: str) -> None:
         with suppress(StorageError):
             open_storage(FaultyFileSystem(files, Fault(kind=kind, number=number, error=errno.EMFILE))).close()
         assert not files.locks, number
+
+
+@pytest.mark.parametrize("kind", ["pwrite", "sync", "rename"])
+def test_an_export_that_fails_leaves_no_file_and_can_be_repeated(kind: str) -> None:
+    files = used(entries=10, snapshots=(5,))
+    before = files.files()
+    faulty = FaultyFileSystem(files, Fault(kind=kind, number=0, error=errno.ENOSPC))
+    store = SnapshotStore.open(faulty, "data/snapshots", 1)
+    (meta,) = store.all()
+
+    with pytest.raises(DiskFull):
+        store.export(meta, "data/saved.snap")
+
+    assert files.files().keys() == before.keys()
+    store.export(meta, "data/saved.snap")
+    assert verify_file(files, "data/saved.snap").meta == meta
