@@ -17,12 +17,11 @@ from replog.net.http1 import Request, Response
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
-from replog.security.audit import AuditLog
 from replog.security.callers import Caller
 from replog.text.loggers import named_logger
 from replog.transport.handshake import describe
-from replog.transport.interface import Counters, DecodeFrames, Handshake, Receive
-from replog.transport.limits import CONNECTIONS_INBOUND_MAX, WireLimits
+from replog.transport.interface import LocalEnd, Receive
+from replog.transport.limits import CONNECTIONS_INBOUND_MAX
 from replog.transport.messages import Gateway, parse_envelope
 from replog.types import NodeId
 
@@ -41,25 +40,12 @@ class InboundConnections:
     """
 
     def __init__(
-        self,
-        identity: Handshake,
-        *,
-        decode_frames: DecodeFrames,
-        limits: WireLimits,
-        silence_seconds_max: float,
-        counters: Counters,
-        on_connected: Callable[[NodeId, str], None],
-        on_disconnected: Callable[[NodeId], None],
-        audit: AuditLog | None = None,
+        self, local: LocalEnd, *, on_connected: Callable[[NodeId, str], None], on_disconnected: Callable[[NodeId], None]
     ) -> None:
-        self.identity = identity
+        self.local = local
+        self.identity, self.counters = local.identity, local.counters
         self.members: Container[NodeId] = ()
         """Current members, whose membership need not be rechecked for each message."""
-        self._audit = audit if audit is not None else AuditLog(identity.node_id)
-        self.decode_frames = decode_frames
-        self.limits = limits
-        self.silence_seconds_max = silence_seconds_max
-        self.counters = counters
         self.receive: Receive | None = None
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
@@ -94,7 +80,7 @@ class InboundConnections:
             return Response(503, b"this node is starting or stopping\n")
         if len(self._open) >= CONNECTIONS_INBOUND_MAX:
             text = f"{len(self._open)} connections from peers are open, the limit is {CONNECTIONS_INBOUND_MAX}\n"
-            self._audit.refused(request.peer, request.caller, PEER_PROTOCOL, text.strip())
+            self.local.audit.refused(request.peer, request.caller, PEER_PROTOCOL, text.strip())
             return Response(503, text.encode())
         if request.slot is not None:
             request.slot.carries_raft = True
@@ -123,13 +109,13 @@ class InboundConnections:
 
     def report_malformed(self, where: str, caller: Caller, error: MalformedMessage) -> None:
         self.counters.malformed += 1
-        self._audit.refused(where, caller, PEER_PROTOCOL, str(error))
+        self.local.audit.refused(where, caller, PEER_PROTOCOL, str(error))
         logger.warning("%s: dropped the connection of %s: %s", self.identity.node_id, where, error)
 
     def report_refused(self, source: NodeId, where: str, caller: Caller, reason: str) -> None:
         """Count a refusal. The node keeps reconnecting, so each reason is a warning only once."""
         self.counters.refused += 1
-        self._audit.refused(where, caller, PEER_PROTOCOL, f"{source}: {reason}")
+        self.local.audit.refused(where, caller, PEER_PROTOCOL, f"{source}: {reason}")
         is_news = self._refusals.get(source) != reason
         if len(self._refusals) >= REFUSALS_REMEMBERED_MAX and source not in self._refusals:
             self._refusals.clear()
@@ -149,8 +135,8 @@ class _Inbound:
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
         self.frames = FramedConnection(
-            payload_bytes_max=inbounds.limits.envelope_bytes_max,
-            silence_seconds_max=inbounds.silence_seconds_max,
+            payload_bytes_max=inbounds.local.limits.envelope_bytes_max,
+            silence_seconds_max=inbounds.local.silence_seconds_max,
             deliver=self._deliver,
             ended=self._ended,
             is_waiting=lambda: True,  # always expect heartbeats, so that a dead peer frees its slot
@@ -219,8 +205,8 @@ class _Inbound:
             self.frames.close()
             return
         self._source, self.incarnation = hello.source, hello.incarnation
-        identity = inbounds.identity
+        identity, local = inbounds.identity, inbounds.local
         self.generation = identity.generation
-        self._gateway = Gateway(hello.source, identity.node_id, inbounds.limits, inbounds.decode_frames, identity.reach)
+        self._gateway = Gateway(hello.source, identity.node_id, local.limits, local.decode_frames, identity.reach)
         self.frames.write((pb.Notice(accepted=identity.accepted(hello.source)).SerializeToString(),))
         inbounds.accept(hello.source, hello.address, self)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
+from replog.net.certificates import Certificates
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
+from replog.security.audit import AuditLog
+from replog.transport.limits import WireLimits
 from replog.types import EntryFrames, Index, NodeId, Term
 
 Receive = Callable[[Sequence[Message]], None]
@@ -86,6 +89,21 @@ class Handshake(Protocol):
     def on_disconnected(self, node: NodeId, /) -> None:
         """The inbound connection of `node` has ended."""
         ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalEnd:
+    """What all connections of one `PeerTransport` share."""
+
+    identity: Handshake
+    decode_frames: DecodeFrames
+    limits: WireLimits
+    outbox_bytes_max: int
+    silence_seconds_max: float
+    redial_seconds_max: float
+    certificates: Certificates | None
+    audit: AuditLog
+    counters: Counters = field(default_factory=Counters)
 
 
 class PeerSender(Protocol):

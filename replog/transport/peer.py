@@ -25,7 +25,6 @@ from google.protobuf.message import DecodeError
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from replog.errors import PeerError, PeerRefused, ReplogError
-from replog.net.certificates import Certificates
 from replog.net.dial import ConnectFailed, dial
 from replog.net.frames import FramedConnection, Goodbye
 from replog.net.streams import UNAVAILABLE
@@ -35,13 +34,8 @@ from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential, TrustStore
 from replog.text.loggers import named_logger
 from replog.transport.handshake import describe
-from replog.transport.interface import Counters, Handshake
-from replog.transport.limits import (
-    ENVELOPE_BYTES_TARGET,
-    OUTBOX_UNCONNECTED_BYTES_MAX,
-    OUTBOX_UNCONNECTED_MESSAGES_MAX,
-    WireLimits,
-)
+from replog.transport.interface import LocalEnd, PeerLost
+from replog.transport.limits import ENVELOPE_BYTES_TARGET, OUTBOX_UNCONNECTED_BYTES_MAX, OUTBOX_UNCONNECTED_MESSAGES_MAX
 from replog.transport.messages import encode_envelope, encode_many, encode_one
 from replog.transport.outbox import Outbox
 from replog.types import NodeId
@@ -85,19 +79,7 @@ class Peer:
     """
 
     def __init__(
-        self,
-        node: NodeId,
-        address: str,
-        identity: Handshake,
-        *,
-        limits: WireLimits,
-        silence_seconds_max: float,
-        outbox_bytes_max: int,
-        counters: Counters,
-        certificates: Certificates | None,
-        on_lost: Callable[[NodeId], None],
-        on_unreachable: Callable[[NodeId], None],
-        redial_seconds_max: float = BACKOFF_SECONDS_MAX,
+        self, node: NodeId, address: str, local: LocalEnd, on_lost: PeerLost, on_unreachable: Callable[[NodeId], None]
     ) -> None:
         self.node = node
         self.address = address
@@ -108,17 +90,13 @@ class Peer:
         """When the peer became unreachable; None while connected."""
         self._warned_of = ""
         """The last warning logged since the last connection."""
-        self._identity = identity
-        self._limits = limits
-        self._silence_seconds_max = silence_seconds_max
-        self._outbox_bytes_max = outbox_bytes_max
-        self._counters = counters
+        self._local = local
+        self._identity = local.identity
+        self._counters = local.counters
         self._supports_compact = False
         """The peer supports `replog.transport.messages`."""
-        self._certificates = certificates
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable
-        self._redial_seconds_max = redial_seconds_max
         self._handshake_seconds = 0.0
         self._outbox = Outbox()
         self._frames: FramedConnection | None = None
@@ -163,10 +141,10 @@ class Peer:
     def flush(self) -> None:
         """Enforce the outbox's limit and start writing."""
         if self.connected:
-            if self._outbox.bound(self._outbox_bytes_max):
+            if self._outbox.bound(self._local.outbox_bytes_max):
                 self._report_lost()
         elif self._outbox.bound(
-            min(self._outbox_bytes_max, OUTBOX_UNCONNECTED_BYTES_MAX), messages_max=OUTBOX_UNCONNECTED_MESSAGES_MAX
+            min(self._local.outbox_bytes_max, OUTBOX_UNCONNECTED_BYTES_MAX), OUTBOX_UNCONNECTED_MESSAGES_MAX
         ):
             # Report this once, after reconnecting: until then the owner can do nothing about it,
             # and each report costs it a turn.
@@ -196,7 +174,7 @@ class Peer:
             await AsyncRetrying(
                 sleep=self._pause,
                 wait=wait_random_exponential(
-                    multiplier=BACKOFF_SECONDS_MIN, min=BACKOFF_SECONDS_MIN, max=self._redial_seconds_max
+                    multiplier=BACKOFF_SECONDS_MIN, min=BACKOFF_SECONDS_MIN, max=self._local.redial_seconds_max
                 ),
                 retry=retry_if_exception_type((ConnectionEnded, PeerError)),
             )(self._one_connection)
@@ -218,8 +196,8 @@ class Peer:
         opened_at = loop.time()
         attempt = _Attempt(self._write_queued)
         frames = FramedConnection(
-            payload_bytes_max=self._limits.notice_bytes_max,
-            silence_seconds_max=self._silence_seconds_max,
+            payload_bytes_max=self._local.limits.notice_bytes_max,
+            silence_seconds_max=self._local.silence_seconds_max,
             deliver=attempt.deliver,
             ended=attempt.end,
             writable=attempt.writable,
@@ -251,7 +229,7 @@ class Peer:
         """Connect, send the hello and check the reply. Returns the peer's verified certificate."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX) as self._handshake_deadline:
-                credential = await dial(self.address, PEER_PROTOCOL, frames, self._certificates, node=self.node)
+                credential = await dial(self.address, PEER_PROTOCOL, frames, self._local.certificates, node=self.node)
                 frames.write((pb.Envelope(hello=self._identity.hello(self.node)).SerializeToString(),))
                 await asyncio.wait((attempt.answer, attempt.ended), return_when=asyncio.FIRST_COMPLETED)
         except TimeoutError:
@@ -281,7 +259,7 @@ class Peer:
 
     async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, TrustStore] | None) -> None:
         """Raise `ConnectionEnded` when the connection ends or its certificate becomes invalid."""
-        certificates = self._certificates
+        certificates = self._local.certificates
         if credential is not None and certificates is not None:
             shown, before = credential
             while not (await asyncio.wait([attempt.ended], timeout=_TRUST_SECONDS))[0]:

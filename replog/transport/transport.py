@@ -16,7 +16,7 @@ from replog.net.http1 import Request, Response
 from replog.replica.messages import Message
 from replog.security.audit import AuditLog
 from replog.transport.inbound import InboundConnections
-from replog.transport.interface import Counters, DecodeFrames, Handshake, PeerDown, PeerLost, Receive
+from replog.transport.interface import DecodeFrames, Handshake, LocalEnd, PeerDown, PeerLost, Receive
 from replog.transport.limits import WireLimits
 from replog.transport.peer import BACKOFF_SECONDS_MAX, Peer
 from replog.types import NodeId
@@ -40,27 +40,22 @@ class PeerTransport:
         redial_seconds_max: float = BACKOFF_SECONDS_MAX,
     ) -> None:
         """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
-        self.identity = identity
-        self.counters = Counters()
-        self._limits = limits
-        self._outbox_bytes_max = outbox_bytes_max
-        self._silence_seconds_max = silence_seconds_max
-        self._redial_seconds_max = redial_seconds_max
-        self._certificates = certificates
+        self._local = LocalEnd(
+            identity=identity,
+            decode_frames=decode_frames,
+            limits=limits,
+            outbox_bytes_max=outbox_bytes_max,
+            silence_seconds_max=silence_seconds_max,
+            redial_seconds_max=redial_seconds_max,
+            certificates=certificates,
+            audit=audit if audit is not None else AuditLog(identity.node_id),
+        )
+        self.identity, self.counters = identity, self._local.counters
         self._peers: dict[NodeId, Peer] = {}
         self._members: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
         """Advertised addresses of the nodes connected to us, for replies to non-members."""
-        self._inbound = InboundConnections(
-            identity,
-            decode_frames=decode_frames,
-            limits=limits,
-            silence_seconds_max=silence_seconds_max,
-            counters=self.counters,
-            on_connected=self._peer_connected,
-            on_disconnected=self._forget,
-            audit=audit,
-        )
+        self._inbound = InboundConnections(self._local, on_connected=self._peer_connected, on_disconnected=self._forget)
         self._stopping: set[asyncio.Task[None]] = set()
         self._receive: Receive | None = None
         self._peer_lost: PeerLost | None = None
@@ -148,19 +143,7 @@ class PeerTransport:
         return self._open(node, address) if address is not None and self._receive is not None else None
 
     def _open(self, node: NodeId, address: str) -> Peer:
-        peer = self._peers[node] = Peer(
-            node,
-            address,
-            self.identity,
-            limits=self._limits,
-            silence_seconds_max=self._silence_seconds_max,
-            outbox_bytes_max=self._outbox_bytes_max,
-            counters=self.counters,
-            certificates=self._certificates,
-            on_lost=self._report_lost,
-            on_unreachable=self._report_down,
-            redial_seconds_max=self._redial_seconds_max,
-        )
+        peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
         peer.start()
         return peer
 

@@ -9,8 +9,7 @@ from replog.config import ClusterConfig
 from replog.security.callers import ANONYMOUS
 from replog.testing.shell import VirtualCluster, run
 from replog.transport import inbound
-from replog.transport.interface import Counters
-from tests.integration.services.transport_nodes import CODEC, LIMITS, Endpoint, reply, running, until
+from tests.integration.services.transport_nodes import Endpoint, reply, running, until
 from tests.unit.replica.harness import Register
 
 
@@ -81,15 +80,7 @@ def test_refusals_of_ever_new_names_are_not_remembered_for_ever(
     """When there are too many, all are forgotten. So a known one is news once more."""
     monkeypatch.setattr(inbound, "REFUSALS_REMEMBERED_MAX", 3)
     caplog.set_level(logging.WARNING, "replog.transport")
-    connections = inbound.InboundConnections(
-        Endpoint("b").identity,
-        decode_frames=CODEC.decode,
-        limits=LIMITS,
-        silence_seconds_max=10.0,
-        counters=Counters(),
-        on_connected=lambda _node, _address: None,
-        on_disconnected=lambda _node: None,
-    )
+    connections = Endpoint("b").transport._inbound
 
     for stranger in ("s1", "s1", "s2", "s3", "s1", "s4", "s1"):
         connections.report_refused(stranger, "somewhere", ANONYMOUS, "no")
