@@ -19,6 +19,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -73,10 +74,7 @@ class ConnectionBroke(ConnectionEnded):
 
 
 class Peer:
-    """The sending side towards one node.
-
-    `start` makes its task, `stop` ends it; `connected` says whether the connection is open now.
-    """
+    """The sending side towards one node. It keeps connecting from its creation until `stop`."""
 
     def __init__(
         self, node: NodeId, address: str, local: LocalEnd, on_lost: PeerLost, on_unreachable: Callable[[NodeId], None]
@@ -106,21 +104,14 @@ class Peer:
         self._handshake_deadline: asyncio.Timeout | None = None
         self._lost_unconnected = False
         """Messages were dropped while disconnected, and this has not been reported yet."""
-        self._task: asyncio.Task[None] | None = None
         self._loss_scheduled = False
+        self._task = asyncio.create_task(self._run(), name=f"replog-peer-{local.identity.node_id}-{node}")
 
     # -- for the transport ------------------------------------------------------------------------
 
-    def start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(
-            self._run(), name=f"replog-peer-{self._identity.node_id}-{self.node}"
-        )
-
     async def stop(self) -> None:
-        task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.wait([task])
+        self._task.cancel()
+        await asyncio.wait([self._task])
 
     def write_at_once(self, message: Message) -> bool:
         """Fast path for a single message. Returns False if it must be queued behind others."""
@@ -180,11 +171,9 @@ class Peer:
             )(self._one_connection)
 
     async def _pause(self, seconds: float) -> None:
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._nudge.wait()
-        except TimeoutError:
-            return
 
     async def _one_connection(self) -> None:
         """Connect, and wait until the connection ends.
@@ -194,13 +183,13 @@ class Peer:
         loop = asyncio.get_running_loop()
         self._nudge.clear()
         opened_at = loop.time()
-        attempt = _Attempt(self._write_queued)
+        attempt = _Attempt()
         frames = FramedConnection(
             payload_bytes_max=self._local.limits.notice_bytes_max,
             silence_seconds_max=self._local.silence_seconds_max,
             deliver=attempt.deliver,
             ended=attempt.end,
-            writable=attempt.writable,
+            writable=self._write_queued,
         )
         overdue = loop.call_later(OVERDUE_SECONDS + 2 * self._handshake_seconds, self._on_unreachable, self.node)
         try:
@@ -217,9 +206,8 @@ class Peer:
                 raise
         except Exception as error:
             logger.exception("%s: internal error in the connection to %s", self._identity.node_id, self._where)
-            raise ConnectionEnded(
-                f"{self._where}: {error}"
-            ) from error  # retry, so that a bug does not lose the peer permanently
+            # Retry, so that a bug does not lose the peer permanently.
+            raise ConnectionEnded(f"{self._where}: {error}") from error
         finally:
             overdue.cancel()
             frames.close()
@@ -341,13 +329,12 @@ class Peer:
 class _Attempt:
     """What one outbound connection receives: the reply to the hello, and its end."""
 
-    def __init__(self, write_queued: Callable[[], None]) -> None:
+    def __init__(self) -> None:
         loop = asyncio.get_running_loop()
         self.answer: asyncio.Future[bytes] = loop.create_future()
         self.ended: asyncio.Future[str] = loop.create_future()
         self.peer_stops = False
         """The peer announced that it is stopping."""
-        self.writable = write_queued
 
     def deliver(self, payloads: list[bytes]) -> None:
         """After its reply the peer sends nothing here; it has its own connection to us."""

@@ -144,7 +144,6 @@ class PeerTransport:
 
     def _open(self, node: NodeId, address: str) -> Peer:
         peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
-        peer.start()
         return peer
 
     def _end(self, peer: Peer) -> None:
