@@ -7,7 +7,9 @@ the caller reports the peer as lost, so that its progress is probed again.
 
 from __future__ import annotations
 
+import math
 from collections import deque
+from itertools import islice
 
 from replog.raft.messages import AppendEntries
 from replog.replica.messages import Message
@@ -21,13 +23,11 @@ class Outbox:
     there is only one message.
     """
 
-    __slots__ = ("_messages", "dropped", "size_bytes")
+    __slots__ = ("_messages", "size_bytes")
 
     def __init__(self) -> None:
         self._messages: deque[tuple[Message, int]] = deque()
         self.size_bytes = 0
-        self.dropped = 0
-        """Messages dropped since the start."""
 
     def __len__(self) -> int:
         return len(self._messages)
@@ -38,29 +38,21 @@ class Outbox:
         self._messages.append((message, size))
         self.size_bytes += size
 
-    def bound(self, bytes_max: int, messages_max: int | None = None) -> bool:
-        """Drop messages until both limits hold, but never the newest. Returns whether any was."""
-        messages = self._messages
-        dropped = False
-        while len(messages) > 1 and (
-            self.size_bytes > bytes_max or (messages_max is not None and len(messages) > messages_max)
-        ):
-            self._drop_one()
-            dropped = True
+    def bound(self, bytes_max: int, messages_max: float = math.inf) -> int:
+        """Drop messages until both limits hold, but never the newest. Returns their number."""
+        messages, dropped = self._messages, 0
+        while len(messages) > 1 and (self.size_bytes > bytes_max or len(messages) > messages_max):
+            position = self._next_to_drop()
+            self.size_bytes -= messages[position][1]
+            del messages[position]
+            dropped += 1
         return dropped
 
-    def _drop_one(self) -> None:
-        messages = self._messages
-        position = 0
-        for at, (message, _) in enumerate(messages):
-            if at == len(messages) - 1:
-                break
+    def _next_to_drop(self) -> int:
+        for position, (message, _) in enumerate(islice(self._messages, len(self._messages) - 1)):
             if type(message) is AppendEntries and message.entries is not None:
-                position = at
-                break
-        self.size_bytes -= messages[position][1]
-        del messages[position]
-        self.dropped += 1
+                return position
+        return 0
 
     def take(self, bytes_target: int) -> list[Message]:
         """Remove and return the oldest messages until they reach `bytes_target`."""
@@ -83,5 +75,4 @@ class Outbox:
         count = len(self._messages)
         self._messages.clear()
         self.size_bytes = 0
-        self.dropped += count
         return count

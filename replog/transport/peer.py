@@ -131,16 +131,16 @@ class Peer:
 
     def flush(self) -> None:
         """Enforce the outbox's limit and start writing."""
+        outbox, bytes_max = self._outbox, self._local.outbox_bytes_max
         if self.connected:
-            if self._outbox.bound(self._local.outbox_bytes_max):
+            if dropped := outbox.bound(bytes_max):
+                self._counters.messages_dropped += dropped
                 self._report_lost()
-        elif self._outbox.bound(
-            min(self._local.outbox_bytes_max, OUTBOX_UNCONNECTED_BYTES_MAX), OUTBOX_UNCONNECTED_MESSAGES_MAX
-        ):
+        elif dropped := outbox.bound(min(bytes_max, OUTBOX_UNCONNECTED_BYTES_MAX), OUTBOX_UNCONNECTED_MESSAGES_MAX):
+            self._counters.messages_dropped += dropped
             # Report this once, after reconnecting: until then the owner can do nothing about it,
             # and each report costs it a turn.
             self._lost_unconnected = True
-            self._count_dropped()
         self._write_queued()
 
     def skip_backoff(self) -> None:
@@ -275,7 +275,7 @@ class Peer:
         self._frames = None
         if self.connected:
             self.connected = False
-            self._outbox.clear()
+            self._counters.messages_dropped += self._outbox.clear()
             self._report_lost()
 
     def _write_queued(self) -> None:
@@ -292,14 +292,9 @@ class Peer:
 
     def _report_lost(self) -> None:
         """Report once, in a later loop iteration: the owner may be in the middle of a turn."""
-        self._count_dropped()
         if not self._loss_scheduled:
             self._loss_scheduled = True
             asyncio.get_running_loop().call_soon(self._deliver_loss)
-
-    def _count_dropped(self) -> None:
-        self._counters.messages_dropped += self._outbox.dropped
-        self._outbox.dropped = 0
 
     def _deliver_loss(self) -> None:
         self._loss_scheduled = False

@@ -60,9 +60,8 @@ def test_a_message_above_the_target_leaves_alone() -> None:
 def test_the_oldest_append_gives_way_and_replies_stay() -> None:
     outbox = filled(reply(1), append(1), reply(2), append(2), append(3))
 
-    assert outbox.bound(2500)
+    assert outbox.bound(2500) == 1
     assert outbox.take(10**9) == [reply(1), reply(2), append(2), append(3)]
-    assert outbox.dropped == 1
 
 
 def test_without_appends_the_oldest_of_all_gives_way() -> None:
@@ -82,15 +81,14 @@ def test_the_newest_message_always_stays() -> None:
 def test_within_its_limits_nothing_is_dropped() -> None:
     outbox = filled(append(1), append(2))
 
-    assert not outbox.bound(10_000, messages_max=2)
-    assert outbox.dropped == 0
+    assert outbox.bound(10_000, messages_max=2) == 0
 
 
 def test_clearing_counts_what_is_lost() -> None:
     outbox = filled(append(1), reply(1))
 
     assert outbox.clear() == 2
-    assert (len(outbox), outbox.size_bytes, outbox.dropped) == (0, 0, 2)
+    assert (len(outbox), outbox.size_bytes) == (0, 0)
 
 
 @given(
@@ -99,7 +97,7 @@ def test_clearing_counts_what_is_lost() -> None:
 def test_size_order_and_limit_hold_whatever_comes(sizes: list[int | None], limit: int, target: int) -> None:
     messages: list[Message] = [reply(at) if size is None else append(at, size) for at, size in enumerate(sizes)]
     outbox = filled(*messages)
-    outbox.bound(limit)
+    dropped = outbox.bound(limit)
     assert outbox.size_bytes <= limit or len(outbox) == 1
 
     taken: list[Message] = []
@@ -107,7 +105,7 @@ def test_size_order_and_limit_hold_whatever_comes(sizes: list[int | None], limit
         taken += batch
 
     assert outbox.size_bytes == 0
-    assert len(taken) + outbox.dropped == len(messages)
+    assert len(taken) + dropped == len(messages)
     assert taken == [message for message in messages if message in taken]
     if messages:
         assert taken[-1] == messages[-1]
