@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Final
+from typing import Annotated, Final, get_args
 
 from msgspec import Meta, Struct
 
@@ -154,16 +154,7 @@ ReplicaMessage = (
     | AuditReport
 )
 """Messages that the replica handles without the core."""
-REPLICA_MESSAGES: Final = (
-    LeadershipRequest,
-    LowSpace,
-    RepairReply,
-    RepairRequest,
-    SnapshotChunk,
-    SnapshotChunkReply,
-    SnapshotRequest,
-    AuditReport,
-)
+REPLICA_MESSAGES: Final[tuple[type[ReplicaMessage], ...]] = get_args(ReplicaMessage)
 """The same as a tuple, because `isinstance` is three times slower with a union."""
 Message = CoreMessage | ReplicaMessage | ClaimMessage
 """Any message between nodes."""

@@ -22,7 +22,7 @@ from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
-from replog.replica.admission.table import ORIGIN, Mismatch
+from replog.replica.admission.table import OF_ROLLBACK, ORIGIN, Mismatch
 from replog.replica.claims import Claim
 from replog.replica.replica import Replica
 from replog.rpc import raft_pb2 as pb
@@ -48,8 +48,7 @@ _OF_TIMING: Final = (
     "lease_drift_percent",
     "state_digest_entries",
 )
-_OF_PROMISES: Final = ("run", "acknowledged")
-_OF_DIRECTORY: Final = ("source", "incarnation", "cluster_version", *_OF_PROMISES)
+_OF_DIRECTORY: Final = ("source", "incarnation", "cluster_version", *OF_ROLLBACK)
 OF_INITIAL_MEMBERS: Final = ("initial_members.", "members_fingerprint")
 
 PeerSeen = Callable[[NodeId, ClusterConfig | None, str, bytes], None]
@@ -258,7 +257,7 @@ def describe(refused: pb.Refused) -> str:
         "version": "; the nodes share no protocol version: upgrade replog on the older one",
         "incarnation": "; the node's data directory was recreated or restored: it must rejoin as a learner",
         **dict.fromkeys(
-            _OF_PROMISES, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
+            OF_ROLLBACK, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
         ),
         "entry_bytes_max": "; a rolling restart can change it only below 16 MiB, and from cluster version 4 on",
         **dict.fromkeys(_OF_TIMING, "; a rolling restart can change it only from cluster version 4 on"),
