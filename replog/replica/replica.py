@@ -251,8 +251,10 @@ class Replica:
                 yield from self.state.quarantine.stop_reads()
             case SnapshotChunk():
                 yield from self.receiver.receive(message)
-            case SnapshotChunkReply() | SnapshotRequest():
-                yield from self.state.snapshots.receive(message)
+            case SnapshotChunkReply():
+                yield from self.state.snapshots.on_reply(message)
+            case SnapshotRequest():
+                yield from self.state.snapshots.on_request(message)
             case RepairRequest() | RepairReply():
                 self.corruption.receive(message)
             case LeadershipRequest():

@@ -57,16 +57,14 @@ class IncomingSnapshots:
         behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.index
         if wanted := self._corruption.snapshot_wanted:
             behind = min(behind, wanted - 1)
-        outcome = yield from on_disk(
-            partial(state.snapshots.streams.receive, chunk, committed_index=behind, term=core.term)
-        )
-        if outcome.messages:
-            yield Send(outcome.messages)
+        reply, is_complete = yield from on_disk(partial(state.snapshots.streams.on_chunk, chunk, behind, core.term))
+        if reply is not None:
+            yield Send([reply])
         if not (chunk.requested or chunk.offset) and chunk.meta.index <= core.committed_index:
             # This node has caught up from another peer. Unless the core acknowledges its commit
             # index, the leader offers the same snapshot forever.
             yield from self._install(chunk)
-        if outcome.arrived is not None:
+        if is_complete:
             yield from self._on_arrival(chunk)
 
     def _install(self, chunk: SnapshotChunk) -> Iterable[Effect]:

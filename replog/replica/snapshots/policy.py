@@ -17,7 +17,7 @@ from replog.replica.audit.quarantine import Quarantine
 from replog.replica.effects import Effect, Fail, Flush, Resolve, Send, TakeSnapshot, Waiter, on_disk
 from replog.replica.log.entries import Entries
 from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
-from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
+from replog.replica.snapshots.transfer import Outcome, SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 
 RETRY_TICKS: Final = 50
@@ -386,11 +386,8 @@ class Snapshots:
 
     def _answer_waiters(self, error: Exception | None) -> Iterator[Effect]:
         waiters, self._waiters = self._waiters, []
-        if error is not None and waiters:
-            yield Fail(waiters, error)
-            return
         if waiters:
-            yield Resolve(waiters, [self.meta])
+            yield Resolve(waiters, [self.meta]) if error is None else Fail(waiters, error)
 
     # -- sending ----------------------------------------------------------------------------------
 
@@ -433,7 +430,7 @@ class Snapshots:
         self._installs, self._requests = {}, {}
         yield from self.start([each for each in installs if core.is_leader and each.term == core.term])
         for request in requests:
-            yield from self.receive(request)
+            yield from self.on_request(request)
 
     def tick(self) -> Iterator[Effect]:
         core = self._core
@@ -452,21 +449,21 @@ class Snapshots:
             yield from self.take()
         if self._is_replay_long and self._is_cheap_now:
             yield from self.take(is_early=True)
-        outcome = self.streams.tick(leads=core.is_leader, term=core.term)
-        for target in outcome.failed:
-            core.snapshot_failed(target)
-        yield from _send(outcome.messages)
+        yield from self._report(self.streams.tick(leads=core.is_leader, term=core.term))
 
-    def receive(self, message: SnapshotChunkReply | SnapshotRequest) -> Iterator[Effect]:
-        core = self._core
-        if isinstance(message, SnapshotRequest):
-            yield from self._take_for(message)
-        outcome = self.streams.receive(message, committed_index=core.committed_index, term=core.term)
-        yield from _send(outcome.messages)
+    def on_reply(self, reply: SnapshotChunkReply) -> Iterator[Effect]:
+        return self._report(self.streams.on_reply(reply))
+
+    def _report(self, outcome: Outcome) -> Iterator[Effect]:
         if outcome.sent is not None:
-            core.snapshot_sent(*outcome.sent)
+            self._core.snapshot_sent(*outcome.sent)
         for target in outcome.failed:
-            core.snapshot_failed(target)
+            self._core.snapshot_failed(target)
+        return _send(outcome.messages)
+
+    def on_request(self, request: SnapshotRequest) -> Iterator[Effect]:
+        yield from self._take_for(request)
+        yield from _send(self.streams.on_request(request, self._core.term))
 
     def _take_for(self, request: SnapshotRequest) -> Iterator[Effect]:
         """Take a snapshot if the newest one is of no use to the peer."""

@@ -52,15 +52,13 @@ class SnapshotProgress:
 
 @dataclass(slots=True)
 class Outcome:
-    """The effects of a message or a tick."""
+    """The effects of a message or a tick on the sender."""
 
     messages: list[Message] = field(default_factory=list)
     sent: tuple[NodeId, Index] | None = None
     """A completed transfer, as (receiver, snapshot index)."""
     failed: list[NodeId] = field(default_factory=list)
     """Receivers whose transfer was aborted."""
-    arrived: SnapshotChunk | None = None
-    """The last chunk of an incoming snapshot that is now complete and verified."""
 
 
 @dataclass(slots=True)
@@ -71,14 +69,17 @@ class _Sending:
     meta: SnapshotMeta
     body: BinaryIO
     body_checksum: int
-    acknowledged: int
-    next_offset: int
     answered_tick: int
     resent_tick: int
-    done_sent: bool
     asked_tick: int | None
     """The tick of the receiver's latest request, or None if this node sends as the leader."""
+    acknowledged: int = 0
+    next_offset: int = 0
+    done_sent: bool = False
     is_unreadable: bool = False
+
+    def resend_from(self, offset: int, now_ticks: int) -> None:
+        self.next_offset, self.done_sent, self.resent_tick = offset, False, now_ticks
 
 
 class SnapshotStreams:
@@ -147,25 +148,14 @@ class SnapshotStreams:
             running.install, running.asked_tick = install, asked_tick
             return []
         self._end(install.target)
-        sending = _Sending(
-            install,
-            meta,
-            self._storage.open_snapshot(meta),
-            self._storage.snapshot_checksum(meta),
-            acknowledged=0,
-            next_offset=0,
-            answered_tick=self.now_ticks,
-            resent_tick=self.now_ticks,
-            done_sent=False,
-            asked_tick=asked_tick,
-        )
+        body, checksum, now = self._storage.open_snapshot(meta), self._storage.snapshot_checksum(meta), self.now_ticks
+        sending = _Sending(install, meta, body, checksum, answered_tick=now, resent_tick=now, asked_tick=asked_tick)
         self._sending[install.target] = sending
         return self._fill(sending)
 
     def tick(self, *, leads: bool, term: Term) -> Outcome:
         """Resume throttled transfers, retransmit, and abort those that timed out."""
         outcome = Outcome()
-        messages = outcome.messages
         for target in sorted(self._sending):
             sending = self._sending[target]
             asked_tick = sending.asked_tick
@@ -180,19 +170,15 @@ class SnapshotStreams:
                 outcome.failed.append(target)
                 continue
             if self.now_ticks - sending.resent_tick >= _RESEND_TICKS:
-                sending.next_offset = sending.acknowledged
-                sending.done_sent = False
-                sending.resent_tick = self.now_ticks
-            messages += self._fill(sending)
+                sending.resend_from(sending.acknowledged, self.now_ticks)
+            outcome.messages += self._fill(sending)
         return outcome
 
     def peer_lost(self, peer: NodeId) -> None:
         """Retransmit the unacknowledged chunks after a disconnect."""
         sending = self._sending.get(peer)
         if sending is not None:
-            sending.next_offset = sending.acknowledged
-            sending.done_sent = False
-            sending.resent_tick = self.now_ticks
+            sending.resend_from(sending.acknowledged, self.now_ticks)
 
     def _read(self, sending: _Sending) -> bytes | None:
         """The next chunk's data; None if the file is shorter than it was, or unreadable."""
@@ -265,26 +251,58 @@ class SnapshotStreams:
         self._allowance_bytes -= size_bytes
         return True
 
-    # -- both sides -------------------------------------------------------------------------------
+    def on_reply(self, reply: SnapshotChunkReply) -> Outcome:
+        sending = self._sending.get(reply.source)
+        if sending is None or (sending.meta.index, sending.meta.term) != (reply.snapshot_index, reply.snapshot_term):
+            return Outcome()
+        if reply.refused:
+            if sending.done_sent:  # only the receiver computes the body's checksum
+                self.on_suspect()
+            self._end(reply.source)
+            return Outcome(failed=[reply.source])
+        if not 0 <= reply.next_offset <= sending.meta.size_bytes:
+            return Outcome()
+        sending.answered_tick = sending.resent_tick = self.now_ticks
+        if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
+            self._end(reply.source)
+            ticks = int(sending.meta.size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
+            self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
+            return Outcome(sent=(reply.source, reply.snapshot_index) if sending.asked_tick is None else None)
+        if reply.next_offset < sending.acknowledged or reply.next_offset > sending.next_offset:
+            # The receiver restarted or has an earlier partial file, so resume at its offset.
+            sending.resend_from(reply.next_offset, self.now_ticks)
+        sending.acknowledged = reply.next_offset
+        return Outcome(self._fill(sending))
 
-    def receive(
-        self,
-        message: SnapshotChunk | SnapshotChunkReply | SnapshotRequest,
-        *,
-        committed_index: Index,
-        term: Term,
-    ) -> Outcome:
-        """A snapshot that ends at or before `committed_index` is refused."""
-        if isinstance(message, SnapshotChunk):
-            return self._on_chunk(message, committed_index, term)
-        if isinstance(message, SnapshotChunkReply):
-            return self._on_reply(message)
-        return self._on_request(message, term)
+    def on_request(self, request: SnapshotRequest, term: Term) -> list[Message]:
+        """Send the latest snapshot if it is recent enough, or keep the running transfer alive."""
+        if request.term < term:
+            return []
+        sending = self._sending.get(request.source)
+        if sending is not None and sending.asked_tick is None:
+            return []  # the leader's own transfer is already running
+        meta = self._storage.newest_snapshot()
+        if sending is not None and sending.install.term == request.term:
+            sending.asked_tick = self.now_ticks
+        elif meta is not None and not meta.is_checkpoint and meta.index >= request.snapshot_index:
+            install = InstallSnapshot(source=self._config.node_id, target=request.source, term=request.term, meta=meta)
+            try:
+                return self.begin(install, meta, asked_tick=self.now_ticks)
+            except StorageError:  # the peer will ask again, or try another node
+                self.on_suspect()
+        return []
 
-    def _on_chunk(self, chunk: SnapshotChunk, committed_index: Index, term: Term) -> Outcome:
-        outcome = Outcome()
+    # -- the receiver ------------------------------------------------------------------------------
+
+    def on_chunk(
+        self, chunk: SnapshotChunk, committed_index: Index, term: Term
+    ) -> tuple[SnapshotChunkReply | None, bool]:
+        """Store `chunk`. Returns the reply, and whether the snapshot is complete and verified.
+
+        A snapshot that ends at or before `committed_index` is refused.
+        """
         if chunk.term < term:
-            return outcome
+            return None, False
         refused, offset, complete = "", 0, False
         if chunk.meta.index <= committed_index:
             refused = (
@@ -306,65 +324,13 @@ class SnapshotStreams:
             except DiskFull as error:
                 # This is not fatal: the node can still vote, and the sender retries later.
                 refused = f"no space for the snapshot: {error}"
-        outcome.messages.append(
-            SnapshotChunkReply(
-                source=self._config.node_id,
-                target=chunk.source,
-                term=chunk.term,
-                snapshot_index=chunk.meta.index,
-                snapshot_term=chunk.meta.term,
-                next_offset=offset,
-                refused=refused,
-            )
+        reply = SnapshotChunkReply(
+            source=self._config.node_id,
+            target=chunk.source,
+            term=chunk.term,
+            snapshot_index=chunk.meta.index,
+            snapshot_term=chunk.meta.term,
+            next_offset=offset,
+            refused=refused,
         )
-        if complete:
-            outcome.arrived = chunk
-        return outcome
-
-    def _on_reply(self, reply: SnapshotChunkReply) -> Outcome:
-        outcome = Outcome()
-        sending = self._sending.get(reply.source)
-        if sending is None or (sending.meta.index, sending.meta.term) != (reply.snapshot_index, reply.snapshot_term):
-            return outcome
-        if reply.refused:
-            if sending.done_sent:  # only the receiver computes the body's checksum
-                self.on_suspect()
-            self._end(reply.source)
-            outcome.failed.append(reply.source)
-            return outcome
-        if not 0 <= reply.next_offset <= sending.meta.size_bytes:
-            return outcome
-        sending.answered_tick = sending.resent_tick = self.now_ticks
-        if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
-            self._end(reply.source)
-            ticks = int(sending.meta.size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
-            self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
-            if sending.asked_tick is None:
-                outcome.sent = (reply.source, reply.snapshot_index)
-            return outcome
-        if reply.next_offset < sending.acknowledged or reply.next_offset > sending.next_offset:
-            # The receiver restarted or has an earlier partial file, so resume at its offset.
-            sending.next_offset = reply.next_offset
-            sending.done_sent = False
-        sending.acknowledged = reply.next_offset
-        outcome.messages += self._fill(sending)
-        return outcome
-
-    def _on_request(self, request: SnapshotRequest, term: Term) -> Outcome:
-        """Send the latest snapshot if it is recent enough, or keep the running transfer alive."""
-        outcome = Outcome()
-        if request.term < term:
-            return outcome
-        sending = self._sending.get(request.source)
-        if sending is not None and sending.asked_tick is None:
-            return outcome  # the leader's own transfer is already running
-        meta = self._storage.newest_snapshot()
-        if sending is not None and sending.install.term == request.term:
-            sending.asked_tick = self.now_ticks
-        elif meta is not None and not meta.is_checkpoint and meta.index >= request.snapshot_index:
-            install = InstallSnapshot(source=self._config.node_id, target=request.source, term=request.term, meta=meta)
-            try:
-                outcome.messages += self.begin(install, meta, asked_tick=self.now_ticks)
-            except StorageError:  # the peer will ask again, or try another node
-                self.on_suspect()
-        return outcome
+        return reply, complete

@@ -243,7 +243,7 @@ async def test_the_status_shows_each_phase_of_a_catch_up():
         wipe(cluster, victim)
         with (
             patch.object(DiskKeyValueStore, "snapshot", noting(DiskKeyValueStore.snapshot)),
-            patch.object(SnapshotStreams, "_on_reply", noting(SnapshotStreams._on_reply)),
+            patch.object(SnapshotStreams, "on_reply", noting(SnapshotStreams.on_reply)),
             patch.object(DiskVersions, "adopt", noting(DiskVersions.adopt)),
         ):
             await cluster.start(victim)

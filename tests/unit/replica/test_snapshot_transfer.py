@@ -61,8 +61,7 @@ def test_without_a_throttle_the_window_is_the_only_limit() -> None:
 def ask(streams: SnapshotStreams, snapshot_index: int) -> int:
     """How many chunks n2 is sent for its request."""
     request = SnapshotRequest(source="n2", target="n1", term=1, snapshot_index=snapshot_index)
-    outcome = streams.receive(request, committed_index=5, term=1)
-    return len(outcome.messages)
+    return len(streams.on_request(request, term=1))
 
 
 def test_who_asks_for_a_snapshot_gets_one_that_is_new_enough() -> None:
@@ -96,7 +95,7 @@ def test_who_sends_a_requested_snapshot_is_not_taken_for_the_leader() -> None:
     sender, late = cluster["n2"], cluster["n3"]
     term = late.replica.core.term
     request = SnapshotRequest(source="n3", target="n2", term=term, snapshot_index=1)
-    chunks = sender.replica.state.snapshots.streams.receive(request, committed_index=30, term=term).messages
+    chunks = sender.replica.state.snapshots.streams.on_request(request, term)
 
     late.inputs.messages += chunks
     late.turn()
