@@ -94,10 +94,7 @@ class CorruptionRepair:
         holes = Holes(core, storage, self.repairer, applier, snapshots, self._donor, new_inquiry, fetch, report)
         rebuild = Rebuild(node_id, core, self._salvages, self._replaced, self._donor, new_inquiry(), fetch, report)
         self._parts = (fetch, holes, rebuild)
-        retry_ticks = 2 * cluster.heartbeat_ticks
-        self._disposal = Disposal(
-            node_id, core, storage, self._salvages, self._replaced, self._donor, retry_ticks, may_ask, report
-        )
+        self._disposal = Disposal(core, storage, self.repairer, self._donor, new_inquiry(), journal)
         self._applier = applier
         log.is_corrupt = self._is_corrupt
         if self.repairer.skipped_snapshot_index > snapshots.index:

@@ -19,22 +19,24 @@ others: a snapshot has replaced them, and has no nonce       kept
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from replog import history
 from replog.errors import MalformedMessage
 from replog.history import NO_STAMP, Stamp, TermStart, Timeline
 from replog.raft.core import RaftCore
-from replog.replica.effects import Effect, Persist, Send
+from replog.replica.effects import Effect, Persist
 from replog.replica.log.timeline import LogTimeline
-from replog.replica.messages import RepairReply, RepairRequest
+from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
+from replog.replica.repair.inquiry import Inquiry
 from replog.storage.corruption.lineage import run_ends
+from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Storage, Write
-from replog.storage.repairs import KeepSalvage, RemoveSalvage, RepairKind, name_entries
-from replog.types import EntryFrames, EntryId, EntryKind, Index, NodeId
+from replog.storage.repairs import KeepSalvage, RemoveSalvage, RepairJournal, RepairKind, name_entries
+from replog.types import EntryFrames, EntryId, EntryKind, Index
 
 
 class Disposal:
@@ -42,30 +44,24 @@ class Disposal:
 
     def __init__(
         self,
-        node_id: NodeId,
         core: RaftCore,
         storage: Storage,
-        salvages: Sequence[Salvage],
-        replaced: Sequence[Salvage],
+        repairer: Repairer,
         donor: Donor,
-        retry_ticks: int,
-        understands: Callable[[NodeId], bool],
-        report: Callable[[RepairKind, str], None],
+        inquiry: Inquiry,
+        journal: RepairJournal,
     ) -> None:
         self.is_in_doubt = False
         """The log may lack acknowledged entries, so it must not be called repaired."""
-        self._node_id = node_id
         self._core = core
-        self._replaced = replaced
+        self._replaced = repairer.replaced
         self._donor = donor
-        self._retry_ticks = retry_ticks
-        self._understands = understands
-        self._report = report
-        self._next_tick = 0
+        self._inquiry = inquiry
+        self._report = journal.report
         self._storage = storage
         self._former_starts = {
             each.number: LogTimeline(storage).upto(each.plan.last_kept).starts
-            for each in salvages
+            for each in repairer.salvages
             if storage.first_index <= each.plan.last_kept + 1
         }
         """By salvage: the first entries of the terms that the split has left in the log."""
@@ -82,10 +78,14 @@ class Disposal:
         shared = salvage.lineage.shared_with(core.run_ends(0))
         sample = salvage.read_last(min(shared.index, core.committed_index))
         copy = self._own_copy(sample)
-        if sample is not None and not core.is_leader and (core.leader is None or self._understands(core.leader)):
+        if (
+            sample is not None
+            and not core.is_leader
+            and (core.leader is None or self._inquiry.understands(core.leader))
+        ):
             reply = next((each for each in replies if self._answers(each, sample)), None)
             if reply is None:
-                yield from self._ask(sample, now_ticks)
+                yield from self._inquiry.ask_leader(EntryId(sample.terms[0][1], sample.first_index), now_ticks)
                 return
             copy = reply.frames or copy  # the leader may have compacted it
         verified = salvage.plan.last_kept if core.holds(salvage.plan.base) is not False else 0
@@ -114,21 +114,6 @@ class Disposal:
 
     def _answers(self, reply: RepairReply, sample: EntryFrames) -> bool:
         return reply.source == self._core.leader and reply.first_index == sample.first_index
-
-    def _ask(self, sample: EntryFrames, now_ticks: int) -> Iterator[Send]:
-        core, index = self._core, sample.first_index
-        if core.leader is not None and now_ticks >= self._next_tick:
-            self._next_tick = now_ticks + self._retry_ticks
-            request = RepairRequest(
-                source=self._node_id,
-                target=core.leader,
-                term=core.term,
-                context=core.process_run,
-                first_index=index,
-                last_index=index,
-                lineage=(EntryId(sample.terms[0][1], index),),
-            )
-            yield Send([request])
 
     def _dispose(self, salvage: Salvage, verified: Index) -> Iterator[Effect]:
         core, plan = self._core, salvage.plan

@@ -11,7 +11,7 @@ from replog.replica.effects import Send
 from replog.replica.messages import RepairReply, RepairRequest
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.interface import FrameCodec
-from replog.types import EntryFrames, Index, NodeId
+from replog.types import EntryFrames, EntryId, Index, NodeId
 
 
 class Inquiry:
@@ -26,7 +26,7 @@ class Inquiry:
         now_ticks: int,
         understands: Callable[[NodeId], bool],
     ) -> None:
-        self._understands = understands
+        self.understands = understands
         self.refusals: dict[NodeId, RepairReply] = {}
         """The latest reply of each peer that has had nothing to offer since the last progress."""
         self.callers: set[NodeId] = set()
@@ -52,18 +52,26 @@ class Inquiry:
             return
         self._asked = self._preferred or next((peer for peer in peers if peer > self._asked), peers[0])
         self._preferred, self._next_tick = None, now_ticks + self._retry_ticks
-        if not self._understands(self._asked):
-            return
+        if self.understands(self._asked):
+            yield self._request(self._asked, first, last, lineage.entries(first))
+
+    def ask_leader(self, entry: EntryId, now_ticks: int) -> Iterator[Send]:
+        """Ask the leader for its copy of `entry`, if that is due."""
+        if self._core.leader is not None and now_ticks >= self._next_tick:
+            self._next_tick = now_ticks + self._retry_ticks
+            yield self._request(self._core.leader, entry.index, entry.index, (entry,))
+
+    def _request(self, target: NodeId, first: Index, last: Index, lineage: tuple[EntryId, ...]) -> Send:
         request = RepairRequest(
             source=self._node_id,
-            target=self._asked,
+            target=target,
             term=self._core.term,
             context=self._core.process_run,
             first_index=first,
             last_index=last,
-            lineage=lineage.entries(first),
+            lineage=lineage,
         )
-        yield Send([request])
+        return Send([request])
 
     def accept(self, reply: RepairReply, first: Index, lineage: LogLineage) -> EntryFrames | None:
         """The entries from `first` on that `reply` proves to be of `lineage`, which learns from it.
