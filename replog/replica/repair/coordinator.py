@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
@@ -79,9 +79,8 @@ class CorruptionRepair:
         self._donor = Donor(core, log, self._salvages)
         self._replace_from: Index = 0
         """The index of a corrupt snapshot that has not been replaced yet, or 0."""
-        self._parts: tuple[SnapshotFetch, Holes, Rebuild] | None = None
         if self.repairer is None:
-            return
+            return  # the remaining parts exist only with one
 
         def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
             return storage.recovered.cluster_version >= VERSION_4 or peers.knows_version_4(node)
@@ -89,11 +88,9 @@ class CorruptionRepair:
         def new_inquiry() -> Inquiry:
             return Inquiry(node_id, core, log.codec, cluster, self._now_ticks, may_ask)
 
-        report: Callable[[RepairKind, str], None] = journal.report
-        fetch = SnapshotFetch(node_id, core, self.repairer, state)
-        holes = Holes(core, storage, self.repairer, applier, snapshots, self._donor, new_inquiry, fetch, report)
-        rebuild = Rebuild(node_id, core, self._salvages, self._replaced, self._donor, new_inquiry(), fetch, report)
-        self._parts = (fetch, holes, rebuild)
+        self._fetch = fetch = SnapshotFetch(node_id, core, self.repairer, state)
+        self._holes = Holes(core, storage, self.repairer, state, self._donor, new_inquiry, fetch, journal)
+        self._rebuild = Rebuild(node_id, core, self.repairer, self._donor, new_inquiry(), fetch, journal)
         self._disposal = Disposal(core, storage, self.repairer, self._donor, new_inquiry(), journal)
         self._applier = applier
         log.is_corrupt = self._is_corrupt
@@ -109,31 +106,30 @@ class CorruptionRepair:
     @property
     def is_active(self) -> bool:
         """Whether some corruption is not repaired yet."""
-        if self._parts is None:
+        if self.repairer is None:
             return False
-        return bool(self._salvages or self._parts[1].suspects or self._findings or self._replace_from)
+        return bool(self._salvages or self._holes.suspects or self._findings or self._replace_from)
 
     @property
     def snapshot_wanted(self) -> Index:
         """The lowest index of a snapshot that a repair is waiting for; 0 if none is."""
-        return self._parts[0].index if self._parts is not None else 0
+        return self._fetch.index if self.repairer is not None else 0
 
     # -- inputs --
 
     def found(self, finding: Finding) -> None:
         """Note corruption. Call it at any time on the replica's thread."""
-        assert self._parts is not None
+        assert self.repairer is not None
         if isinstance(finding, SuspectEntries):
-            self._parts[1].suspects.add(finding.first)
+            self._holes.suspects.add(finding.first)
         else:
             self._findings.append(finding)
         self._schedule()
 
     def _is_corrupt(self, index: Index) -> bool:
         """Whether corruption explains why reading the entry `index` has failed."""
-        assert self._parts is not None
         assert self.repairer is not None
-        suspects = self._parts[1].suspects
+        suspects = self._holes.suspects
         if index not in suspects and self.repairer.find_hole(index) is not None:
             self.found(SuspectEntries(index))
         return index in suspects
@@ -149,19 +145,18 @@ class CorruptionRepair:
         self._schedule()
 
     def snapshot_arrived(self, meta: SnapshotMeta) -> None:
-        if self._parts is not None and self._parts[0].index:
-            self._parts[0].arrived = meta
+        if self.snapshot_wanted:
+            self._fetch.arrived = meta
             self._schedule()
 
     def _screen(self, inputs: Inputs) -> Iterable[Effect]:
         """While rebuilding: note who calls, and drop the appends that the repair makes needless."""
-        assert self._parts is not None
+        assert self.repairer is not None
         if not self.is_rebuilding:
             return ()
         self._agenda.before_inputs.add(self._screen)
-        rebuild = self._parts[2]
-        rebuild.inquiry.callers.update(message.source for message in inputs.messages)
-        if rebuild.holds_back_appends(inputs.now_ticks):
+        self._rebuild.inquiry.callers.update(message.source for message in inputs.messages)
+        if self._rebuild.holds_back_appends(inputs.now_ticks):
             inputs.messages = [message for message in inputs.messages if type(message) is not AppendEntries]
         return ()
 
@@ -183,16 +178,16 @@ class CorruptionRepair:
         requests, self._requests = self._requests, {}
         if requests:
             yield Send([self._answer(request) for request in requests.values()])
-        if self._parts is None:
+        if self.repairer is None:
             return
-        fetch, holes, rebuild = self._parts
+        fetch, holes, rebuild = self._fetch, self._holes, self._rebuild
         fetch.expire(now_ticks)
         if fetch.arrived is not None:
             yield from fetch.adopt()
             self._schedule()
             return
         replies, self._replies = self._replies, []
-        yield from self._repair_files(fetch)
+        yield from self._repair_files()
         if holes.suspects:
             yield from holes.step(replies, now_ticks)
             if holes.has_progressed:
@@ -240,7 +235,7 @@ class CorruptionRepair:
         core = self._core
         return 0 < led_term == core.last_entry.term and not core.may_have_lost_entries
 
-    def _repair_files(self, fetch: SnapshotFetch) -> Iterator[Effect]:
+    def _repair_files(self) -> Iterator[Effect]:
         """Replace corrupt snapshots, and a corrupt hard state."""
         snapshots, repairer, report = self._snapshots, self.repairer, self._journal.report
         assert repairer is not None
@@ -269,6 +264,6 @@ class CorruptionRepair:
             self._replace_from = 0
             yield DiskWork(repairer.prune_evidence)
         elif self._quarantine.restore_error is not None:
-            yield from fetch.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
+            yield from self._fetch.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
         elif self._applier.applied_index >= self._replace_from:
             yield from snapshots.take_soon()

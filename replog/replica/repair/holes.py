@@ -21,17 +21,16 @@ from collections.abc import Callable, Iterator, Sequence
 from replog.cluster_version import VERSION_4
 from replog.errors import WalCorrupt
 from replog.raft.core import RaftCore
-from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Persist
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.state import ReplicatedState
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.repairer import Hole, Repairer
 from replog.storage.interface import Storage, Write
-from replog.storage.repairs import DropThrough, Patch, RepairKind, name_entries
+from replog.storage.repairs import DropThrough, Patch, RepairJournal, RepairKind, name_entries
 from replog.types import Index
 
 
@@ -43,12 +42,11 @@ class Holes:
         core: RaftCore,
         storage: Storage,
         repairer: Repairer,
-        applier: Applier,
-        snapshots: Snapshots,
+        state: ReplicatedState,
         donor: Donor,
         new_inquiry: Callable[[], Inquiry],
         fetch: SnapshotFetch,
-        report: Callable[[RepairKind, str], None],
+        journal: RepairJournal,
     ) -> None:
         self.suspects: set[Index] = set()
         """Indexes at or shortly after which the log may be corrupt."""
@@ -59,12 +57,12 @@ class Holes:
         self._core = core
         self._storage = storage
         self._repairer = repairer
-        self._applier = applier
-        self._snapshots = snapshots
+        self._applier = state.applier
+        self._snapshots = state.snapshots
         self._donor = donor
         self._new_inquiry = new_inquiry
         self._fetch = fetch
-        self._report = report
+        self._report = journal.report
         self._open: tuple[Index, Inquiry] | None = None
         """The first index of the hole that is being repaired, and the search for its entries."""
 

@@ -19,7 +19,7 @@ committed entry has no good copy, no leader is elected, and nothing is truncated
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from replog.raft.core import RaftCore
@@ -30,9 +30,10 @@ from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.snapshot_fetch import SnapshotFetch
+from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Write
-from replog.storage.repairs import CloseSalvage, RepairKind, name_entries
+from replog.storage.repairs import CloseSalvage, RepairJournal, RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
 _NOTHING: Final = EntryId(0, 0)
@@ -45,22 +46,21 @@ class Rebuild:
         self,
         node_id: NodeId,
         core: RaftCore,
-        salvages: Sequence[Salvage],
-        replaced: Sequence[Salvage],
+        repairer: Repairer,
         donor: Donor,
         inquiry: Inquiry,
         fetch: SnapshotFetch,
-        report: Callable[[RepairKind, str], None],
+        journal: RepairJournal,
     ) -> None:
         self.inquiry = inquiry
         self.has_progressed = False
         """The last `step` appended entries, so the next is due immediately."""
         self._node_id = node_id
         self._core = core
-        self._salvages = salvages
+        self._salvages = salvages = repairer.salvages
         self._donor = donor
         self._fetch = fetch
-        self._report = report
+        self._report = journal.report
         self._leader_ends: dict[int, EntryId] = {}
         """By term: the end of its leader's log, at some time since this process started."""
         self._peer_ends: dict[NodeId, EntryId] = {}
@@ -69,7 +69,9 @@ class Rebuild:
         self._sources: Counter[NodeId] = Counter()
         """The number of restored entries, by where they came from."""
         self._is_tail_given_up = False
-        self._is_corrupt = any(each.plan.certain.index > each.plan.last_kept for each in (*salvages, *replaced))
+        self._is_corrupt = any(
+            each.plan.certain.index > each.plan.last_kept for each in (*salvages, *repairer.replaced)
+        )
         if salvages:
             self._limit_votes()
 
