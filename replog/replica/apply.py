@@ -125,6 +125,12 @@ class Applier:
         self._begun, self._begun_bytes = None, 0
         self.applied_time, self.last_command = self.sessions.time, 0
 
+    def replay(self, last: Index) -> None:
+        """Apply all entries up to `last` now, outside of any turn."""
+        self.add(self.applied_index + 1, last)
+        while self.unapplied_entries:
+            self.apply_some()
+
     def apply_some(self) -> None:
         """Apply one turn's share of the committed entries, of which there must be some."""
         self.application.begin_turn()

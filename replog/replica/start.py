@@ -97,10 +97,7 @@ def recall_sessions(log: EntrySource, application: Application, index: Index, ap
     """
     nothing = Application.quiet(_NullMachine())
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
-    applier = Applier(nothing, log, index, Membership())
-    applier.add(index + 1, applied)
-    while applier.unapplied_entries:
-        applier.apply_some()
+    Applier(nothing, log, index, Membership()).replay(applied)
     application.sessions.forget_results()
     application.sessions.tally = Tally.after(applied)
     application.set_cluster_version(nothing.cluster_version, applied)

@@ -9,16 +9,15 @@ the directory still opens it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replog.cluster_version import VERSION_2
 from replog.codec import decode_cluster_version, decode_recovery
 from replog.errors import StorageError
+from replog.replica.application import Application
+from replog.replica.disk_state import StoredLog
+from replog.storage.interface import Storage
 from replog.types import EntryKind
-
-if TYPE_CHECKING:
-    from replog.replica.application import Application
-    from replog.storage.interface import Storage
 
 _READ_BYTES: Final = 1 << 20
 
@@ -35,9 +34,8 @@ def check_unversioned_log(storage: Storage, application: Application, directory:
     if found.cluster_version > VERSION_2 and not _was_just_recovered(storage):
         return  # a directory has passed this check before a leader raises its version
     index = found.snapshot.index + 1 if found.snapshot is not None else 1
-    while index <= found.last_index:
-        frames = storage.read_frames(index, found.last_index, _READ_BYTES)
-        for at, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), index):
+    for frames in StoredLog(storage).fetch(index, found.last_index, _READ_BYTES):
+        for at, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), frames.first_index):
             if kind == EntryKind.SYSTEM and decode_cluster_version(payload, directory) is not None:
                 return
             if kind == EntryKind.COMMAND and (reason := machine.ambiguity(payload)):
@@ -48,7 +46,6 @@ def check_unversioned_log(storage: Storage, application: Application, directory:
                     "or a later one, start this node with the setting assume_version_2_log = true. Otherwise start the "
                     "build that wrote it, run `replog snapshot take` on each node, and upgrade again"
                 )
-        index = frames.last_index + 1
 
 
 def _was_just_recovered(storage: Storage) -> bool:

@@ -190,9 +190,7 @@ def _replay(machine: TrialMachine, directory: str) -> None:
         applier = Applier(application, log, index, Membership())
         applier.audit = replay = Replay(application, marks, index)
         machine.recorded_index = replay.last_index
-        applier.add(index + 1, log.last_index)
-        while applier.unapplied_entries:
-            applier.apply_some()
+        applier.replay(log.last_index)
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:

@@ -309,9 +309,7 @@ def first_snapshot(replica: Replica, blank: StateMachine) -> tuple[SnapshotMeta,
     application, body = Application.quiet(blank), BytesIO()
     members = core.membership_at(index)  # a node that joined later may not know them
     applier = Applier(application, StoredLog(storage), 0, members if members.voters else core.membership)
-    applier.add(1, index)
-    while applier.unapplied_entries:
-        applier.apply_some()
+    applier.replay(index)
     application.snapshot(index).write(body)
     meta, version = replica.state.snapshots.describe(index), application.cluster_version
     timeline = meta.timeline if version >= VERSION_5 else None
