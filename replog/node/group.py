@@ -62,7 +62,6 @@ from replog.replica.unversioned_log import check_unversioned_log
 from replog.statemachine import StateMachine
 from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage
-from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage, Write
 from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
@@ -150,8 +149,6 @@ class Group:
         replica = Replica(
             ReplicaConfig(cluster=self.cluster, node=self.config),
             storage=storage,
-            state_machine=self.state_machine,
-            frame_codec=EntryFrameCodec.of(self.cluster),
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
             random_bits=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat

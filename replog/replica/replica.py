@@ -56,8 +56,7 @@ from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.repair.receiver import IncomingSnapshots
 from replog.replica.start import initial_applied_index, start_core
 from replog.replica.state import ReplicatedState
-from replog.statemachine import StateMachine
-from replog.storage.interface import AppliedMark, FrameCodec, Storage, Write
+from replog.storage.interface import AppliedMark, Storage, Write
 from replog.storage.repairs import RepairJournal, RepairKind
 from replog.types import Index, NodeId, Term, Time
 
@@ -78,22 +77,20 @@ class Replica:
         config: ReplicaConfig,
         *,
         storage: Storage,
-        state_machine: StateMachine,
-        frame_codec: FrameCodec,
+        application: Application,
         draw_timeout: Callable[[], int],
-        application: Application | None = None,
         random_bits: Callable[[], int] = int,
         meter: Meter | None = None,
     ) -> None:
-        """`state_machine` must be at `initial_applied_index(storage, state_machine)`.
+        """`application` must be at `initial_applied_index(storage, application)`.
 
-        `application` wraps it, by default without logging or a clock. `random_bits` adds random
-        bits to history ids and nonces, which otherwise follow from the directory and the timeouts.
+        `random_bits` adds random bits to history ids and nonces, which otherwise follow from the
+        directory and the timeouts.
         """
         cluster, node, found = config.cluster, config.node, storage.recovered
         self.config = config
         self.storage = storage
-        self.application = application = application or Application.quiet(state_machine)
+        self.application = application
         self.repairs = journal = RepairJournal(node.node_id)
         self.rejected_messages = 0
         """The number of peer messages that violated the protocol."""
@@ -105,7 +102,7 @@ class Replica:
 
         applied_index, memory = initial_applied_index(storage, application), Memory(meter)
         self.core = core = start_core(cluster, node, found, applied_index, draw_timeout)
-        self.log = log = Entries(cluster, memory.fitted(node), storage, frame_codec, application.sessions.time)
+        self.log = log = Entries(cluster, memory.fitted(node), storage, application.sessions.time)
         self.state = state = ReplicatedState(cluster, node, core, log, application, applied_index)
         self.space = space = SpaceGuard(cluster, node, core, storage, memory, state, agenda, journal)
         self._proposals = Proposals(node, core, log, state, space)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import BinaryIO, Final, Protocol
+from typing import BinaryIO, Final
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import CommittedEntriesLost
@@ -22,20 +22,14 @@ from replog.types import Entry, EntryKind, Index, Member, Membership, SnapshotWr
 _PREVIEW_BYTES: Final = 1 << 20
 
 
-class DurableIndex(Protocol):
-    """A state machine, or the `Application` around it."""
-
-    def durable_index(self) -> Index: ...
-
-
-def initial_applied_index(storage: Storage, state_machine: DurableIndex) -> Index:
+def initial_applied_index(storage: Storage, application: Application) -> Index:
     """The index after which replay starts: the snapshot's, or a durable state machine's.
 
     Raises `CommittedEntriesLost` if the state machine is ahead of the log, unless that is being
-    rebuilt (`replog.replica.repair.durable_state`).
+    rebuilt (`ReplicatedState._resume`).
     """
     found = storage.recovered
-    held = state_machine.durable_index()
+    held = application.durable_index()
     if found.last_index < held <= found.salvaged_upto:
         held = 0
     elif held > found.last_index:

@@ -19,7 +19,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
-from replog.replica.application import hooks
+from replog.replica.application import Application, hooks
 from replog.replica.effects import Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
@@ -54,8 +54,7 @@ class _Member:
         self.replica = Replica(
             ReplicaConfig(cluster=cluster, node=config),
             storage=self.storage,
-            state_machine=make(),
-            frame_codec=self.codec,
+            application=Application.quiet(make()),
             draw_timeout=lambda: timeout_ticks,
         )
 

@@ -18,8 +18,8 @@ from replog.replica.log.entry_cache import EntryCache
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import Message
 from replog.storage.batches import join
-from replog.storage.entry_frames import memberships_in
-from replog.storage.interface import FrameCodec, Storage, Write
+from replog.storage.entry_frames import EntryFrameCodec, memberships_in
+from replog.storage.interface import Storage, Write
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term, Time
 
 _JOINED_BYTES_MAX = 32 * 1024
@@ -48,11 +48,9 @@ class EntrySource(ABC):
 class Entries(EntrySource):
     """Invariant after each turn: the cache is empty, or ends at the core's last index."""
 
-    def __init__(
-        self, cluster: ClusterConfig, config: NodeConfig, storage: Storage, codec: FrameCodec, state_time: Time = 0
-    ) -> None:
+    def __init__(self, cluster: ClusterConfig, config: NodeConfig, storage: Storage, state_time: Time = 0) -> None:
         self.storage = storage
-        self.codec = codec
+        self.codec = EntryFrameCodec.of(cluster)
         last = storage.last_index
         self.recovered_time = storage.read_frames(last, last, 1).origins[-1].time if last >= storage.first_index else 0
         """The cluster time at the end of the log, when it was opened."""

@@ -27,7 +27,6 @@ from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.start import restore_state
 from replog.statemachine import BytesSnapshot, StateMachine
-from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
 from replog.types import Entry, SnapshotWriter
 
@@ -86,8 +85,6 @@ class LocalNode:
         self.replica = Replica(
             ReplicaConfig(cluster=self.cluster, node=self.config),
             storage=self.storage,
-            state_machine=self.machine,
-            frame_codec=EntryFrameCodec.of(self.cluster),
             draw_timeout=lambda: self.timeout,
             application=application,
         )

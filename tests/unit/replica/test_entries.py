@@ -8,7 +8,6 @@ from replog.raft.ready import EntriesToWrite, Ready
 from replog.replica.log.entries import Entries
 from replog.replica.messages import Message
 from replog.storage.data_directory import DiskStorage
-from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
 from replog.types import EntryKind
@@ -39,7 +38,7 @@ def frames_of(messages: list[Message]) -> list[object]:
 
 
 def test_followers_in_step_get_the_same_pieces_of_a_batch_that_was_cut() -> None:
-    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG), EntryFrameCodec.of(CLUSTER))
+    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG))
     frames = entries.encode(1, 1, EntryKind.COMMAND, [b"v" * 1000] * 10)
     written = EntriesToWrite(first_index=1, last_index=10, terms=((1, 1),), frames=frames)
     assert entries.prepare_write(Ready(entries=(written,))) is not None
@@ -57,7 +56,7 @@ def test_a_range_that_the_core_took_for_small_is_cut_where_it_is_large() -> None
 
     Followers refuse more than the limit.
     """
-    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG), EntryFrameCodec.of(CLUSTER))
+    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG))
     frames = entries.encode(1, 1, EntryKind.COMMAND, [bytes(2500)] * 3 + [b"x" * 10] * 400 + [bytes(9000)])
     written = EntriesToWrite(first_index=1, last_index=404, terms=((1, 1),), frames=frames)
     assert entries.prepare_write(Ready(entries=(written,))) is not None
@@ -73,7 +72,7 @@ def test_a_range_that_the_core_took_for_small_is_cut_where_it_is_large() -> None
 def test_when_a_state_is_replaced_its_log_comes_from_the_disk_and_not_from_memory_that_it_shared() -> None:
     config = NodeConfig(node_id="n1", data_dir="data", preallocate=False)
     storage = DiskStorage.open_for(CLUSTER, config, filesystem=MemoryFileSystem())
-    entries = Entries(CLUSTER, config, storage, EntryFrameCodec.of(CLUSTER))
+    entries = Entries(CLUSTER, config, storage)
     for first in (1, 3):
         frames = entries.encode(first, 1, EntryKind.COMMAND, [b"%d" % index * 40 for index in (first, first + 1)])
         written = EntriesToWrite(first_index=first, last_index=first + 1, terms=((1, 1),), frames=frames)

@@ -10,10 +10,10 @@ from random import Random
 from typing import Any
 
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig
+from replog.replica.application import Application
 from replog.replica.effects import Persist, Reply, Resolve
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
-from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell import run
@@ -33,8 +33,7 @@ class LoneNode:
         self.replica = Replica(
             CONFIG,
             storage=storage,
-            state_machine=self.machine,
-            frame_codec=EntryFrameCodec.of(CONFIG.cluster),
+            application=Application.quiet(self.machine),
             draw_timeout=lambda: CONFIG.cluster.election_timeout_ticks_min,
         )
         self._in_thread = in_thread
