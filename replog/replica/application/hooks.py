@@ -105,11 +105,7 @@ class Application:
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:
         """An instance with no logging and a frozen clock."""
-
-        def stands_still() -> float:
-            return 0.0
-
-        return cls(state_machine, Failures("", stands_still, logs=False), stands_still)
+        return cls(state_machine, Failures("", lambda: 0.0, logs=False), lambda: 0.0)
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -249,8 +245,7 @@ class Application:
     def set_cluster_version(self, version: int, index: Index) -> None:
         """The entries after `index` are applied under `version`."""
         self.cluster_version = version
-        with suppress(StateMachineFailed):  # as in `advance`
-            self._call("set_cluster_version", index, lambda: self.state_machine.set_cluster_version(version))
+        self._try("set_cluster_version", index, lambda: self.state_machine.set_cluster_version(version))
 
     # -- time -------------------------------------------------------------------------------------
 
@@ -263,31 +258,25 @@ class Application:
         self.sessions.advance(time)
         machine = self.state_machine
         if type(machine).advance is not StateMachine.advance:
-            with suppress(StateMachineFailed):  # already logged, and the same on every node
-                self._call("advance", index, lambda: machine.advance(time))
+            self._try("advance", index, lambda: machine.advance(time))
 
     def begin_term(self, term: Term, index: Index) -> None:
         """A new leader's term starts at the entry `index`."""
         self.sessions.begin_term(term)
         machine = self.state_machine
         if type(machine).begin_term is not StateMachine.begin_term:
-            with suppress(StateMachineFailed):  # as in `advance`
-                self._call("begin_term", index, lambda: machine.begin_term(term))
+            self._try("begin_term", index, lambda: machine.begin_term(term))
 
     def after_recovery(self, floor: int, index: Index) -> None:
         """Committed entries before `index` may have been lost in a recovery."""
-        with suppress(StateMachineFailed):  # as in `advance`
-            self._call("after_recovery", index, lambda: self.state_machine.after_recovery(floor))
+        self._try("after_recovery", index, lambda: self.state_machine.after_recovery(floor))
 
     def wakes_at(self) -> Time | None:
         """When the state machine next has something to do without a command."""
         machine = self.state_machine
         if type(machine).wakes_at is StateMachine.wakes_at:
             return None
-        try:
-            time = self._call("wakes_at", None, machine.wakes_at)
-        except StateMachineFailed:
-            return None
+        time = self._try("wakes_at", None, machine.wakes_at)
         if time is None or type(time) is int:
             return time
         self.failures.add("wakes_at", None, wrong_type("it", time, "an int or None"))
@@ -359,23 +348,11 @@ class Application:
             raise self._failed("durable_index", None, f"it returned {type(found).__name__} {found!r:.40}, not an index")
         return found
 
-    def run_background_step(self) -> None:
-        """See `BuiltInStateMachine._run_background_step`. Raises `LocalFailure`."""
-        if self.disk_machine is not None:
-            self.hooks._run_background_step()
-
-    def shed(self) -> bool:
-        """See `BuiltInStateMachine._shed`."""
-        return self.hooks._shed()
-
     def checkpoint_space_needed(self) -> int:
         """0 if the hook fails."""
         if self.disk_machine is None:
             return 0
-        try:
-            found = self._call("checkpoint_space_needed", None, self.disk_machine.checkpoint_space_needed)
-        except StateMachineFailed:
-            return 0
+        found = self._try("checkpoint_space_needed", None, self.disk_machine.checkpoint_space_needed, 0)
         if isinstance(found, int | float) and 0 <= found < 2**63:
             return int(found)
         self.failures.add("checkpoint_space_needed", None, wrong_type("it", found, "a number of bytes"))
@@ -383,16 +360,11 @@ class Application:
 
     def frees_space(self, command: bytes) -> bool:
         """False if the hook fails."""
-        try:
-            return self._call("frees_space", None, lambda: self.state_machine.frees_space(command)) is True
-        except StateMachineFailed:
-            return False
+        return self._try("frees_space", None, lambda: self.state_machine.frees_space(command)) is True
 
     def digest(self, index: Index, sweep: int) -> Generator[None, None, Digest]:
         """See `BuiltInStateMachine._replog_digest`. A `state_digest` that fails is left out."""
-        own: object = b""
-        with suppress(StateMachineFailed):
-            own = self._call("state_digest", index, self.state_machine.state_digest)
+        own = self._try("state_digest", index, self.state_machine.state_digest, b"")
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
         found = yield from self.hooks._replog_digest(sweep)
@@ -449,10 +421,14 @@ class Application:
         if not self._is_open:
             return
         self._is_open = self.disk_machine is None
+        self._try("close", None, self.state_machine.close)
+
+    def _try(self, hook: str, index: Index | None, call: Callable[[], Any], default: object = None) -> Any:
+        """As `_call`, but a failure is only logged. In a log entry it is the same on every node."""
         try:
-            self._call("close", None, self.state_machine.close)
+            return self._call(hook, index, call)
         except StateMachineFailed:
-            return
+            return default
 
     def _call(self, hook: str, index: Index | None, call: Callable[[], Any], *, reads_or_writes: bool = False) -> Any:
         """Call a hook, and wrap any exception in `StateMachineFailed`.

@@ -442,7 +442,7 @@ class Snapshots:
             if self._finished is not None:
                 yield from self.on_done(*self._finished)
             if self._quarantine.reason() is None:
-                self._application.run_background_step()
+                self._application.hooks._run_background_step()
                 if self.is_due:
                     yield from self.take_due()
         if self._waiters:
