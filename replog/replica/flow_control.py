@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from replog.raft.messages import AppendEntries, AppendEntriesReply
@@ -40,22 +41,6 @@ class SendWindow:
 
     Invariant: `min(WINDOW_BYTES_MIN, bytes_max) <= bytes <= bytes_max`.
     """
-
-    __slots__ = (
-        "_bytes_max",
-        "_bytes_min",
-        "_delivered_before",
-        "_delivered_bytes",
-        "_in_flight",
-        "_in_flight_before",
-        "_sample_began",
-        "_sample_index",
-        "_sent_bytes",
-        "_shortest_seconds",
-        "_target_seconds",
-        "acknowledgement_seconds",
-        "bytes",
-    )
 
     def __init__(self, bytes_max: int, target_seconds: float, *, messages_max: int) -> None:
         """`target_seconds` is the tolerated queueing delay, `messages_max` the pipeline depth."""
@@ -129,9 +114,7 @@ class SendWindows:
 
     def __init__(self, bytes_max: int, target_seconds: float, *, messages_max: int) -> None:
         self.by_node: dict[NodeId, SendWindow] = {}
-        self._bytes_max = bytes_max
-        self._target_seconds = target_seconds
-        self._messages_max = messages_max
+        self._new_window = partial(SendWindow, bytes_max, target_seconds, messages_max=messages_max)
         self._term: Term = 0
         self.changed: dict[NodeId, int] = {}
 
@@ -147,8 +130,7 @@ class SendWindows:
                     self.by_node.clear()
                 window = self.by_node.get(message.target)
                 if window is None:
-                    window = SendWindow(self._bytes_max, self._target_seconds, messages_max=self._messages_max)
-                    self.by_node[message.target] = window
+                    window = self.by_node[message.target] = self._new_window()
                     self.changed[message.target] = window.bytes
                 window.sent(message.entries.last_index, message.entries.size_bytes, now)
 

@@ -116,8 +116,7 @@ def read_table(source: BinaryIO) -> Table:
 
 def _read_session(source: BinaryIO) -> tuple[int, Session]:
     name, used, drawn, highest, acknowledged, gaps, runs = _SESSION.unpack(_read(source, _SESSION.size))
-    held = Session(used)
-    held.drawn, held.highest, held.acknowledged = drawn, highest, acknowledged
+    held = Session(used, drawn=drawn, highest=highest, acknowledged=acknowledged)
     held.missing = list(_PAIR.iter_unpack(_read(source, gaps * _PAIR.size)))
     for _ in range(runs):
         first, count = _PAIR.unpack(_read(source, _PAIR.size))

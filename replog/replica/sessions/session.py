@@ -3,48 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
 from replog.types import CommandError, Time
 
 Result = bytes | CommandError
 
 
+@dataclass(slots=True, eq=False)
 class Session:
     """Invariant: `acknowledged` <= `highest`; `missing` and `results` ascend and do not overlap."""
 
-    __slots__ = (
-        "acknowledged",
-        "drawn",
-        "freezes",
-        "highest",
-        "missing",
-        "result_bytes",
-        "result_count",
-        "results",
-        "used",
-    )
-
-    def __init__(self, used: Time, freezes: int = 0) -> None:
-        self.used = used
-        """The cluster time of its latest command."""
-        self.drawn: Time = 0
-        """The cluster time at which the client says that it generated the session id."""
-        self.freezes = freezes
-        """The table's freeze count when this object was created, for copy-on-write."""
-        self.highest = 0
-        self.acknowledged = 0
-        self.missing: list[tuple[int, int]] = []
-        """Ranges of numbers below `highest` that have not arrived, both ends included."""
-        self.results: list[tuple[int, Sequence[Result]]] = []
-        """Unacknowledged results, as runs of (first number, results)."""
-        self.result_count = 0
-        self.result_bytes = 0
+    used: Time
+    """The cluster time of its latest command."""
+    freezes: int = 0
+    """The table's freeze count when this object was created, for copy-on-write."""
+    drawn: Time = 0
+    """The cluster time at which the client says that it generated the session id."""
+    highest: int = 0
+    acknowledged: int = 0
+    missing: list[tuple[int, int]] = field(default_factory=list)
+    """Ranges of numbers below `highest` that have not arrived, both ends included."""
+    results: list[tuple[int, Sequence[Result]]] = field(default_factory=list)
+    """Unacknowledged results, as runs of (first number, results)."""
+    result_count: int = 0
+    result_bytes: int = 0
 
     def copy(self, freezes: int) -> Session:
         """A mutable copy, for use while this one is being written to a snapshot."""
-        copy = Session(self.used, freezes)
-        copy.drawn = self.drawn
-        copy.highest, copy.acknowledged = self.highest, self.acknowledged
+        copy = Session(self.used, freezes, self.drawn, self.highest, self.acknowledged)
         copy.missing, copy.results = self.missing.copy(), self.results.copy()
         copy.result_count, copy.result_bytes = self.result_count, self.result_bytes
         return copy

@@ -291,8 +291,7 @@ class Sessions:
                 self._end(oldest)
             # If none can be evicted, the limit is exceeded for now, and the leader refuses further
             # sessions. A refusal here would be temporary, yet make the client switch sessions.
-        held = self._sessions[session] = Session(self.time, self._freezes)
-        held.drawn = drawn
+        self._sessions[session] = Session(self.time, self._freezes, drawn)
 
     def _expired(self, now: Time) -> SessionExpired:
         """The error, with a time that is valid for creating the next session."""
@@ -360,8 +359,7 @@ class Sessions:
         by older nodes, which simply let that session expire.
         """
         self._freezes += 1
-        noted = Session(0)
-        noted.acknowledged, noted.highest = self.without_effect.complete_from, index
+        noted = Session(0, acknowledged=self.without_effect.complete_from, highest=index)
         noted.missing = self.without_effect.pairs()
         noted.results = [(0, [self.tally.pack()])] if with_tally else []
         return Table(self.time, self._leader, self._ended_leader, self._drawn_min, {**self._sessions, _NOTED: noted})
