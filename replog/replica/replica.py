@@ -218,7 +218,7 @@ class Replica:
         admission = self.admission
         for message in messages:
             if type(message) is ClaimMessage:
-                self.peers.sample_for(message.claim)
+                admission.sample_for(message.claim)
                 admission.receive(message)
                 continue
             if (message.term != admission.verified_term or admission.refused) and not admission.admits(message):

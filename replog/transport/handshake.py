@@ -205,7 +205,7 @@ class ReplicaHandshake:
         if not data:
             return None
         peer = check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach))
-        self._replica.peers.sample_for(peer)
+        self._admission.sample_for(peer)
         return peer
 
 

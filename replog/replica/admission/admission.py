@@ -26,7 +26,7 @@ from typing import Final
 from msgspec.structs import replace as replace_fields
 
 from replog import history
-from replog.cluster_version import VERSION_5, VERSION_7
+from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7
 from replog.config import ClusterConfig, NodeConfig
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
 from replog.raft.core import RaftCore
@@ -39,9 +39,9 @@ from replog.replica.admission.table import Contact, HistoryRelation, Mismatch, R
 from replog.replica.claims import Claim, Sample
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable
-from replog.replica.log.timeline import LogTimeline
+from replog.replica.log.sampling import Sampler
 from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
-from replog.storage.interface import Reclaimed, Storage, Write
+from replog.storage.interface import Reclaimed, Write
 from replog.storage.process_runs import Run
 from replog.types import EntryId, Index, Membership, NodeId, Term, Time
 
@@ -66,22 +66,21 @@ class Admission:
         cluster: ClusterConfig,
         config: NodeConfig,
         core: RaftCore,
-        storage: Storage,
-        timeline: LogTimeline,
+        log: Entries,
         announcer: Announcer,
         memberships: Iterable[Membership],
-        age_ms: Time,
         random_bits: Callable[[], int],
     ) -> None:
-        """`memberships`: those that are on the disk, oldest first. `age_ms`: the cluster time."""
-        found = storage.recovered
+        """`memberships`: those that are on the disk, oldest first."""
+        found = log.storage.recovered
+        self.sampler = Sampler(core, log)
         self.directories = Directories(core, config.node_id, found, memberships)
         self.readmission = Readmission(cluster, config, core, found, self.directories, announcer.is_connected)
         self._cluster = cluster
         self._node_id = config.node_id
         self._core = core
-        self._storage = storage
-        self._timeline = timeline
+        self._storage = log.storage
+        self._timeline = log.timeline
         self._announcer = announcer
         self._random_bits = random_bits
         self._run = found.run
@@ -89,7 +88,7 @@ class Admission:
         self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
-        self._age_ms = table.ESTABLISHED_MS if record.is_established else age_ms
+        self._age_ms = table.ESTABLISHED_MS if record.is_established else log.recovered_time
         self._saved = record
         self._bound = record.history
         self._followed = record.history
@@ -211,6 +210,10 @@ class Admission:
 
     def begin_term(self, term: Term) -> bytes:
         """The payload of this node's first entry as a leader. It mints the history if necessary."""
+        samples = self.sampler.latest()  # so that only a follower that lags must request one
+        for peer in self._core.peers:
+            if self._announcer.knows_version(peer, VERSION_7):
+                self._sampled(peer, samples)
         if term >= self.verified_term:
             self.verified_term, self._verified_leader = term, self._node_id
         if self._announcer.supported_version() < VERSION_5:
@@ -240,7 +243,11 @@ class Admission:
         self._hellos = {name: each for name, each in self._hellos.items() if name in self._core.peers}
         self._hellos[node] = self._core.term, self._acknowledged(node)
 
-    def sampled(self, node: NodeId, samples: tuple[Sample, ...]) -> None:
+    def sample_for(self, peer: Claim) -> None:
+        """Sample this log for the comparison with `peer`, before its claim is processed."""
+        self._sampled(peer.node, self.sampler.samples_for(peer) if self._shared_version(peer) >= VERSION_6 else ())
+
+    def _sampled(self, node: NodeId, samples: tuple[Sample, ...]) -> None:
         """Use these samples of this log in claims to `node`, until its next claim."""
         self._samples.pop(node, None)
         self._samples[node] = samples
@@ -398,7 +405,7 @@ class Admission:
 
     def _has_sample(self, leader: Claim) -> bool:
         """Whether the table could compare the entry after which `leader` continues this log."""
-        if self.shared_version(leader) < VERSION_7:
+        if self._shared_version(leader) < VERSION_7:
             return True  # it samples only in handshakes
         own = self._timeline.current()
         shared, last = own.stamp(own.shared_index(leader.timeline)), own.stamp(own.last_index)
@@ -408,7 +415,7 @@ class Admission:
         has_sample = any(end == shared or (is_rebuilding and end == own.stamp(end.index)) for end, _ in leader.samples)
         return is_current and (has_sample or not shared.nonce)
 
-    def shared_version(self, peer: Claim) -> int:
+    def _shared_version(self, peer: Claim) -> int:
         """The newest cluster version that both this node and `peer` support."""
         return min(peer.version_max, self._announcer.supported_version())
 

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from replog.cluster_version import VERSION_4, VERSION_6, VERSION_7
+from replog.cluster_version import VERSION_4, VERSION_6
 from replog.config import ClusterConfig, NodeConfig
 from replog.raft.core import RaftCore
 from replog.replica.admission.admission import Admission
 from replog.replica.admission.announcer import Announcer
 from replog.replica.agenda import Agenda
-from replog.replica.claims import Claim
 from replog.replica.effects import Effect
 from replog.replica.log.entries import Entries
-from replog.replica.log.sampling import Sampler
 from replog.replica.peers.members import Members, Relocation
 from replog.replica.peers.settings import PeerSettings
 from replog.replica.proposals import Proposals
 from replog.replica.start import base_membership
 from replog.replica.state import ReplicatedState
 from replog.storage.repairs import RepairJournal, RepairKind
-from replog.types import NodeId, Term
+from replog.types import NodeId
 
 
 class Peers:
@@ -45,17 +43,14 @@ class Peers:
         self._journal = journal
         self.settings = PeerSettings(cluster, core, found, agenda)
         self.announcer = Announcer(config, core, storage, state, proposals)
-        self.admission = Admission(
-            cluster, config, core, storage, log.timeline, self.announcer, recovered, log.recovered_time, random_bits
-        )
-        self.sampler = Sampler(core, log)
+        self.admission = Admission(cluster, config, core, log, self.announcer, recovered, random_bits)
         self.relocation = Relocation(core, config.node_id, found.moved_addresses, state.applier, agenda)
         self.members = Members(
             config.node_id, core, self.admission.directories, state.reads, self.relocation, recovered, agenda
         )
         self.announcer.history = lambda: self.admission.history
         state.auditor.trust.takes_part = self._takes_part_in_audits
-        log.begin_term = self._begin_term
+        log.begin_term = self.admission.begin_term
 
     def knows_version_4(self, node: NodeId) -> bool:
         """Whether `node` is connected, and understands messages on repair, space and priority."""
@@ -65,19 +60,6 @@ class Peers:
         if not self.announcer.is_connected(node):
             return None
         return self.announcer.knows_version(node, VERSION_6) and node not in self.settings.without_audit
-
-    def sample_for(self, peer: Claim) -> None:
-        """Sample this log for the comparison with `peer`, before admission is given its claim."""
-        is_compared = self.admission.shared_version(peer) >= VERSION_6
-        self.admission.sampled(peer.node, self.sampler.samples_for(peer) if is_compared else ())
-
-    def _begin_term(self, term: Term) -> bytes:
-        """Sample the end of the log, so that only a follower that lags must request a sample."""
-        samples = self.sampler.latest()
-        for peer in self._core.peers:
-            if self.announcer.knows_version(peer, VERSION_7):
-                self.admission.sampled(peer, samples)
-        return self.admission.begin_term(term)
 
     def settle(self, now_ticks: int) -> Iterator[Effect]:
         """Act on what peers' claims have shown, before any more of their messages is processed."""

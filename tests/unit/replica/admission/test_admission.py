@@ -165,7 +165,7 @@ def test_a_sample_does_not_cover_entries_that_arrive_in_the_same_turn() -> None:
     late = [each for each in sent if type(each) is AppendEntries]
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(2)
-    leader.peers.sample_for(follower.admission.claim("n2"))
+    leader.admission.sample_for(follower.admission.claim("n2"))
     claim = ClaimMessage(source="n2", target="n3", term=2, claim=leader.admission.claim("n3"))
     before = follower.core.last_index
     cluster["n3"].inputs.messages = [*late, claim]
