@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import zlib
 
+import pytest
+
 from replog.errors import NotLeader, Unavailable
 from replog.replica.effects import Observe, StateDiverged
-from replog.replica.messages import SnapshotRequest
+from replog.replica.messages import SnapshotChunk, SnapshotRequest
 from replog.types import Entry
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register
 
@@ -25,8 +27,8 @@ class Forgetful(Register):
         return zlib.crc32(b"\n".join(self.commands)).to_bytes(4, "little")
 
 
-def forgetful_cluster(loser: str) -> LocalCluster:
-    cluster = LocalCluster(digest_entries=8, snapshot_entries=1000, machine=Forgetful)
+def forgetful_cluster(loser: str, **settings: int) -> LocalCluster:
+    cluster = LocalCluster(digest_entries=8, snapshot_entries=1000, machine=Forgetful, **settings)
     machine = cluster[loser].machine
     assert isinstance(machine, Forgetful)
     machine.loses = frozenset({b"c5"})
@@ -67,6 +69,25 @@ def test_a_follower_that_forgot_a_command_stops_serving_and_takes_a_right_state(
     assert loser.replica.state.repair.repaired == 1
     loser.start()
     cluster.tick(5)
+    assert states(cluster)[0] == states(cluster)[2]
+
+
+@pytest.mark.parametrize("first_donor_bytes", [1_000_000, 20_000, 0])
+def test_a_long_transfer_under_load_repairs_the_state(first_donor_bytes: int) -> None:
+    """It takes ten seconds. Each donor's snapshot has another index, so a switch starts over."""
+    cluster = forgetful_cluster("n3", snapshot_chunk_bytes=10_000, snapshot_bytes_per_second=10_000)
+    cluster.passes = lambda message: (
+        not (isinstance(message, SnapshotChunk) and message.source == "n1" and message.offset >= first_donor_bytes)
+    )
+    cluster.elect()
+    cluster.propose("n1", bytes(50_000), *[b"c%d" % number for number in range(8)])
+
+    for _ in range(20):
+        cluster.tick(50)
+        cluster.propose("n1", b"load")
+    cluster.tick(2)
+
+    assert cluster["n3"].replica.state.repair.repaired == 1
     assert states(cluster)[0] == states(cluster)[2]
 
 
