@@ -17,6 +17,7 @@ from typing import Final
 
 from replog.errors import ReplogError, Unavailable
 from replog.raft.core import RaftCore
+from replog.replica.donor_choice import DonorChoice
 from replog.replica.effects import Effect, Fail, Observe, Send, StateRepaired
 from replog.replica.messages import SnapshotRequest
 from replog.replica.pending import PendingReads
@@ -29,8 +30,6 @@ _RETRY_DOUBLINGS_MAX: Final = 6
 _HAND_OVER_DOUBLINGS_MAX: Final = 3
 _ASK_TICKS: Final = 25
 """The interval between snapshot requests. The sender stops after 100 ticks without one."""
-_ASKS_OF_ONE_NODE: Final = 8
-"""After this many requests without progress, another node is tried."""
 
 
 class StateRepair:
@@ -45,10 +44,7 @@ class StateRepair:
         self._file = file
         self.donors: tuple[NodeId, ...] = ()
         self._asked_tick = 0
-        self._asked = self._donors_tried = 0
-        self._donor: NodeId = ""
-        self._received_bytes = 0
-        """The furthest that its transfer has come. One that keeps starting over is no progress."""
+        self.choice = DonorChoice()
         self.outvoted_index = file.load() if file is not None else 0
         """Where a majority has contradicted this state, or 0. A restart preserves it."""
         others = tuple(sorted(core.membership.all_voters - {node_id}))
@@ -72,7 +68,8 @@ class StateRepair:
         self.donors = right
         if self.wrong_since is None:
             self.wrong_since = index
-            self._asked_tick, self._donor = -_ASK_TICKS, ""
+            self._asked_tick = -_ASK_TICKS
+            self.choice.restart()
 
     def cancel(self) -> None:
         """Serve again, since no peer is known to have a better state. This one stays outvoted."""
@@ -95,19 +92,9 @@ class StateRepair:
         if now_ticks - self._asked_tick < _ASK_TICKS:
             return
         self._asked_tick = now_ticks
-        if self._asked == _ASKS_OF_ONE_NODE:
-            self._donors_tried, self._donor = self._donors_tried + 1, ""
-        if self._donor not in self.donors:
-            self._donor = self.donors[self._donors_tried % len(self.donors)]
-            self._asked = self._received_bytes = 0
-        self._asked += 1
+        target = self.choice.next_target(self.donors)
         wanted = self.wanted_index(snapshot_index)
-        yield Send([SnapshotRequest(source=self._node_id, target=self._donor, term=core.term, snapshot_index=wanted)])
-
-    def received(self, source: NodeId, size_bytes: int) -> None:
-        """Stay with a donor whose transfer advances, since that of another would start over."""
-        if source == self._donor and size_bytes > self._received_bytes:
-            self._asked, self._received_bytes = 0, size_bytes
+        yield Send([SnapshotRequest(source=self._node_id, target=target, term=core.term, snapshot_index=wanted)])
 
     def restored(self, index: Index) -> Iterator[Effect]:
         """The state was replaced by a snapshot at `index`."""

@@ -12,7 +12,7 @@ from replog.replica.agenda import Agenda
 from replog.replica.effects import DiskWork, Effect, Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
-from replog.replica.messages import RepairReply, RepairRequest
+from replog.replica.messages import RepairReply, RepairRequest, SnapshotChunk
 from replog.replica.peers.peers import Peers
 from replog.replica.repair.disposal import Disposal
 from replog.replica.repair.donor import Donor
@@ -143,6 +143,10 @@ class CorruptionRepair:
         elif (self.is_active or self._replaced) and message.context == core.process_run:
             self._replies.append(message)
         self._schedule()
+
+    def chunk_arrived(self, chunk: SnapshotChunk, size_bytes: int) -> None:
+        if self.snapshot_wanted:
+            self._fetch.choice.received(chunk, size_bytes)
 
     def snapshot_arrived(self, meta: SnapshotMeta) -> None:
         if self.snapshot_wanted:

@@ -59,7 +59,9 @@ class IncomingSnapshots:
             behind = min(behind, wanted - 1)
         reply, is_complete = yield from on_disk(partial(state.snapshots.streams.on_chunk, chunk, behind, core.term))
         if reply is not None:
-            state.repair.received(chunk.source, reply.next_offset)
+            if state.repair.wrong_since is not None:
+                state.repair.choice.received(chunk, reply.next_offset)
+            self._corruption.chunk_arrived(chunk, reply.next_offset)
             yield Send([reply])
         if not (chunk.requested or chunk.offset) and chunk.meta.index <= core.committed_index:
             # This node has caught up from another peer. Unless the core acknowledges its commit

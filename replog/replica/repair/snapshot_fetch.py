@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from replog.raft.core import RaftCore
+from replog.replica.donor_choice import DonorChoice
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.messages import SnapshotRequest
 from replog.replica.state import ReplicatedState
@@ -19,8 +20,6 @@ from replog.types import EntryId, Index, NodeId, SnapshotMeta
 
 _ASK_TICKS: Final = 25
 """The interval between requests. The sender stops after 100 ticks without one."""
-_ASKS_IN_VAIN_MAX: Final = 8
-"""After this many requests without a chunk, another peer is tried."""
 
 
 class SnapshotFetch:
@@ -37,18 +36,16 @@ class SnapshotFetch:
         self._snapshots = state.snapshots
         self._state = state
         self._asked_tick = -_ASK_TICKS
-        self._asks_in_vain = 0
-        self._chunks_received = 0
+        self.choice = DonorChoice()
 
     def want(self, index: Index, peers: Sequence[NodeId], now_ticks: int) -> Iterator[Send]:
         """Request a snapshot that includes `index` from one of `peers`."""
         if not peers or now_ticks - self._asked_tick < _ASK_TICKS:
             return
+        if not self.index:
+            self.choice.restart()
         self.index, self._asked_tick = index, now_ticks
-        chunks_received = self._snapshots.streams.chunks_received
-        self._asks_in_vain += chunks_received == self._chunks_received
-        self._chunks_received = chunks_received
-        target = peers[self._asks_in_vain // _ASKS_IN_VAIN_MAX % len(peers)]
+        target = self.choice.next_target(peers)
         yield Send([SnapshotRequest(source=self._node_id, target=target, term=self._core.term, snapshot_index=index)])
 
     def expire(self, now_ticks: int) -> None:

@@ -195,3 +195,35 @@ def test_the_corrupt_bytes_that_are_kept_stay_within_their_limit():
             assert [scene.read("n1", path)[45:59] for path in kept] == [b"<command 0030>", b"<command 0040>"]
 
     run(main())
+
+
+@pytest.mark.parametrize("link", sweep(["slow", "interrupted", "rare chunks"]))
+def test_a_long_transfer_under_load_replaces_a_corrupt_entry(link):
+    """Each donor's snapshot has another index, so a switch starts over."""
+
+    async def main():
+        chunk_bytes = {"slow": 512, "interrupted": 128, "rare chunks": 2560}[link]
+        async with scene_with(snapshot_chunk_bytes=chunk_bytes, snapshot_bytes_per_second=400, **UNCACHED) as scene:
+            cluster = scene.cluster
+            *donors, victim = await scene.roles()
+            for name in donors:
+                await cluster.nodes[name].take_snapshot()
+                await scene.write(1)
+            cluster.kill(victim)
+            scene.remove(victim, "data/applied", "data/outcomes")
+            cluster.cut(victim)
+            await cluster.start(victim)  # it has verified its log, and applied none of it
+            scene.flip(victim, 10)
+
+            while not scene.said(victim, "log_repaired"):
+                assert scene.written < 182, "not repaired within 90 seconds"
+                if link == "interrupted":
+                    cluster.cut(victim)
+                await scene.write(1)
+                await asyncio.sleep(0.4)
+                cluster.heal()
+                await asyncio.sleep(0.6)
+
+            await scene.check_everything_is_served()
+
+    run(main())

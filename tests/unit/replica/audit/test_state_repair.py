@@ -91,6 +91,39 @@ def test_a_long_transfer_under_load_repairs_the_state(first_donor_bytes: int) ->
     assert states(cluster)[0] == states(cluster)[2]
 
 
+@pytest.mark.long
+def test_a_transfer_with_seconds_between_chunks_repairs_the_state() -> None:
+    cluster = forgetful_cluster("n3", snapshot_chunk_bytes=12_000, snapshot_bytes_per_second=2_000)
+    cluster.elect()
+    cluster.propose("n1", bytes(25_000), *[b"c%d" % number for number in range(8)])
+
+    for _ in range(40):
+        cluster.tick(50)
+        cluster.propose("n1", b"load")
+
+    assert cluster["n3"].replica.state.repair.repaired == 1
+
+
+def test_a_requested_transfer_gives_way_to_that_of_the_leader() -> None:
+    """The node is diverged and lags. Each transfer would make the other start over."""
+    cluster = forgetful_cluster("n3", snapshot_chunk_bytes=1_000, snapshot_bytes_per_second=10_000, trailing_entries=0)
+    cluster.passes = lambda message: not isinstance(message, SnapshotRequest)
+    cluster.elect()
+    cluster.propose("n1", bytes(25_000), *[b"c%d" % number for number in range(8)])
+    cluster.tick(200)  # until it turns to n2
+    cluster.passes = lambda message: "n3" not in (message.source, message.target)
+    cluster.propose("n1", *[b"x"] * 1000)
+    cluster.tick(5)
+    cluster.propose("n1", b"x")
+    cluster["n1"].inputs.snapshot_requests.append(object())
+    cluster.tick(5)
+    cluster.passes = lambda _: True
+
+    cluster.tick(480)
+
+    assert cluster["n3"].replica.state.repair.repaired == 1
+
+
 def test_a_leader_that_forgot_a_command_leads_no_more() -> None:
     cluster = forgetful_cluster("n1")
     cluster.elect()
