@@ -90,7 +90,7 @@ class StorageSuite(ABC):
         assert storage.recovered.epoch == 3
         assert self.again(place, storage).recovered.epoch == 3
 
-    def test_two_concurrent_process_runs_are_refused(self) -> None:
+    def test_two_process_runs_at_once_are_refused(self) -> None:
         place, _ = self.opened()
 
         refused(DirectoryLocked, place.open, CLUSTER, NODE)
