@@ -50,7 +50,8 @@ class PeerTransport:
             certificates=certificates,
             audit=audit if audit is not None else AuditLog(identity.node_id),
         )
-        self.identity, self.counters = identity, self._local.counters
+        self.identity = identity
+        self.counters = self._local.counters
         self._peers: dict[NodeId, Peer] = {}
         self._members: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
