@@ -19,6 +19,7 @@ PRINTS = {
     "counter.py": "after a restart: 1003",
     "grpc_only.py": "b'hello'",
     "hello_log.py": "after a restart: one, two, three",
+    "sqlalchemy_bank.py": "ann has 70",
     "sqlite_bank.py": "after a restart, ann has 70",
     "three_nodes.py": "read: 'second'",
     "wal_only.py": "of them still needed",
