@@ -36,7 +36,8 @@ class InitialValue:
         self._encoded = codec.encode(value)
         is_recorded = len(self._encoded) <= _VALUE_BYTES_MAX and not codec.model.has_sets
         with suppress(TypeError, ValueError):
-            self.record = self._digest(value) + (self._encoded if is_recorded else b"")
+            # `has_sets` does not see a set behind a `Meta` with a description.
+            self.record = self._digest(value) + (codec.encode_sorted(value) if is_recorded else b"")
 
     def differs(self, record: bytes, old: Shape, new: Shape) -> bool:
         """Whether this value, of the shape `new`, is known to differ from one of `old`."""

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Annotated, Any
 
 import msgspec
 import pytest
 
 import replog
+from replog.objects.encoding.values import Codec
+from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.rollback.copying import Copier
 from replog.statemachine import CommandError
 from replog.testing import check_state_machine, encode_call
@@ -152,3 +155,24 @@ def test_a_copy_of_a_frozenset_of_immutable_values_keeps_its_order() -> None:
     for number in range(30):
         cells |= {(number, number * 7 % 5)}
         assert list(Copier().one(cells)) == list(cells)
+
+
+DESCRIBED = msgspec.Meta(description="Who may enter.")
+
+
+@pytest.mark.parametrize(
+    ("hint", "make"),
+    [
+        (set[int], set),
+        (Annotated[set[int], DESCRIBED], set),
+        (Annotated[Any, DESCRIBED], set),
+        (list[Annotated[frozenset[int], DESCRIBED]], lambda order: [frozenset(order)]),
+        (Annotated[Team | None, DESCRIBED], lambda order: Team(frozenset(order))),
+    ],
+)
+def test_nodes_agree_on_an_initial_value_that_has_a_set(hint, make):
+    """Otherwise the attribute is left out of the comparison of their states."""
+    codec = Codec("Teams.members", hint, "state")
+    one, same, other = (InitialValue(codec, make(order)).record for order in ((7, 15), (15, 7), (7, 8)))
+
+    assert one == same != other
