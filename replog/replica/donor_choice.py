@@ -24,20 +24,21 @@ class DonorChoice:
     def restart(self) -> None:
         """Forget the transfers of an earlier repair."""
         self._patience = _PATIENCE_REQUESTS
-        self._has_received = False
+        self._has_received = self._is_leader_sending = False
         self._received_bytes = 0
         """The furthest that the donor's transfer has come. Starting over is no progress."""
 
-    def next_target(self, donors: Sequence[NodeId]) -> NodeId:
-        """Count a request, and return its target."""
+    def next_target(self, donors: Sequence[NodeId]) -> NodeId | None:
+        """Count a request, and return its target; None while a leader outside `donors` sends."""
         if self._requests >= self._patience:
             if self._has_received:  # a slow link or the throttle may need longer for one chunk
                 self._patience = min(2 * self._patience, _PATIENCE_REQUESTS_MAX)
             self._switches, self._donor, self._has_received = self._switches + 1, "", False
-        if self._donor not in donors:
+            self._is_leader_sending = False
+        if self._donor not in donors and not self._is_leader_sending:
             self._switch_to(donors[self._switches % len(donors)])
         self._requests += 1
-        return self._donor
+        return self._donor if self._donor in donors else None
 
     def received(self, chunk: SnapshotChunk, size_bytes: int) -> None:
         """After `chunk`, this node holds `size_bytes` of its snapshot."""
@@ -46,6 +47,8 @@ class DonorChoice:
         self._has_received = True
         if not chunk.requested and chunk.source != self._donor:
             self._switch_to(chunk.source)  # the leader's transfer and another would reset each other
+        if chunk.source == self._donor:
+            self._is_leader_sending = not chunk.requested
         if chunk.source == self._donor and size_bytes > self._received_bytes:
             self._requests, self._received_bytes = 0, size_bytes
 

@@ -93,6 +93,8 @@ class StateRepair:
             return
         self._asked_tick = now_ticks
         target = self.choice.next_target(self.donors)
+        if target is None:
+            return
         wanted = self.wanted_index(snapshot_index)
         yield Send([SnapshotRequest(source=self._node_id, target=target, term=core.term, snapshot_index=wanted)])
 

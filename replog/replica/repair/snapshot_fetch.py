@@ -46,6 +46,8 @@ class SnapshotFetch:
             self.choice.restart()
         self.index, self._asked_tick = index, now_ticks
         target = self.choice.next_target(peers)
+        if target is None:
+            return
         yield Send([SnapshotRequest(source=self._node_id, target=target, term=self._core.term, snapshot_index=index)])
 
     def expire(self, now_ticks: int) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from replog.errors import NotLeader, Unavailable
 from replog.replica.effects import Observe, StateDiverged
-from replog.replica.messages import SnapshotChunk, SnapshotRequest
+from replog.replica.messages import AuditReport, SnapshotChunk, SnapshotRequest
 from replog.types import Entry
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register
 
@@ -27,8 +27,8 @@ class Forgetful(Register):
         return zlib.crc32(b"\n".join(self.commands)).to_bytes(4, "little")
 
 
-def forgetful_cluster(loser: str, **settings: int) -> LocalCluster:
-    cluster = LocalCluster(digest_entries=8, snapshot_entries=1000, machine=Forgetful, **settings)
+def forgetful_cluster(loser: str, size: int = 3, **settings: int) -> LocalCluster:
+    cluster = LocalCluster(size, digest_entries=8, snapshot_entries=1000, machine=Forgetful, **settings)
     machine = cluster[loser].machine
     assert isinstance(machine, Forgetful)
     machine.loses = frozenset({b"c5"})
@@ -122,6 +122,33 @@ def test_a_requested_transfer_gives_way_to_that_of_the_leader() -> None:
     cluster.tick(480)
 
     assert cluster["n3"].replica.state.repair.repaired == 1
+
+
+def test_a_requested_transfer_gives_way_to_a_leader_that_is_not_a_donor() -> None:
+    """The other three followers outvote the node before the leader's report arrives."""
+    cluster = forgetful_cluster(
+        "n3", 5, snapshot_chunk_bytes=1_000, snapshot_bytes_per_second=10_000, trailing_entries=0
+    )
+    repair = cluster["n3"].replica.state.repair
+    cluster.passes = lambda message: (
+        not (isinstance(message, SnapshotRequest) or (isinstance(message, AuditReport) and message.source == "n1"))
+    )
+    cluster.elect()
+    cluster.propose("n1", bytes(5_000), *[b"c%d" % number for number in range(8)])
+    cluster.tick(5)
+    assert repair.donors == ("n2", "n4", "n5")
+    cluster.passes = lambda message: "n3" not in (message.source, message.target)
+    cluster.propose("n1", *[b"x"] * 1000)
+    cluster.tick(5)
+    cluster.propose("n1", b"x")
+    cluster["n1"].inputs.snapshot_requests.append(object())
+    cluster.tick(5)
+    cluster.passes = lambda message: "n4" not in (message.source, message.target)
+
+    cluster.tick(400)
+
+    assert repair.repaired == 1
+    assert states(cluster)[0] == states(cluster)[2]
 
 
 def test_a_leader_that_forgot_a_command_leads_no_more() -> None:
