@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from typing import Final
 
@@ -51,6 +52,9 @@ class DonorChoice:
             self._is_leader_sending = not chunk.requested
         if chunk.source == self._donor and size_bytes > self._received_bytes:
             self._requests, self._received_bytes = 0, size_bytes
+            if size_bytes == chunk.meta.size_bytes:
+                # If the repair continues, this snapshot was useless. A larger one is no progress.
+                self._received_bytes = sys.maxsize
 
     def _switch_to(self, donor: NodeId) -> None:
         self._donor, self._requests, self._received_bytes = donor, 0, 0

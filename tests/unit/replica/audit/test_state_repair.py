@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import zlib
+from typing import BinaryIO
 
 import pytest
 
 from replog.errors import NotLeader, Unavailable
 from replog.replica.effects import Observe, StateDiverged
-from replog.replica.messages import AuditReport, SnapshotChunk, SnapshotRequest
+from replog.replica.messages import AuditReport, Message, SnapshotChunk, SnapshotRequest
 from replog.types import Entry
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register
 
@@ -148,6 +149,36 @@ def test_a_requested_transfer_gives_way_to_a_leader_that_is_not_a_donor() -> Non
     cluster.tick(400)
 
     assert repair.repaired == 1
+    assert states(cluster)[0] == states(cluster)[2]
+
+
+def test_a_donor_whose_snapshots_cannot_be_restored_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The state grows, so each transfer gets further than the one before."""
+    cluster = forgetful_cluster("n3")
+    state, senders = cluster["n3"].replica.state, []
+
+    def record_sender(message: Message) -> bool:
+        if isinstance(message, SnapshotChunk):
+            senders.append(message.source)
+        return True
+
+    def restore(machine: Register, source: BinaryIO) -> None:
+        if senders[-1] == "n1":
+            state.quarantine.restore_error = ValueError("unknown format")  # as the shell reports it
+        else:
+            Register.restore(machine, source)
+
+    cluster.passes = record_sender
+    monkeypatch.setattr(Forgetful, "restore", restore)
+    cluster.elect()
+    cluster.propose("n1", *[b"c%d" % number for number in range(8)])
+
+    for _ in range(10):
+        cluster.propose("n1", b"load")
+        cluster.tick(50)
+
+    assert (senders[0], senders[-1]) == ("n1", "n2")
+    assert state.repair.repaired == 1
     assert states(cluster)[0] == states(cluster)[2]
 
 
