@@ -220,8 +220,7 @@ def log(
     if not backup and (others := [each.name for each in catalog.backups if each is not searched]):
         names = ", ".join(["...", *others[-5:]] if len(others) > 5 else others)
         print_warning(f"searched only {searched.name}; select an earlier backup with --backup: {names}")
-    found = logged_commands(catalog, backup=backup, since=start, until=end)
-    matching = (each for each in found if grep in each.text)
+    matching = logged_commands(catalog, backup=backup, since=start, until=end, containing=grep)
     shown = deque(matching, maxlen=limit) if limit else matching
     if as_json:
         emit(Form.JSON, ({"index": each.index, "time": format_time(each.time), "command": each.text} for each in shown))

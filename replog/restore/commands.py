@@ -40,14 +40,20 @@ def logged_commands(
     backup: str = "",
     since: datetime | None = None,
     until: datetime | None = None,
+    containing: str = "",
 ) -> Iterator[LoggedCommand]:
     """The commands of the backup named `backup`, by default the newest. Raises like `Catalog`."""
     catalog = source if isinstance(source, Catalog) else Catalog(source)
     found = catalog.newest(backup)
     is_store = found.source.state_machine == KeyValueStore.__name__
+    wanted = containing.encode(errors="surrogateescape")
     for entry, time in catalog.entries(found, since, until):
         if entry.kind is EntryKind.COMMAND and (since or time) <= time <= (until or time):
-            yield LoggedCommand(entry.index, time, _decoded(entry.payload) if is_store else _raw(entry.payload))
+            text = _decoded(entry.payload) if is_store else _raw(entry.payload)
+            if containing in text:
+                yield LoggedCommand(entry.index, time, text)
+            elif not is_store and (start := entry.payload.find(wanted)) >= 0:  # the text is truncated and escaped
+                yield LoggedCommand(entry.index, time, ("..." if start else "") + _raw(entry.payload[start:]))
 
 
 def _raw(payload: bytes) -> str:

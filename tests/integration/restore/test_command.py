@@ -190,6 +190,23 @@ async def test_copied_directories_start_at_new_addresses_after_one_command_each(
         assert await store.put(b"k", b"w") == revision + 1
 
 
+async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
+    async with real_node(tmp_path / "register") as node:
+        await node.propose(b"first")
+        await node.take_snapshot()
+        for command in ("INSERT; " * 100 + "DROP TABLE notes", "DELETE 'Zoë'", "other"):
+            await node.propose(command.encode())
+        backup = await node.create_backup(tmp_path / "register.rbk")
+
+    def found(text):
+        lines = replog("backup", "log", backup.path, "--grep", text, "--json").out.splitlines()
+        return [json.loads(line)["command"] for line in lines]
+
+    assert found("DROP TABLE") == ["...DROP TABLE notes"]
+    assert found("DELETE 'Zoë") == found(r"Zo\xc3") == [r"DELETE 'Zo\xc3\xab'"]
+    assert found("absent") == []
+
+
 async def test_a_backup_of_another_state_machine_is_noticed_before_the_node_starts(tmp_path):
     async with real_node(tmp_path / "register") as node:
         backup = await node.create_backup(tmp_path / "register.rbk")
