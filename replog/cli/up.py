@@ -43,7 +43,7 @@ from replog.server.config_file import known_variables, load
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
 from replog.server.process import loop_factory
-from replog.server.state_machine import MACHINE_HELP, SQL, check_machine, make_machine
+from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine
 from replog.system import platform
 from replog.system.directories import relative_path
 from replog.system.ownership import keeping_owner
@@ -227,10 +227,11 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
     processes = f"{len(running)} nodes run as processes" if len(running) > 1 else "1 node runs as a process"
     say(f"{processes}, with logs and data under {cluster.directory}")
     program = _program()
-    if load(first.config_path, {}).process.app == SQL:
+    machine = load(first.config_path, {}).process.app
+    if machine == SQL:
         say(f"  {program} sql{where}")
         say(f"  in SQLAlchemy: sqlite+replog://?endpoints={','.join(cluster.addresses)}")
-    else:
+    elif machine == KEY_VALUE:
         say(f"  {program} kv put greeting hello{where}")
         say(f"  {program} kv get greeting{where}")
     say(f"  {program} status{where}")
@@ -240,7 +241,8 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
         say("  curl --cacert {} --cert {} --key {} ".format(*shown) + f"https://{first.address}/metrics")
     else:
         say("  TLS is off: the cluster was first started with --insecure.")
-    say(f"  for etcdctl: export {etcdctl_variables([node.address for node in running], tls)}")
+    if machine == KEY_VALUE:
+        say(f"  for etcdctl: export {etcdctl_variables([node.address for node in running], tls)}")
     say("ctrl-C stops them all.")
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.cli import up
 from replog.server.cluster_lock import lock_cluster
 from replog.server.local import LocalCluster, free_ports
 from tests.unit.cli.conftest import Replog
@@ -109,3 +110,14 @@ def test_up_refuses_what_every_user_could_change(replog: Replog, tmp_path: Path,
     assert refused.code == 2
     assert f"{tmp_path / exposed}: it is world-writable (mode 0777)" in refused.err
     assert not (tmp_path / "lock").exists()
+
+
+@pytest.mark.parametrize("app", ["kv", "sql", "visits:Visits"])
+def test_key_value_commands_are_suggested_only_for_the_store(app, tmp_path, capsys, monkeypatch):
+    cluster = LocalCluster.create(str(tmp_path), 1, process={"app": app})
+    monkeypatch.setattr(LocalCluster, "is_running", lambda *_: True)
+
+    up._print_usage_hints(cluster, "data")
+
+    hints = capsys.readouterr().out
+    assert (" kv put " in hints) == ("etcdctl" in hints) == (app == "kv")
