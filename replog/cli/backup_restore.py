@@ -22,7 +22,7 @@ from replog.kv.store import KeyValueStore
 from replog.restore import RestorePlan, plan_restore, restore_node
 from replog.restore.commands import logged_commands
 from replog.restore.times import parse_time
-from replog.server.config_file import PREFIX, Configuration, load
+from replog.server.config_file import PREFIX, load
 from replog.storage.restore import check_target
 from replog.system import platform
 from replog.system.ownership import keeping_owner
@@ -157,7 +157,7 @@ def restore(
     lines = plan.describe().splitlines()
     if target is not None:
         cluster, node = target.cluster, target.node
-        if config is not None and _lacks_machine(plan, target):
+        if config is not None and _lacks_machine(plan, target.process.app):
             print_warning(
                 f"the node is configured as a key-value store, but the backup is of {plan.state_machine}; set app"
             )
@@ -181,16 +181,23 @@ def _time(option: str, text: str | None) -> datetime | None:
     return parse_time(option, text) if text is not None else None
 
 
-def _lacks_machine(plan: RestorePlan, target: Configuration) -> bool:
+def _lacks_machine(plan: RestorePlan, machine: str) -> bool:
     """Whether `replog serve` would run the key-value store on the data of another state machine."""
-    return target.process.app == "kv" and plan.state_machine not in ("", KeyValueStore.__name__)
+    return machine == "kv" and plan.state_machine not in ("", KeyValueStore.__name__)
+
+
+def require_machine(plan: RestorePlan, machine: str) -> None:
+    """Raise `ConfigError` if the backup needs an `--app`, and `machine` is the default."""
+    if _lacks_machine(plan, machine):
+        needed = "sql" if plan.state_machine == "SQLService" else f"{plan.state_machine}, as module:Class"
+        raise ConfigError("--app", machine, f"the backup's state machine, {needed}")
 
 
 def restore_local_nodes(plan: RestorePlan, config_paths: Iterable[str], *, force: bool) -> None:
     """Restore the nodes of `replog up`. All of them are checked before any is changed."""
     targets = [load(path, {}) for path in config_paths]
-    if any(_lacks_machine(plan, target) for target in targets):
-        raise ConfigError("--app", "kv", f"the backup's state machine, {plan.state_machine}, as module:Class")
+    for target in targets:
+        require_machine(plan, target.process.app)
     for dry_run in (True, False):
         for target in targets:
             restore_node(plan, target.cluster, target.node, force=force, dry_run=dry_run)

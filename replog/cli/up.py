@@ -26,6 +26,7 @@ from replog.cli.backup_restore import (
     KeyOptions,
     PointOptions,
     plan_of,
+    require_machine,
     restore_local_nodes,
 )
 from replog.cli.groups import Commands
@@ -35,7 +36,6 @@ from replog.cli.rendering import ROLE_STYLES, styled
 from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.kv.store import KeyValueStore
 from replog.restore import RestorePlan
 from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
@@ -146,8 +146,8 @@ async def run_up(
         make_machine(app)  # report a mistake once, and before it is written to the configuration
     with lock_cluster(directory, known.nodes.values() if known is not None else ()):
         if known is None or (app != "kv" and not _has_data(known)):
-            if plan is not None and app == "kv" and plan.state_machine not in ("", KeyValueStore.__name__):
-                raise ConfigError("--app", app, f"the backup's state machine, {plan.state_machine}, as module:Class")
+            if plan is not None:
+                require_machine(plan, app)
             process = {"app": app} if app != "kv" else None
             cluster = LocalCluster.create(directory, count, port=port, secure=not insecure, process=process)
         else:

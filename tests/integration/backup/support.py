@@ -81,10 +81,10 @@ def pass_time(node, seconds):
     node._group.started().replica.log.clock._now_ms += round(1000 * seconds)
 
 
-def real_node(directory, **settings):
+def real_node(directory, machine=Register, **settings):
     """A single node with a data directory."""
     cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
-    return Node(cluster, NodeConfig(node_id="n1", data_dir=directory, preallocate=False, **settings), Register())
+    return Node(cluster, NodeConfig(node_id="n1", data_dir=directory, preallocate=False, **settings), machine())
 
 
 def corrupt_snapshot(directory):

@@ -21,6 +21,7 @@ from replog.restore import plan_restore, restore_node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
+from replog.sqlite import SQLService
 from tests.integration.backup.support import real_node, shipped
 from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
 
@@ -217,6 +218,16 @@ async def test_a_backup_of_another_state_machine_is_noticed_before_the_node_star
         restore_local_nodes(plan_restore(backup.path), [str(config)], force=True)
 
     assert (previewed.code, "is of Register; set app" in previewed.err) == (0, True)
+
+
+async def test_a_backup_of_the_sql_service_asks_for_its_short_name(tmp_path):
+    async with real_node(tmp_path / "sql", SQLService) as node:
+        backup = await node.create_backup(tmp_path / "sql.rbk")
+
+    (config,) = configure(tmp_path / "new", "a")
+
+    with pytest.raises(ConfigError, match="state machine, sql"):
+        restore_local_nodes(plan_restore(backup.path), [str(config)], force=True)
 
 
 def test_verify_reads_an_exported_snapshot(old, tmp_path):
