@@ -155,7 +155,7 @@ def _engines(run: Run) -> Lines:
 
 
 async def _sql(run: Run) -> Lines:
-    yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(128, 4))
+    yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(1024, 4))
 
 
 WAL_ROWS: Final = {
@@ -192,7 +192,7 @@ SECTIONS: Final = {
     "bytecodes": Section(_bytecodes, 15),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
-    "sql": Section(_sql, 110),
+    "sql": Section(_sql, 240),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
