@@ -176,3 +176,13 @@ def test_nodes_agree_on_an_initial_value_that_has_a_set(hint, make):
     one, same, other = (InitialValue(codec, make(order)).record for order in ((7, 15), (15, 7), (7, 8)))
 
     assert one == same != other
+
+
+@pytest.mark.parametrize("hint", [set[int], set[int] | None], ids=["same type", "wider type"])
+def test_an_initial_set_that_was_recorded_unsorted_is_still_compared(hint):
+    record = bytes.fromhex("3e1fdb0acc2550b5920801")  # {8, 1}, written by 0.8.0
+    old, new = (Codec("Teams.members", Annotated[each, DESCRIBED], "state") for each in (set[int], hint))
+    shapes = old.model.shape(), new.model.shape()
+
+    assert not InitialValue(new, {1, 8}).differs(record, *shapes)
+    assert InitialValue(new, {1, 9}).differs(record, *shapes)
