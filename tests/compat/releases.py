@@ -5,7 +5,18 @@ import subprocess
 
 from tests import ROOT
 
-RELEASES = ("37cadf2", "62e0f62", "927b6a93", "dd21ca85", "ef75da4a", "25d8c4bc", "36436bf3", "efd329a5", "0d841e17")
+RELEASES = (
+    "37cadf2",
+    "62e0f62",
+    "927b6a93",
+    "dd21ca85",
+    "ef75da4a",
+    "25d8c4bc",
+    "36436bf3",
+    "efd329a5",
+    "0d841e17",
+    "78a2dc6d",
+)
 """Add each new release here."""
 
 
