@@ -126,6 +126,9 @@ class Group:
         """
         self._context, self._threads = copy_context(), workers
         application = self._new_application()
+        meter = MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup)
+        if application.disk_machine is not None:  # it may be a frozen dataclass
+            object.__setattr__(application.disk_machine, "_replog_free_memory", meter.free_bytes)
         open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.check_snapshot)
         self._storage = storage = await self._opened_storage(open_storage)
         self._application = application
@@ -152,7 +155,7 @@ class Group:
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
             random_bits=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat
-            meter=MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup),
+            meter=meter,
         )
         replica.core.start_took(int((self.clock() - locked_at) * 1000 / self.cluster.tick_ms))
         return replica, repair_log

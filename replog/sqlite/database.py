@@ -7,6 +7,7 @@ is compiled. A scan of the keywords finds what neither of them reports.
 
 from __future__ import annotations
 
+import math
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -164,6 +165,8 @@ class Database:
     def __init__(self, connection: sqlite3.Connection, path: str, is_cancelled: Callable[[], bool] = bool) -> None:
         self._is_cancelled = is_cancelled
         self._query_bytes_max: float = RESULT_BYTES_MAX
+        self._memory_bytes = math.inf
+        """What a call may take outside of SQLite. A logged command has no limit."""
         self._connection = connection
         self._path = path
         self._mode = ""
@@ -230,7 +233,7 @@ class Database:
         is_limited = cursor.description and (self._mode == "query" or self._cluster_version >= VERSION_6)
         bytes_max = self._query_bytes_max if self._mode == "query" else RESULT_BYTES_MAX
         try:
-            rows = fetch(cursor, bytes_max) if is_limited else Rows(cursor.fetchall())
+            rows = fetch(cursor, bytes_max, self._memory_bytes) if is_limited else Rows(cursor.fetchall())
         except sqlite3.Error:
             if self._may_recurse:
                 cursor.execute("")  # an active statement would block the trial's savepoint
@@ -651,6 +654,8 @@ class Database:
         is_too_long = self._mode == "query" and size > self._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
         if size > _BLOB_BYTES_MAX or is_too_long or self._budget.must_stop:
             raise OverflowError  # SQLite reports "string or blob too big"
+        if 2 * size > self._memory_bytes:  # SQLite copies it
+            raise MemoryError
         return size
 
     def _date(self, name: str, *given: object) -> Any:

@@ -19,6 +19,7 @@ from replog.sqlite.budget import Budget
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
+from replog.sqlite.memory import HEAP, SpareMemory
 from replog.sqlite.transaction import OpenTransaction
 from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
 from replog.text.loggers import named_logger
@@ -221,12 +222,18 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def _replog_discard_changes(self) -> None:
         self.__open_transaction.discard_changes()
 
-    def _replog_call(self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None) -> _T:
+    def _replog_call(
+        self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf
+    ) -> _T:
         """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
         self._deadline = clock.monotonic() + seconds
-        self._file._database._query_bytes_max = self.query_bytes_max
+        db = self._file._database
+        db._query_bytes_max = self.query_bytes_max
         try:
-            return self._file.call("command" if budget else "query", work, budget)
+            # Python copies the rows of a query, so SQLite gets only half.
+            with self._replog_memory.share() as share, HEAP.limited(min(share if budget else share / 2, bytes_max)):
+                db._memory_bytes = share
+                return self._file.call("command" if budget else "query", work, budget)
         except LocalFailure:
             raise
         except BaseException as error:
@@ -236,7 +243,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            self._file._database._now, self._file._database._random = None, None
+            db._now, db._random, db._memory_bytes = None, None, math.inf
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
@@ -281,6 +288,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._batch = self._failure = self.__stall = None
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
+        self._replog_memory = SpareMemory(self._replog_free_memory or (lambda: math.inf))
         self._file = DatabaseFile(directory, self.schema, self._is_cancelled, limits_recursion=self.limits_recursion)
         self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()

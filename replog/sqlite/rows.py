@@ -34,8 +34,8 @@ class Rows(list[Any]):
         return list(self)
 
 
-def fetch(cursor: sqlite3.Cursor, bytes_max: float) -> Rows:
-    """All rows, unless they would exhaust the node's memory."""
+def fetch(cursor: sqlite3.Cursor, bytes_max: float, memory_bytes: float) -> Rows:
+    """All rows, within the limit of all nodes and the memory of this one."""
     rows, size, count = Rows(), 0, 2
     while True:
         rows += (some := cursor.fetchmany(count))
@@ -47,4 +47,6 @@ def fetch(cursor: sqlite3.Cursor, bytes_max: float) -> Rows:
         size += added
         if size > bytes_max:
             raise sqlite3.DataError(f"the result exceeds {bytes_max:,} bytes; read it in parts, with LIMIT")
+        if size > memory_bytes:
+            raise MemoryError
         count = min(2 * count, 256) if added < 1 << 20 else max(count // 2, 1)

@@ -39,6 +39,7 @@ from replog.sqlite.failures import (
     suggests_corruption,
 )
 from replog.sqlite.files import DatabaseFile
+from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.space import is_full
 from replog.types import CommandError, Entry
 
@@ -179,9 +180,10 @@ class OpenTransaction:
         try:
             return work()
         except Aborted as aborted:
-            error = aborted.error
+            error = MemoryError(OUT_OF_MEMORY) if isinstance(aborted.error, MemoryError) else aborted.error
+            clear_frames(aborted.error.__traceback__)  # they hold the rows so far
         began = time.monotonic()
-        verifies = began >= self._verify_at and not isinstance(error, QueryFailed)
+        verifies = began >= self._verify_at and not isinstance(error, QueryFailed | MemoryError)
         self._redo(verifies=verifies)
         if verifies:
             self._verify_at = began + _VERIFY_PAUSE * (time.monotonic() - began)

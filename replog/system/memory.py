@@ -7,11 +7,12 @@ shared cgroup the limit is what the other processes leave, so a small node needs
 from __future__ import annotations
 
 import gc
+import math
 import mmap
 import re
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from time import monotonic
 from typing import Final
@@ -46,6 +47,14 @@ class MemoryMeter:
             found.append((share_bytes, share_bytes + max(0, limit_bytes - used_bytes)))
         return min(found, key=lambda each: each[1] - each[0], default=None)
 
+    def free_bytes(self) -> float:
+        """What the limits and the machine leave; infinite if that is unknown."""
+        used_bytes, limit_bytes = self.measure() or (0, math.inf)
+        with suppress(OSError):
+            if found := re.search(rb"MemAvailable: *(\d+)", PROCESS.with_name("meminfo").read_bytes()):
+                return min(limit_bytes - used_bytes, int(found[1]) << 10)
+        return limit_bytes - used_bytes
+
     def release(self, *, collects: bool) -> int | None:
         began = monotonic()
         if began < self._rests_until:
@@ -59,6 +68,25 @@ class MemoryMeter:
         blocks = sys.getallocatedblocks()
         self._rests_until = began + _REST_FACTOR * (monotonic() - began)
         return blocks
+
+
+@contextmanager
+def limit_growth(added_bytes: float) -> Iterator[None]:
+    """For a disposable process: allocations beyond this fail, and the kernel kills it first."""
+    if sys.platform != "linux" or added_bytes == math.inf:
+        yield
+        return
+    import resource
+
+    with suppress(OSError):
+        (PROCESS / "oom_score_adj").write_text("1000")
+    soft, hard = resource.getrlimit(resource.RLIMIT_AS)
+    limit = int((PROCESS / "statm").read_bytes().split()[0]) * mmap.PAGESIZE + int(added_bytes)
+    resource.setrlimit(resource.RLIMIT_AS, (limit if soft == resource.RLIM_INFINITY else min(limit, soft), hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
 
 
 def _own_bytes() -> int | None:

@@ -19,6 +19,7 @@ from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor, wa
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, final
 
 from replog.cluster_version import VERSION_8
@@ -27,9 +28,11 @@ from replog.sqlite import protocol
 from replog.sqlite.database import Database
 from replog.sqlite.failures import free_bytes_in, temporary_directory
 from replog.sqlite.machine import SQLiteStateMachine
+from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, reads
 from replog.sqlite.service.lock import WriteLock
+from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.space import is_full
@@ -40,6 +43,8 @@ from replog.types import CommandError, Entry, Index, Term, Time
 _T = TypeVar("_T")
 QUICK_SECONDS: Final = 0.025
 """A read that is not done this long after its arrival leaves the thread that applies commands."""
+_QUICK_HEAP_BYTES: Final = 1 << 30
+"""Ends a compilation that explodes. It is generous, since the whole process shares it."""
 _HOLD_SECONDS: Final = 0.5
 """Every query gets a reply this soon, or its client would try another node."""
 _ABANDONED_SECONDS: Final = 5.0
@@ -64,9 +69,14 @@ class _Job:
     reply: Future[bytes] = field(default_factory=Future)
     is_speculation: bool = False
     free_bytes: list[int] = field(default_factory=list)
-    """In the data and temporary directories, when the speculation was first seen to run."""
+    """In the directories that it writes to, when the work was first seen to run."""
     cancellation: str = ""
     """Why the speculation is interrupted."""
+
+    def has_filled(self, *directories: Path) -> bool:
+        free_bytes = [*map(free_bytes_in, directories)]
+        self.free_bytes = self.free_bytes or free_bytes
+        return any(left < before // 8 for left, before in zip(free_bytes, self.free_bytes, strict=True))
 
     def deliver(self, work: Future[bytes | None]) -> None:
         with suppress(InvalidStateError):
@@ -231,9 +241,8 @@ class SQLService(SQLiteStateMachine):
         if isinstance(query, protocol.Fetch):
             return _Job(self._fetcher.submit(_encoded, self._fetch, query))
         if isinstance(query, protocol.Read):
-            work = partial(reads.read, self._spools, query.steps)
             quick = self._submit_query(self._read_quickly, query, clock.monotonic() + QUICK_SECONDS)
-            return _Job(quick, SlowRead(self._file.path, work), self._changes)
+            return _Job(quick, IsolatedRead(self._file.path, query.steps, self._children), self._changes)
         return _Job(None, SlowRead(self._file.path, partial(reads.export, self._spools)), self._changes)
 
     def _fetch(self, query: protocol.Fetch) -> SQLReply:
@@ -250,7 +259,8 @@ class SQLService(SQLiteStateMachine):
         self._speculation.end()
         work = partial(reads.read_quickly, self._spools, query.steps)
         try:
-            return self._replog_contain(partial(self._replog_call, work, deadline - clock.monotonic()))
+            seconds = deadline - clock.monotonic()
+            return self._replog_contain(partial(self._replog_call, work, seconds, bytes_max=_QUICK_HEAP_BYTES))
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
 
@@ -264,6 +274,8 @@ class SQLService(SQLiteStateMachine):
             self._speculation.end()
             if job.cancellation or is_full(error) or isinstance(error, DiskFull):
                 raise sqlite3.OperationalError(job.cancellation or _NO_SPACE) from None
+            if isinstance(error, MemoryError):
+                raise sqlite3.OperationalError(OUT_OF_MEMORY) from None
             if self._speculation.retry_exactly():
                 return SQLReply(Status.STALE)
             raise
@@ -276,6 +288,8 @@ class SQLService(SQLiteStateMachine):
             _resolve(self._lock_waiters.popleft()[1], Status.LOCKED)
         for name in self._spools.idle():
             self._fetcher.submit(self._spools.delete, name)
+        for child in self._children.expired():
+            self._fetcher.submit(child.close)
         for key, job in [*self._jobs.items()]:
             if now - job.polled_at > _HOLD_SECONDS:
                 _resolve(job.reply, Status.RUNNING)
@@ -291,9 +305,7 @@ class SQLService(SQLiteStateMachine):
 
     def _supervise(self, job: _Job, now: float) -> None:
         """Interrupt a speculation whose client has gone, or before it leaves the log no space."""
-        free_bytes = [free_bytes_in(self._file.path.parent), free_bytes_in(temporary_directory())]
-        job.free_bytes = job.free_bytes or free_bytes
-        if any(left < before // 8 for left, before in zip(free_bytes, job.free_bytes, strict=True)):
+        if job.has_filled(self._file.path.parent, temporary_directory()):
             job.cancellation = _NO_SPACE
         elif now - job.polled_at > _ABANDONED_WRITE_SECONDS:
             job.cancellation = "interrupted"
@@ -309,6 +321,8 @@ class SQLService(SQLiteStateMachine):
             if job.changes <= self._flushed or reader.is_cancelled:
                 work = job.work = self._readers.submit(_encoded, reader.run)
                 work.add_done_callback(job.deliver)
+        elif job.work.running() and job.has_filled(temporary_directory()):
+            reader.cancel("the node's temporary directory is nearly full")
 
     # -- files --
 
@@ -320,7 +334,10 @@ class SQLService(SQLiteStateMachine):
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
         self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
-        record = super().open(directory)
+        try:
+            record = super().open(directory)
+        finally:  # `close` follows a failure too
+            self._children = ReaderPool(self._spools, self._replog_memory)
         # Counts of changes: all, those in the last checkpoint, and those that a reader waits for.
         self._changes, self._flushed, self._wanted = int(record is None), 0, 0
         self._speculation = self._new_speculation()
@@ -371,6 +388,8 @@ class SQLService(SQLiteStateMachine):
             self._end_reads("the node is stopping")
             super().close()
             self._fetcher.shutdown()
+            for child in self._children.expired(0):
+                child.close()
             for name in self._spools.idle(0):
                 self._spools.delete(name)
 

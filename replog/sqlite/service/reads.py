@@ -2,7 +2,7 @@
 
 So a client that reads slowly holds neither a connection to the database nor the node's memory.
 
-Slow reads and exports have their own threads and connections, so no command waits.
+Slow reads and exports have their own connections, so no command waits.
 Another connection sees only the last checkpoint, so a read first waits for one that is new enough.
 """
 
@@ -13,11 +13,12 @@ import re
 import sqlite3
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
+from operator import length_hint
 from pathlib import Path
 from shutil import disk_usage
 from threading import Lock, RLock
@@ -38,6 +39,7 @@ from replog.sqlite.protocol import (
     describe,
     encode,
 )
+from replog.sqlite.recursion import largest_parameter
 from replog.sqlite.rows import Rows
 from replog.sqlite.service.commands import prepare, version_of
 
@@ -80,18 +82,20 @@ class Spools:
         digest, size, name = sha256(), 0, b""
         try:
             for row in rows:
-                digest.update(encoded := encode(row))
-                if len(encoded) > _VALUE_BYTES_MAX:
+                if sum(map(length_hint, row)) > _VALUE_BYTES_MAX or len(encoded := encode(row)) > _VALUE_BYTES_MAX:
                     raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
+                digest.update(encoded)
                 if size >= PART_BYTES:
                     if name:
-                        self._append(name, page)
-                    name, page, size = name or self._create(), SQLReply(), 0
+                        self.append(name, encode(page))
+                    else:
+                        self.create(name := os.urandom(16))
+                    page, size = SQLReply(), 0
                 if keeps:
                     page.rows.append(row)
                     size += len(encoded) + _ROW_BYTES
             if name:
-                self._append(name, page)
+                self.append(name, encode(page))
                 first.more = name, 0
         except BaseException:
             self.delete(name)
@@ -99,13 +103,11 @@ class Spools:
         first.digest = digest.digest()
         return first
 
-    def _create(self) -> bytes:
+    def create(self, name: bytes) -> None:
         with self._lock:
             if len(self._spools) >= _SPOOLS_MAX:
                 self.delete(min(self._spools, key=lambda name: self._spools[name].used_at))
-            name = os.urandom(16)
             self._spools[name] = _Spool(tempfile.TemporaryFile(), time.monotonic())  # noqa: SIM115
-            return name
 
     def _use(self, name: bytes) -> _Spool:
         if name not in self._spools:
@@ -119,8 +121,7 @@ class Spools:
         if 4 * (used + added_bytes) > used + disk_usage(tempfile.gettempdir()).free:
             raise OSError("results would take over a quarter of the free space in the node's temporary directory")
 
-    def _append(self, name: bytes, page: SQLReply) -> None:
-        data = encode(page)
+    def append(self, name: bytes, data: bytes) -> None:
         with self._lock:
             self.check_space(len(data))
             spool = self._use(name)
@@ -152,7 +153,11 @@ def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_
 
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
         nonlocal reply
-        reply = spools.collect(cursor.execute(sql, bindings), keeps=not step.digest)
+        cursor.execute(sql, bindings)
+        # SQLite does not copy a parameter or a literal, so its heap does not show repetitions.
+        if len(cursor.description or ()) * max(len(sql), largest_parameter(sql, bindings)) > db._memory_bytes:
+            raise MemoryError
+        reply = spools.collect(cursor, keeps=not step.digest)
         return Rows()
 
     prepare(db, statement)
@@ -207,7 +212,7 @@ class SlowRead:
         self._path, self._work = path, work
         self._deadline = time.monotonic() + _SECONDS_MAX
         self._cause = ""
-        self._connection: sqlite3.Connection | None = None
+        self._interrupt: Callable[[], None] | None = None
         self._closing = Lock()
 
     @property
@@ -216,33 +221,43 @@ class SlowRead:
         return bool(self._cause)
 
     def run(self) -> SQLReply:
-        connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
-        db = Database(connection, str(self._path), lambda: self.is_cancelled)
         try:
-            connection.execute("BEGIN")
-            db._set_tick()
-            db._mode, self._connection = "query", connection
-            return self._work(db)
+            return self._read()
         except BaseException as error:  # noqa: BLE001 - no failure of a reader may stop the node
             if self._cause:
                 raise sqlite3.OperationalError(f"the query was interrupted: {self._cause}") from None
             raise (error.error if isinstance(error, Aborted) else error) from None
+
+    def _read(self) -> SQLReply:
+        connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
+        db = Database(connection, str(self._path), lambda: self.is_cancelled)
+        with closing(connection), closing(db._plain), self._interrupted_by(connection.interrupt):
+            connection.execute("BEGIN")
+            db._set_tick()
+            db._mode = "query"
+            return self._work(db)
+
+    @contextmanager
+    def _interrupted_by(self, interrupt: Callable[[], None]) -> Iterator[None]:
+        self._interrupt = interrupt
+        try:
+            if self._cause:
+                interrupt()
+            yield
         finally:
             with self._closing:
-                self._connection = None
-            connection.close()
-            db._plain.close()
+                self._interrupt = None
 
     def cancel(self, cause: str) -> None:
         self._cause = self._cause or cause
         with self._closing:
-            if self._connection is not None:
-                self._connection.interrupt()
+            if self._interrupt is not None:
+                self._interrupt()
 
     def poll(self, pinned_bytes: int) -> None:
         if time.monotonic() > self._deadline:
             self.cancel("it took ten minutes")
-        elif pinned_bytes > WAL_BYTES_MAX and self._connection is not None:
+        elif pinned_bytes > WAL_BYTES_MAX and self._interrupt is not None:
             self.cancel("256 MiB were written during long reads")
 
 

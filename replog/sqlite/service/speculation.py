@@ -135,5 +135,6 @@ class Speculation:
         return reply
 
     def _roll_back(self, savepoint: str) -> None:
-        self._file._roll_back(savepoint)
+        """SQLite holds the restored pages in memory, so this needs the limit of a write."""
+        self._call(lambda db: db._internally(lambda _: self._file._roll_back(savepoint)), _WRITE_SECONDS, Budget())
         self._file._database._internally(self._file._database._keys.find_actions)

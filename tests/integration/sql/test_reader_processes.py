@@ -1,0 +1,62 @@
+"""A slow read runs in a child process, whose end fails that read alone."""
+
+import sqlite3
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+
+import pytest
+
+from replog.sqlite.service import machine, readers, reads
+from tests.integration.sql.conftest import column
+
+SLOW = "SELECT length(zeroblob(50000))"
+ONE_ENDLESS_CALL = "SELECT instr(printf('%.*c', 30000000, 'a'), printf('%.*cb', 15000000, 'a'))"
+
+
+@pytest.fixture
+def children(monkeypatch):
+    """Each child, once it has been sent a read."""
+    busy, by_pipe, start, send = SimpleQueue(), {}, readers._Child.__init__, readers._send
+    monkeypatch.setattr(readers._Child, "__init__", lambda self: start(self) or by_pipe.update({self.requests: self}))
+    monkeypatch.setattr(readers, "_send", lambda pipe, *message: send(pipe, *message) or busy.put(by_pipe[pipe]))
+    return lambda: busy.get(timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("end", "message"),
+    [
+        (lambda _, patch: patch.setattr(reads, "WAL_BYTES_MAX", -1), "were written"),
+        (lambda _, patch: patch.setattr(machine, "free_bytes_in", lambda _: -100), "temporary directory"),
+        (lambda child, _: child.process.kill(), "ended with status"),
+        (lambda child, _: child.requests.close(), "ended with status 0"),  # as when the node is killed
+    ],
+)
+def test_a_read_ends_in_the_middle_of_a_function(end, message, auto, connect, children, monkeypatch):
+    with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
+        endless = pool.submit(column, connect(), ONE_ENDLESS_CALL)
+        end(child := children(), patch)
+        with pytest.raises(sqlite3.OperationalError, match=message):
+            endless.result(60)
+    assert child.process.poll() is not None
+    assert column(auto, SLOW) == [50_000]
+
+
+def test_a_child_is_reused_replaced_and_stopped_with_its_node(node, auto, children):
+    assert column(auto, SLOW) == column(auto, SLOW)
+    first = children()
+    assert first is children()
+    first.process.kill()
+    first.process.wait()
+    assert column(auto, SLOW) == [50_000]
+    node.stop()
+    assert children().process.poll() is not None
+
+
+@pytest.mark.parametrize(
+    "change", [(sys, "executable", "uwsgi"), (sys, "executable", "/missing/python"), (readers, "_GREETING", b"older")]
+)
+def test_a_program_that_cannot_start_a_child_reads_in_a_thread(change, auto, monkeypatch, caplog):
+    monkeypatch.setattr(*change)
+    assert column(auto, SLOW) == column(auto, SLOW) == [50_000]
+    assert caplog.text.count("no memory limit") == 1
