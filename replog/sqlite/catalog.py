@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from itertools import count
+from itertools import count, islice
 from typing import Any, Final, NamedTuple
 
 from replog.sqlite.failures import depends_on_machine, suggests_corruption
@@ -68,19 +68,37 @@ class SchemaInfo:
         return self._sizes[columns]
 
 
-def opcodes(connection: sqlite3.Connection, sql: str, parameters: Any = ()) -> set[bytes]:
-    """Compile a statement anew, with its triggers. A call appears as the name of its function.
+class Instruction(NamedTuple):
+    """A row of `EXPLAIN`."""
 
-    The result is empty if the statement or a parameter is invalid.
-    """
+    opcode: str
+    p1: int
+    p2: int
+    p4: str
+
+
+def opcodes(connection: sqlite3.Connection, sql: str, parameters: Any = ()) -> set[bytes]:
+    """A call appears as the name of its function."""
+    program = _explain(connection, sql, parameters)
+    return {row[5].partition(b"(")[0] if row[1] in (b"Function", b"PureFunc") else row[1] for row in program}
+
+
+def compiled(connection: sqlite3.Connection, sql: str, parameters: Any, count_max: int) -> list[Instruction]:
+    """Empty if it has more instructions."""
+    with closing(_explain(connection, sql, parameters)) as all_rows:
+        rows = [*islice(all_rows, count_max + 1)]
+    program = [Instruction(row[1].decode(), row[2], row[3], (row[5] or b"").decode("latin-1")) for row in rows]
+    return program if len(program) <= count_max else []
+
+
+def _explain(connection: sqlite3.Connection, sql: str, parameters: Any) -> Generator[Any, None, None]:
+    """Compile a statement anew, with its triggers. Empty if it or a parameter is invalid."""
     try:
         with _undecoded(connection), closing(connection.cursor()) as cursor:
-            program = cursor.execute(f"/* {next(_serial)} */ EXPLAIN {without_prefix(sql)}", parameters)
-            return {row[5].partition(b"(")[0] if row[1] in (b"Function", b"PureFunc") else row[1] for row in program}
+            yield from cursor.execute(f"/* {next(_serial)} */ EXPLAIN {without_prefix(sql)}", parameters)
     except Exception as error:
         if ends_transaction(error):
             raise
-        return set()
 
 
 def ends_transaction(error: Exception) -> bool:

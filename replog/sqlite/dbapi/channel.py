@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import sqlite3
 import time
@@ -138,9 +139,9 @@ class SQLChannel:
             raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY database is locked")
 
     def query(
-        self, query: protocol.Query, consistency: Consistency = "linearizable", *, is_timed: bool = False
+        self, query: protocol.Query, consistency: Consistency = "linearizable", *, seconds: float = math.inf
     ) -> SQLReply:
-        """Wait for the lock until the timeout, and with `is_timed` for the statement too."""
+        """Wait for the lock until the timeout, and `seconds` longer for the statement."""
         self.delete_spools()
         deadline = self.deadline()
         while True:
@@ -149,9 +150,9 @@ class SQLChannel:
                 self.check(deadline)
             elif reply.status is not Status.RUNNING:
                 return reply
-            elif is_timed and time.monotonic() > deadline:
+            elif time.monotonic() > deadline + seconds:
                 raise sqlite3.OperationalError(
-                    f"the statement timed out after {self._timeout:g} s, and nothing was changed;"
+                    f"the statement timed out after {self._timeout + seconds:g} s, and nothing was changed;"
                     " raise the timeout, or run it in a transaction"
                 )
             if reply.status is Status.UNKNOWN_WRITER:
@@ -159,17 +160,24 @@ class SQLChannel:
                 consistency = "linearizable"
 
     def _command(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
-        deadline = self.deadline()
-        while (reply := self._propose(command, seconds)).status is Status.LOCKED:
+        """The leader defers it while another connection has the lock, or for a dry run."""
+        deadline, began, waited = self.deadline() + seconds, time.monotonic(), 0
+        while (reply := self._propose(command, seconds + 2 * waited)).status is Status.LOCKED:
             self.check(deadline)
-            self.query(protocol.Share(self.serial()))
+            try:
+                self.query(protocol.Share(self.serial()), seconds=seconds)
+            except BaseException:
+                self.unlock()
+                raise
+            waited = int(time.monotonic() - began)
         return reply
 
     def autocommit(self, first: Statement, rest: Iterable[Statement] = ()) -> SQLReply:
         """Commit outside of a transaction.
 
         All nodes must finish a logged write, whatever it costs. So a costly one first has a *dry
-        run* on the leader, where it can be interrupted.
+        run* on the leader, where it can be interrupted. The leader insists on that, but requesting
+        it saves a log entry, and also protects a leader that does not screen its proposals.
         """
         if not needs_dry_run(first):
             return self.write(chain([first], rest)) if rest else self._command(protocol.RunStatements([first]))
@@ -190,7 +198,7 @@ class SQLChannel:
         reply = SQLReply(Status.STALE)
         while reply.status is Status.STALE:
             self.check(deadline)
-            reply = self.query(protocol.Speculate(self.serial(), steps, None), is_timed=True)
+            reply = self.query(protocol.Speculate(self.serial(), steps, None), seconds=0)
         self.rows(reply).close()
         if reply.error:
             raise error_of(reply.error)

@@ -91,6 +91,20 @@ class _Job:
             self.is_delivered = True
 
 
+@dataclass(slots=True)
+class _DeferredWrite:
+    payload: bytes
+    job: _Job
+
+    @property
+    def has_passed(self) -> bool:
+        return bool((work := self.job.work) and work.done() and work.exception() is None)
+
+    @property
+    def has_failed(self) -> bool:
+        return bool((work := self.job.work) and work.done() and work.exception() is not None)
+
+
 def _resolve(reply: Future[bytes], status: Status) -> None:
     with suppress(InvalidStateError):
         reply.set_result(encode(SQLReply(status)))
@@ -133,17 +147,40 @@ class SQLService(SQLiteStateMachine):
             raise protocol.SQLFailed(describe(error)) from None
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        """Defer the writes that would overtake a transaction."""
+        """Defer the writes that need a dry run, or would overtake a transaction."""
         lock = self._lock
-        if payloads and not lock.is_contended:  # the next transaction waits until these are applied
+        is_contended = lock.is_contended
+        if payloads and not is_contended:  # the next transaction waits until these are applied
             lock.acquire(connection_of(payloads[-1]), is_exclusive=False)
-            return payloads
         return [
-            protocol.pack(connection_of(each), protocol.Hello())
-            if each.startswith(protocol.FORMAT) and not lock.is_held_by(connection_of(each))
-            else each
+            each
+            if not each.startswith(protocol.FORMAT)
+            or (self._passes(each) and (not is_contended or lock.is_held_by(connection_of(each))))
+            else protocol.pack(connection_of(each), protocol.Hello())
             for each in payloads
         ]
+
+    def _passes(self, payload: bytes) -> bool:
+        assert self._speculation is not None
+        deferred = self._deferred.pop(connection := connection_of(payload), None)
+        if deferred is None or deferred.payload != payload:
+            if self._speculation.gate.passes(payload, self._file._database):
+                return True
+            deferred = _DeferredWrite(payload, _Job(None, is_speculation=True))
+        deferred.job.polled_at, self._deferred[connection] = clock.monotonic(), deferred
+        return deferred.has_passed
+
+    def _try_deferred(self, connection: bytes, wake: Callable[[], None] | None = None) -> _Job | None:
+        """The dry run of the connection's deferred write; None while that waits for the lock."""
+        deferred = self._deferred[connection]
+        job = deferred.job
+        job.polled_at = clock.monotonic()
+        if not (deferred.has_failed or self._lock.acquire(connection, is_exclusive=True, wake=wake)):
+            return None
+        if job.work is None:
+            job.work = self._submit_query(self._dry_run, job, deferred.payload, self._cluster_version)
+            self._jobs[connection, -id(job)] = job  # supervised even if no query waits for it
+        return job
 
     def frees_space(self, command: bytes) -> bool:
         """`DELETE` and `DROP` are accepted while the disks are nearly full."""
@@ -171,7 +208,11 @@ class SQLService(SQLiteStateMachine):
     def _on_applied(self, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
         for payload in payloads[: len(outcomes)]:
             self._changes += not protocol.is_hello(payload)
-            self._lock.on_applied(connection_of(payload), ends_transaction=protocol.is_write(payload))
+            self._lock.on_applied(connection := connection_of(payload), ends_transaction=protocol.is_write(payload))
+            if connection in self._deferred and protocol.is_write(payload):
+                del self._deferred[connection]
+            elif connection in self._deferred:  # the driver of an embedded follower sends no query here
+                self._try_deferred(connection)
         return outcomes
 
     def _submit(self, work: Callable[[], _T]) -> Future[_T]:
@@ -210,6 +251,7 @@ class SQLService(SQLiteStateMachine):
             if self._lock.is_held_by(connection) and self._speculation is not None:
                 self._submit_query(self._speculation.end, connection)
             self._lock.release(connection)
+            self._deferred.pop(connection, None)
             for (owner, _), each in self._jobs.items():
                 if owner == connection:
                     each.cancellation = "interrupted"
@@ -219,10 +261,15 @@ class SQLService(SQLiteStateMachine):
             if not self._lock.is_writer(connection):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
             is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
-            if not self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake):
+            if not is_exclusive and connection in self._deferred:
+                is_granted = (job := self._try_deferred(connection, wake)) is not None
+            else:
+                self._deferred.pop(connection, None)
+                is_granted = self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake)
+            if not is_granted:
                 self._lock_waiters.append((clock.monotonic(), reply))
                 return reply
-            if not is_exclusive:
+            if not (is_exclusive or job):
                 return encode(SQLReply())
         job = self._jobs[connection, query.serial] = job or self._start(connection, query)
         _resolve(job.reply, Status.RUNNING)
@@ -234,7 +281,9 @@ class SQLService(SQLiteStateMachine):
     def _start(self, connection: bytes, query: protocol.Query) -> _Job:
         if isinstance(query, protocol.Speculate):
             job = _Job(None, is_speculation=True)
-            job.work = self._submit_query(self._speculate, job, connection, query, self._cluster_version)
+            job.work = self._submit_query(
+                self._speculate, job, Speculation.run, connection, query, self._cluster_version
+            )
             return job
         if len(self._jobs) >= _READS_MAX:
             raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
@@ -264,10 +313,15 @@ class SQLService(SQLiteStateMachine):
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
 
-    def _speculate(self, job: _Job, connection: bytes, query: protocol.Speculate, cluster_version: int) -> SQLReply:
+    def _dry_run(self, job: _Job, payload: bytes, cluster_version: int) -> SQLReply:
+        while self._speculate(job, Speculation.dry_run, payload, cluster_version).status is Status.STALE:
+            pass  # once, to count its steps exactly
+        return SQLReply()
+
+    def _speculate(self, job: _Job, run: Callable[..., SQLReply], *arguments: object) -> SQLReply:
         assert self._speculation is not None
         try:
-            return self._replog_contain(partial(self._speculation.run, connection, query, cluster_version))
+            return self._replog_contain(partial(run, self._speculation, *arguments))
         except LocalFailure:
             raise
         except Exception as error:
@@ -290,6 +344,11 @@ class SQLService(SQLiteStateMachine):
             self._fetcher.submit(self._spools.delete, name)
         for child in self._children.expired():
             self._fetcher.submit(child.close)
+        for connection, deferred in [*self._deferred.items()]:
+            if deferred.has_failed:
+                self._lock.release(connection)
+            if now - deferred.job.polled_at > _ABANDONED_WRITE_SECONDS:
+                del self._deferred[connection]
         for key, job in [*self._jobs.items()]:
             if now - job.polled_at > _HOLD_SECONDS:
                 _resolve(job.reply, Status.RUNNING)
@@ -332,6 +391,7 @@ class SQLService(SQLiteStateMachine):
         self._lock, self._spools = WriteLock(), reads.Spools()
         self._lock_waiters: deque[tuple[float, Future[bytes]]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
+        self._deferred: dict[bytes, _DeferredWrite] = {}
         self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
         self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
         try:
@@ -395,7 +455,7 @@ class SQLService(SQLiteStateMachine):
 
     def _end_reads(self, cause: str) -> None:
         """Their clients repeat them."""
-        jobs, self._jobs = self._jobs, {}
+        jobs, self._jobs, self._deferred = self._jobs, {}, {}
         for job in [*jobs.values()]:
             _resolve(job.reply, Status.RUNNING)
             job.cancellation = cause

@@ -123,7 +123,7 @@ class IsolatedRead(SlowRead):
                 status = child.process.returncode
                 raise sqlite3.OperationalError(f"the process of the query ended with status {status}") from None
             raise
-        if self.is_cancelled:  # it may be dying
+        if self._cause:  # it may be dying
             child.close()
         else:
             self._pool.put(child)

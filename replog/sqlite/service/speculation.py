@@ -8,6 +8,7 @@ from __future__ import annotations
 import sqlite3
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
@@ -15,10 +16,12 @@ from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
-from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, describe
+from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, connection_of, describe
 from replog.sqlite.service import commands
+from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.reads import Spools, run_steps, select
 from replog.sqlite.space import PageUsage
+from replog.types import Entry, EntryKind
 
 _CHEAP_SECONDS: Final = 0.005
 _WRITE_SECONDS: Final = 1e9
@@ -38,6 +41,7 @@ class Speculation:
         read_seconds: float,
     ) -> None:
         """`call` is `SQLiteStateMachine._replog_call`, and `redo` its `_replog_discard_changes`."""
+        self.gate = WriteGate()
         self._redo = redo
         self._file, self._spools, self._call, self._read_seconds = file, spools, call, read_seconds
         self._db: Database | None = None
@@ -87,6 +91,20 @@ class Speculation:
         finally:
             self._seconds += time.thread_time() - began
 
+    def dry_run(self, payload: bytes, cluster_version: int) -> SQLReply:
+        """Run a deferred write unless it is cheap. An ordinary error is left to the real run."""
+        self.run(connection_of(payload), Speculate(0, [], None), cluster_version)
+        began, entry = time.thread_time(), Entry(0, 0, EntryKind.COMMAND, payload, 0)
+        try:
+            if not self._call(partial(self.gate.examine, payload), _WRITE_SECONDS, Budget()):
+                self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
+                with suppress(sqlite3.Error):
+                    self._call(partial(commands.apply, entry=entry), _WRITE_SECONDS, self._budget)
+                self._check_space()
+        finally:
+            self._seconds += time.thread_time() - began
+        return SQLReply()
+
     def retry_exactly(self) -> bool:
         """After an exception and `end`: whether a write gets a second run, as in a command.
 
@@ -129,10 +147,14 @@ class Speculation:
             reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid
         self._file._control("RELEASE step")
         self._file._database._pragma = self._budget = None
+        self._check_space()
+        self.gate.tried_seed = step.statement.seed
+        return reply
+
+    def _check_space(self) -> None:
         if (pages := self._file.count_pages()) > self._checked_pages + _UNCHECKED_PAGES:
             self._checked_pages = pages
             PageUsage.of(self._file._database._connection).check_commit(self._file.path)
-        return reply
 
     def _roll_back(self, savepoint: str) -> None:
         """SQLite holds the restored pages in memory, so this needs the limit of a write."""

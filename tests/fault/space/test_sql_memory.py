@@ -36,6 +36,8 @@ READS = {
 }
 WRITES = {
     "a large value": "INSERT INTO t VALUES (hex(zeroblob(3e8)))",
+    "a default": "INSERT INTO padded DEFAULT VALUES",
+    "a stored value": f"UPDATE t SET v = {'hex(' * 7}v{')' * 7} WHERE rowid = 1",
     "random bytes": "INSERT INTO t VALUES (randomblob(6e8))",
     "returned rows": f"INSERT INTO t VALUES {repeated('(1)')} RETURNING zeroblob(5e6)",
 }
@@ -58,6 +60,7 @@ def peak_bytes(process):
 async def test_a_statement_that_needs_too_much_memory_fails_alone(cluster, level):
     with closing(dbapi.connect(cluster.addresses, tls="", isolation_level=level, timeout=120)) as db:
         db.executescript("CREATE TABLE t (v); CREATE TABLE done (name); INSERT INTO t VALUES (zeroblob(5e6))")
+        db.executescript("CREATE TABLE padded (v DEFAULT (hex(zeroblob(3e8))))")
         for name, sql in (READS | WRITES).items():
             with db:
                 db.execute("INSERT INTO done VALUES (?)", [name])

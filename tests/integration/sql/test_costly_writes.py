@@ -17,6 +17,15 @@ from tests.integration.sql.conftest import column
 INSERT = "INSERT INTO t (v) VALUES (?)"
 TAKES_HOURS = "INSERT INTO t (v) SELECT sum(length(hex(zeroblob(1e6 + a.v + b.v)))) FROM other a, other b"
 """Within the limit of steps."""
+INSERT_U = "INSERT INTO u (v) VALUES (1)"
+TRIGGER = "(v); CREATE TRIGGER g AFTER INSERT ON u BEGIN {}; END"
+
+
+@pytest.fixture
+def statements_run(auto, monkeypatch):
+    statements, run = [], commands.run
+    monkeypatch.setattr(commands, "run", lambda db, statement: statements.append(statement) or run(db, statement))
+    return statements
 
 
 @pytest.fixture
@@ -43,11 +52,73 @@ def has_started(auto, monkeypatch):
         ("CREATE TABLE copy AS SELECT * FROM t", 2),
     ],
 )
-def test_only_a_costly_write_has_a_dry_run(sql, runs, auto, monkeypatch):
-    queries, query = [], auto._channel.query
-    monkeypatch.setattr(auto._channel, "query", lambda each, **options: queries.append(each) or query(each, **options))
+def test_only_a_costly_write_has_a_dry_run(sql, runs, auto, statements_run):
     auto.execute(sql, {"large": "x" * 20_000} if ":large" in sql else ())
-    assert 1 + len(queries) == runs
+    assert len(statements_run) == runs
+
+
+@pytest.mark.parametrize(
+    ("schema", "sql", "runs"),
+    [
+        ("(v, id DEFAULT (lower(hex(randomblob(16)))), at DEFAULT CURRENT_TIMESTAMP)", INSERT_U, 1),
+        ("(v CHECK (v LIKE '%' AND length(trim(v))), at DEFAULT (strftime('%s', 'now')))", INSERT_U, 1),
+        ("(v, t REFERENCES t ON DELETE CASCADE)", "DELETE FROM t WHERE v > 1", 1),
+        (TRIGGER.format("INSERT INTO other VALUES (new.v)"), INSERT_U, 1),
+        (TRIGGER.format("DELETE FROM other WHERE v = new.v"), INSERT_U, 1),
+        ("(v)", "UPDATE u SET v = v || ',' || 2 WHERE v LIKE 'a%'", 1),
+        ("(v)", "UPDATE u SET v = json_set(v, '$.a', 1) WHERE json_extract(v, '$.b') = 1", 1),
+        ("(v)", f"UPDATE u SET v = '{'x' * 1000}' WHERE rowid = 1", 1),
+        ("(v)", f"UPDATE u SET v = '{'x' * 1000}' WHERE v = 1", 2),
+        ("(v)", "UPDATE u SET v = v || '' || v WHERE rowid = 1", 2),
+        ("(v)", 'INSERT INTO u VALUES ("zeroblob"(1e5))', 2),
+        ("(v)", f"INSERT INTO u VALUES ({'hex(' * 12}1{')' * 12})", 2),
+        ("(v)", "CREATE INDEX i ON u (v)", 2),
+        ("(v, w DEFAULT (zeroblob(100000)))", INSERT_U, 2),
+        ("(v, w AS (zeroblob(v)))", INSERT_U, 2),
+        ("(v); CREATE INDEX i ON u (replace(v, 1, v))", INSERT_U, 2),
+        (TRIGGER.format("INSERT INTO other SELECT v FROM t"), INSERT_U, 2),
+        ("(v); CREATE VIRTUAL TABLE f USING fts5(v, content=u)", "INSERT INTO f (v) VALUES ('a')", 1),
+        ("(v); CREATE VIRTUAL TABLE f USING fts5(v, content=u)", "INSERT INTO f (f) VALUES ('REBUILD')", 2),
+    ],
+    ids=lambda value: str(value)[:50],
+)
+def test_the_leader_finds_the_cost_in_the_compiled_statement(schema, sql, runs, auto, statements_run):
+    auto.executescript(f"CREATE TABLE u {schema}")
+    statements_run.clear()
+    auto.execute(sql)
+    assert len(statements_run) == runs
+
+
+def test_a_known_shape_is_logged_immediately_until_the_schema_changes(auto, connect, statements_run, monkeypatch):
+    for value in (1, 2):
+        auto.execute(INSERT, [value])
+    with monkeypatch.context() as patch:
+        patch.setattr(auto._channel, "query", None)
+        auto.execute("INSERT INTO t (v)  VALUES ('it''s')")
+    with connect() as db:
+        db.execute("CREATE TRIGGER copy AFTER INSERT ON t BEGIN INSERT INTO other SELECT v FROM t; END")
+    statements_run.clear()
+    assert auto.execute(INSERT + " ", [4]).lastrowid == 4
+    assert auto.execute(INSERT, [5]).lastrowid == 5
+    assert (len(statements_run), column(auto, "SELECT count(*) FROM other")) == (4, [9])
+
+
+@pytest.mark.parametrize("rows", [[[1]], [["x" * 600_000]] * 3 + [[1]]], ids=["single", "in a later part"])
+def test_a_costly_trigger_ends_on_the_leader(rows, auto, connect, has_started, monkeypatch):
+    auto.executescript(f"CREATE TABLE u {TRIGGER.format(TAKES_HOURS + ' WHERE new.v = 1')}")
+    with monkeypatch.context() as patch:
+        polls = itertools.count(1)
+        patch.setattr(machine, "free_bytes_in", lambda _: 10**9 // next(polls))
+        with pytest.raises(sqlite3.OperationalError, match="disk is full"):
+            auto.executemany("INSERT INTO u VALUES (?)", rows)
+    connect(isolation_level=None).execute(INSERT, [1])
+    assert (column(auto), column(auto, "SELECT v FROM u")) == ([1], [])
+
+
+def test_a_client_that_only_proposes_gets_its_dry_run(auto, statements_run):
+    write = protocol.RunStatements([statement_of("INSERT INTO t (v) SELECT count(*) FROM t, other", [[]])])
+    assert any(auto._channel._propose(write).status is Status.DONE for _ in range(10_000))
+    assert (len(statements_run), column(auto)) == (2, [0])
 
 
 def test_a_dry_run_changes_no_result_and_releases_the_lock(auto, connect, monkeypatch):
