@@ -17,6 +17,7 @@ from replog.replica.log.entries import Entries, EntriesUnreadable
 from replog.replica.pending import PendingReads
 from replog.replica.read_floor import ReadFloor
 from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.requester import SnapshotRequester
 from replog.replica.start import base_membership, membership_at, recall_sessions
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Write
@@ -48,6 +49,7 @@ class ReplicatedState:
         self.applier = applier = Applier(application, log, applied_index, membership)
         self.history = AppliedCommands(storage, log, applier)
         self.repair = StateRepair(node_id, core, files.suspects if files else None, applied_index)
+        self.requester = SnapshotRequester(node_id, core, self.repair)
         outcomes = files._replog_outcomes if files else None
         self.auditor = applier.audit = Auditor(
             node_id, cluster, core, found, outcomes, application, applier, self.repair
@@ -119,7 +121,7 @@ class ReplicatedState:
         yield from self.auditor.tick(now_ticks, snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
         yield from quarantine.stop_reads()
         quarantine.hand_over(now_ticks)
-        yield from self.repair.tick(now_ticks, snapshots.index)
+        yield from self.requester.tick(now_ticks, snapshots.index)
         if quarantine.is_restore_due(now_ticks) and (meta := snapshots.meta) and not meta.is_checkpoint:
             yield from self.restore(meta)
         if self.applier.membership.epoch and self._is_recovery_uncovered():

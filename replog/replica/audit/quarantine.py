@@ -17,9 +17,7 @@ from typing import Final
 
 from replog.errors import ReplogError, Unavailable
 from replog.raft.core import RaftCore
-from replog.replica.donor_choice import DonorChoice
-from replog.replica.effects import Effect, Fail, Observe, Send, StateRepaired
-from replog.replica.messages import SnapshotRequest
+from replog.replica.effects import Effect, Fail, Observe, StateRepaired
 from replog.replica.pending import PendingReads
 from replog.storage.suspects import SuspectsFile
 from replog.types import Index, NodeId
@@ -28,8 +26,6 @@ _RETRY_TICKS: Final = 50
 """The initial delay of the exponential backoff after a failed restore, or a handover."""
 _RETRY_DOUBLINGS_MAX: Final = 6
 _HAND_OVER_DOUBLINGS_MAX: Final = 3
-_ASK_TICKS: Final = 25
-"""The interval between snapshot requests. The sender stops after 100 ticks without one."""
 
 
 class StateRepair:
@@ -39,12 +35,9 @@ class StateRepair:
         self.divergences = 0
         """The number of divergences detected, on any node."""
         self.repaired = 0
-        self._node_id = node_id
         self._core = core
         self._file = file
         self.donors: tuple[NodeId, ...] = ()
-        self._asked_tick = 0
-        self.choice = DonorChoice()
         self.outvoted_index = file.load() if file is not None else 0
         """Where a majority has contradicted this state, or 0. A restart preserves it."""
         others = tuple(sorted(core.membership.all_voters - {node_id}))
@@ -68,8 +61,6 @@ class StateRepair:
         self.donors = right
         if self.wrong_since is None:
             self.wrong_since = index
-            self._asked_tick = -_ASK_TICKS
-            self.choice.restart()
 
     def cancel(self) -> None:
         """Serve again, since no peer is known to have a better state. This one stays outvoted."""
@@ -83,20 +74,6 @@ class StateRepair:
     def wanted_index(self, snapshot_index: Index) -> Index:
         """The lowest index of a snapshot that would repair the state; 0 if that is healthy."""
         return max(snapshot_index + 1, self._core.first_index, self.wrong_since) if self.wrong_since else 0
-
-    def tick(self, now_ticks: int, snapshot_index: Index) -> Iterator[Effect]:
-        """While diverged, request a snapshot after `snapshot_index`."""
-        if self.wrong_since is None or not self.donors:
-            return
-        core = self._core
-        if now_ticks - self._asked_tick < _ASK_TICKS:
-            return
-        self._asked_tick = now_ticks
-        target = self.choice.next_target(self.donors)
-        if target is None:
-            return
-        wanted = self.wanted_index(snapshot_index)
-        yield Send([SnapshotRequest(source=self._node_id, target=target, term=core.term, snapshot_index=wanted)])
 
     def restored(self, index: Index) -> Iterator[Effect]:
         """The state was replaced by a snapshot at `index`."""

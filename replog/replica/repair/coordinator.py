@@ -12,21 +12,21 @@ from replog.replica.agenda import Agenda
 from replog.replica.effects import DiskWork, Effect, Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
-from replog.replica.messages import RepairReply, RepairRequest, SnapshotChunk
+from replog.replica.messages import RepairReply, RepairRequest
 from replog.replica.peers.peers import Peers
 from replog.replica.repair.disposal import Disposal
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.holes import Holes
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.rebuild import Rebuild
-from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.state import ReplicatedState
+from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Write
-from replog.storage.repairs import RepairJournal, RepairKind, RewriteHardState, SetAside
+from replog.storage.repairs import PublishReceived, RepairJournal, RepairKind, RewriteHardState, SetAside
 from replog.text.loggers import named_logger
-from replog.types import Index, NodeId, SnapshotMeta, Term
+from replog.types import EntryId, Index, NodeId, SnapshotMeta, Term
 
 logger = named_logger("replog")
 
@@ -48,7 +48,7 @@ class CorruptionRepair:
         agenda: Agenda,
         journal: RepairJournal,
     ) -> None:
-        storage, applier, snapshots, quarantine = log.storage, state.applier, state.snapshots, state.quarantine
+        storage, snapshots, quarantine = log.storage, state.snapshots, state.quarantine
         self._agenda = agenda
         self._hard_state_problem = peers.admission.readmission.problem
         files = data_directory_of(storage)
@@ -67,7 +67,10 @@ class CorruptionRepair:
         self._node_id = node_id
         self._core = core
         self._snapshots = snapshots
-        self._quarantine = quarantine
+        self._state = state
+        self._requester = state.requester
+        self._arrived: SnapshotMeta | None = None
+        """A requested snapshot that `_adopt` has yet to use."""
         self._journal = journal
         self._now_ticks = 0
         self._storage = storage
@@ -88,11 +91,9 @@ class CorruptionRepair:
         def new_inquiry() -> Inquiry:
             return Inquiry(node_id, core, log.codec, cluster, self._now_ticks, may_ask)
 
-        self._fetch = fetch = SnapshotFetch(node_id, core, self.repairer, state)
-        self._holes = Holes(core, storage, self.repairer, state, self._donor, new_inquiry, fetch, journal)
-        self._rebuild = Rebuild(node_id, core, self.repairer, self._donor, new_inquiry(), fetch, journal)
+        self._holes = Holes(core, storage, self.repairer, state, self._donor, new_inquiry, journal)
+        self._rebuild = Rebuild(node_id, core, self.repairer, self._donor, new_inquiry(), state.requester, journal)
         self._disposal = Disposal(core, storage, self.repairer, self._donor, new_inquiry(), journal)
-        self._applier = applier
         log.is_corrupt = self._is_corrupt
         if self.repairer.skipped_snapshot_index > snapshots.index:
             self._replace_from = self.repairer.skipped_snapshot_index
@@ -109,11 +110,6 @@ class CorruptionRepair:
         if self.repairer is None:
             return False
         return bool(self._salvages or self._holes.suspects or self._findings or self._replace_from)
-
-    @property
-    def snapshot_wanted(self) -> Index:
-        """The lowest index of a snapshot that a repair is waiting for; 0 if none is."""
-        return self._fetch.index if self.repairer is not None else 0
 
     # -- inputs --
 
@@ -144,13 +140,9 @@ class CorruptionRepair:
             self._replies.append(message)
         self._schedule()
 
-    def chunk_arrived(self, chunk: SnapshotChunk, size_bytes: int) -> None:
-        if self.snapshot_wanted:
-            self._fetch.choice.received(chunk, size_bytes)
-
     def snapshot_arrived(self, meta: SnapshotMeta) -> None:
-        if self.snapshot_wanted:
-            self._fetch.arrived = meta
+        if self._requester.corrupt_index:
+            self._arrived = meta
             self._schedule()
 
     def _screen(self, inputs: Inputs) -> Iterable[Effect]:
@@ -168,7 +160,7 @@ class CorruptionRepair:
         if self._core.is_leader:
             self._led_term = self._core.term
         is_stuck = bool(self.problem or self._hard_state_problem())
-        if self.snapshot_wanted or self._replaced or self.is_active or is_stuck:
+        if self._requester.corrupt_index or self._replaced or self.is_active or is_stuck:
             self._schedule()
 
     # -- a turn --
@@ -184,10 +176,11 @@ class CorruptionRepair:
             yield Send([self._answer(request) for request in requests.values()])
         if self.repairer is None:
             return
-        fetch, holes, rebuild = self._fetch, self._holes, self._rebuild
-        fetch.expire(now_ticks)
-        if fetch.arrived is not None:
-            yield from fetch.adopt()
+        holes, rebuild = self._holes, self._rebuild
+        self._requester.expire(now_ticks)
+        if (arrived := self._arrived) is not None:
+            self._arrived = None
+            yield from self._adopt(self.repairer, arrived)
             self._schedule()
             return
         replies, self._replies = self._replies, []
@@ -209,6 +202,20 @@ class CorruptionRepair:
         if problem and problem != self.problem:
             logger.error("%s: %s", self._node_id, problem)
         self.problem = problem
+
+    def _adopt(self, repairer: Repairer, meta: SnapshotMeta) -> Iterator[Effect]:
+        """Take one step in using a snapshot. It is all committed, so that needs no leader."""
+        core = self._core
+        if not repairer.has_received(meta) or meta.index < self._snapshots.index or meta.term > core.term:
+            return
+        if meta.index > core.committed_index:
+            if core.holds(EntryId(meta.term, meta.index)):
+                self._arrived = meta  # the core's `Ready` must come first
+            core.adopt_snapshot(meta)
+        elif meta.index + 1 >= core.first_index:
+            yield Persist(Write(repair=PublishReceived(meta)))
+            yield from self._state.installed(meta)
+            core.compacted(core.first_index, meta)
 
     def _answer(self, request: RepairRequest) -> RepairReply:
         core = self._core
@@ -267,7 +274,7 @@ class CorruptionRepair:
             report(RepairKind.SNAPSHOT_REPLACED, text)
             self._replace_from = 0
             yield DiskWork(repairer.prune_evidence)
-        elif self._quarantine.restore_error is not None:
-            yield from self._fetch.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
-        elif self._applier.applied_index >= self._replace_from:
+        elif self._state.quarantine.restore_error is not None:
+            yield from self._requester.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
+        elif self._state.applier.applied_index >= self._replace_from:
             yield from snapshots.take_soon()

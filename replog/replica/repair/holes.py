@@ -25,7 +25,6 @@ from replog.replica.effects import Effect, Persist
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
-from replog.replica.repair.snapshot_fetch import SnapshotFetch
 from replog.replica.state import ReplicatedState
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.repairer import Hole, Repairer
@@ -45,7 +44,6 @@ class Holes:
         state: ReplicatedState,
         donor: Donor,
         new_inquiry: Callable[[], Inquiry],
-        fetch: SnapshotFetch,
         journal: RepairJournal,
     ) -> None:
         self.suspects: set[Index] = set()
@@ -61,7 +59,7 @@ class Holes:
         self._snapshots = state.snapshots
         self._donor = donor
         self._new_inquiry = new_inquiry
-        self._fetch = fetch
+        self._requester = state.requester
         self._report = journal.report
         self._open: tuple[Index, Inquiry] | None = None
         """The first index of the hole that is being repaired, and the search for its entries."""
@@ -107,7 +105,7 @@ class Holes:
             raise WalCorrupt(hole.window.path, hole.start, hole.first, f"corruption in {named}, and no peer to ask")
         else:
             self.problem = f"cannot repair {named} of the log: {inquiry.outcome()}"
-            yield from self._fetch.want(hole.last, inquiry.with_snapshot(hole.first), now_ticks)
+            yield from self._requester.want(hole.last, inquiry.with_snapshot(hole.first), now_ticks)
 
     def _compact(self, suspect: Index, hole: Hole) -> Iterator[Effect]:
         snapshots = self._snapshots

@@ -29,7 +29,7 @@ from replog.replica.log.entries import range_with_memberships
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
-from replog.replica.repair.snapshot_fetch import SnapshotFetch
+from replog.replica.snapshots.requester import SnapshotRequester
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
 from replog.storage.interface import Write
@@ -49,7 +49,7 @@ class Rebuild:
         repairer: Repairer,
         donor: Donor,
         inquiry: Inquiry,
-        fetch: SnapshotFetch,
+        requester: SnapshotRequester,
         journal: RepairJournal,
     ) -> None:
         self.inquiry = inquiry
@@ -59,7 +59,7 @@ class Rebuild:
         self._core = core
         self._salvages = salvages = repairer.salvages
         self._donor = donor
-        self._fetch = fetch
+        self._requester = requester
         self._report = journal.report
         self._leader_ends: dict[int, EntryId] = {}
         """By term: the end of its leader's log, at some time since this process started."""
@@ -92,7 +92,7 @@ class Rebuild:
             if not self.has_progressed:
                 yield from inquiry.ask(first, self._last_missing(salvage), salvage.lineage, now_ticks)
                 if not self._has_leader and self._is_exhausted(now_ticks):
-                    yield from self._fetch.want(first, inquiry.with_snapshot(first), now_ticks)
+                    yield from self._requester.want(first, inquiry.with_snapshot(first), now_ticks)
         self._limit_votes()
 
     @property

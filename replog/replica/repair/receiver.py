@@ -55,13 +55,11 @@ class IncomingSnapshots:
         # A diverged state accepts any snapshot that is newer than the local ones, even if it is
         # older than the commit index.
         behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.index
-        if wanted := self._corruption.snapshot_wanted:
+        if wanted := state.requester.corrupt_index:
             behind = min(behind, wanted - 1)
         reply, is_complete = yield from on_disk(partial(state.snapshots.streams.on_chunk, chunk, behind, core.term))
         if reply is not None:
-            if state.repair.wrong_since is not None:
-                state.repair.choice.received(chunk, reply.next_offset)
-            self._corruption.chunk_arrived(chunk, reply.next_offset)
+            state.requester.received(chunk, reply.next_offset)
             yield Send([reply])
         if not (chunk.requested or chunk.offset) and chunk.meta.index <= core.committed_index:
             # This node has caught up from another peer. Unless the core acknowledges its commit

@@ -1,4 +1,4 @@
 """Taking, transferring and restoring snapshots.
 
-`policy` decides when, and `transfer` streams them.
+`policy` decides when, `transfer` streams them, and `requester` fetches one for a repair.
 """
