@@ -61,8 +61,8 @@ from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
 from replog.statemachine import StateMachine
 from replog.storage import old_interface
-from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Storage, Write
+from replog.storage.data_directory import DiskStorage, persist_change
+from replog.storage.interface import Storage
 from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
 from replog.transport.interface import PeerSender
@@ -300,7 +300,7 @@ class Group:
         owner = self.owner
         if owner is not None and owner.failure is None and (mark := owner.replica.final_mark()) is not None:
             with suppress(StorageError):  # the storage has failed, and `close` will report that
-                await self._in_thread(storage.persist, Write(applied=mark))
+                await self._in_thread(persist_change, storage, mark)
 
     async def _opened_storage(self, open_storage: OpenStorage) -> Storage:
         opened: list[Storage] = []

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
 
 from msgspec import Struct
 
 from replog.raft.events import Event as CoreEvent
 from replog.replica.messages import Message
 from replog.statemachine import CommandError
-from replog.storage.interface import Write
+from replog.storage.changes import Change, RepairStep
 from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
+_P = ParamSpec("_P")
 _T = TypeVar("_T")
 Waiter = Any
 """An opaque handle for a waiting caller, such as a future."""
@@ -70,9 +72,13 @@ class Send(Struct, frozen=True):
 
 
 class Persist(Struct, frozen=True):
-    """Call `storage.persist(write)` before resuming the turn. An error is fatal to the node."""
+    """Make `change` durable before resuming the turn. An error is fatal to the node."""
 
-    write: Write
+    change: Change
+
+
+def repair_step(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> Persist:
+    return Persist(RepairStep(partial(method, *args, **kwargs)))
 
 
 class DiskWork(Struct, frozen=True):

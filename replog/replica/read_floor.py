@@ -25,7 +25,8 @@ from typing import Final
 from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
 from replog.replica.clock import idle_ticks
-from replog.storage.interface import AppliedMark, Recovered
+from replog.storage.changes import AppliedMark
+from replog.storage.interface import Recovered
 from replog.types import EntryId, Index
 
 _VOID: Final = AppliedMark(EntryId(0, 0))

@@ -21,6 +21,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, StateCorrupt, Unavailable
 from replog.raft.events import Event
@@ -56,7 +58,8 @@ from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.repair.receiver import IncomingSnapshots
 from replog.replica.start import initial_applied_index, start_core
 from replog.replica.state import ReplicatedState
-from replog.storage.interface import AppliedMark, Storage, Write
+from replog.storage.changes import AppliedMark
+from replog.storage.interface import Storage
 from replog.storage.repairs import RepairJournal, RepairKind
 from replog.types import Index, NodeId, Term, Time
 
@@ -154,7 +157,7 @@ class Replica:
         if state.applier.unapplied_entries:
             yield from state.apply_some()
         if admission.has_notes:
-            yield Persist(admission.add_notes(Write()))
+            yield Persist(admission.take_notes())
         if admission.recipients:
             yield admission.send_claims()
         self.log.evict()
@@ -177,7 +180,7 @@ class Replica:
             if ready.snapshots_to_send:
                 yield from state.snapshots.start(ready.snapshots_to_send)
             if write is not None:
-                yield Persist(admission.add_notes(write) if admission.has_notes else write)
+                yield Persist(replace(write, notes=admission.take_notes()) if admission.has_notes else write)
                 if ready.snapshot is not None:
                     yield from state.installed(ready.snapshot)
                 core.persisted(core.last_index)

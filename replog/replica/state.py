@@ -19,8 +19,8 @@ from replog.replica.read_floor import ReadFloor
 from replog.replica.snapshots.policy import Snapshots
 from replog.replica.snapshots.requester import SnapshotRequester
 from replog.replica.start import base_membership, membership_at, recall_sessions
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import Write
 from replog.types import INDEX_MAX, Index, SnapshotMeta
 
 
@@ -145,7 +145,7 @@ class ReplicatedState:
 
     def replace_diverged(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """Install a received snapshot that ends within the log, whose rest is applied again."""
-        yield Persist(Write(install=meta))
+        yield Persist(LogWrite(install=meta))
         self.snapshots.meta = meta
         self._core.applied(meta.index)
         self._core.compacted(self._log.storage.first_index, meta)
@@ -208,4 +208,4 @@ class ReplicatedState:
             floor.confirm(applied_index, self.fresh_tick)
             floor.tick(now_ticks)
         if (mark := floor.mark_due(applied_index, now_ticks, is_refusing=is_refusing)) is not None:
-            yield Persist(Write(applied=mark))
+            yield Persist(mark)

@@ -20,6 +20,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from replog.filesystem import FileSystem, join, write_all
+from replog.storage.changes import AppliedMark
 from replog.storage.files import (
     CHECKSUM_BYTES,
     has_checksum,
@@ -30,7 +31,6 @@ from replog.storage.files import (
     with_checksum,
 )
 from replog.storage.hard_state import StoredHardState
-from replog.storage.interface import AppliedMark
 from replog.types import EntryId
 
 FILE_NAME: Final = "applied"

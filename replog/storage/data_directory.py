@@ -40,6 +40,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
+from types import MethodType
 from typing import BinaryIO
 
 from replog import wal
@@ -58,14 +59,16 @@ from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
 from replog.history import NO_RECORD, NO_STAMP, Stamp
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.batches import append_several
+from replog.storage.changes import AppliedMark, Change, CompleteMove, LogWrite, Notes, Reclaimed, Renumber, RepairStep
 from replog.storage.corruption import salvage
 from replog.storage.corruption.lost_hard_state import replace_hard_state
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in, memberships_in
 from replog.storage.files import storage_error, storage_errors
-from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered
+from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered, resumed
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
+from replog.storage.old_interface import as_write, changes_in
 from replog.storage.opening import Opened, adapt_log, lock_directory, open_directory, wal_options
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
@@ -276,37 +279,48 @@ class DiskStorage:
         """See `Storage.repairs`."""
         return (*self._restored, *self._repairs, *map(snapshot_repair, tuple(self._snapshots.passed_over)))
 
-    def persist(self, write: Write) -> None:
+    def persist(self, write: Change | Write) -> None:
         """See `Storage.persist`. `DiskFull`, `StorageFailed` and `WalError` are permanent."""
         self._check()
         try:
-            if (
-                write.hard_state is not None
-                or write.install is not None
-                or write.discard_from is not None
-                or write.epoch > self._kept.epoch
-                or write.is_restored
-                or write.reclaimed is not None
-                or (write.history is not None and write.history.fence is not None)
-            ):
-                self._persist_rare(write)
-            elif write.met or write.history is not None or write.record_durable_index or write.lease_promise_ms:
-                self._persist_note(write)
-            if write.frames:
+            if type(write) is LogWrite:
+                if write.hard_state is not None or write.install is not None or write.discard_from is not None:
+                    self._persist_rare(write)
+                elif write.notes is not None:
+                    self._persist_note(write.notes)
                 self._append(write)
-            elif write.repair is not None:
-                self.repairer.carry_out(write.repair)
-            elif write.applied is not None:
-                if write.applied.is_final:  # it also tells the next start that this is the exact end
-                    self._kept.note_durable(self.last_index)
-                applied_mark.store(self._fs, self.directory, self._kept.state, write.applied)
-            elif write.is_move_complete:
-                moved_addresses.remove(self._fs, self.directory)
+            else:
+                self.__persist_other(write)
             if self._extent.is_due:
                 self._extent.record(self._kept.state.run, self._log)
         except StorageError as error:
             self._failure = self._failure or error
             raise
+
+    def __persist_other(self, change: Change | Write) -> None:
+        stored = self._kept.state
+        match change:
+            case Notes():
+                self._persist_note(change)
+            case AppliedMark():
+                if change.is_final:  # it also tells the next start that this is the exact end
+                    self._kept.note_durable(self.last_index)
+                applied_mark.store(self._fs, self.directory, stored, change)
+            case Renumber():
+                stored = renumbered(stored, self._draw_incarnation(), copied_from=stored.incarnation)
+                self.__store(stored)
+                self._restored.append(restored(self.directory, stored.node_id, stored.copied_from, stored.incarnation))
+            case Reclaimed():
+                applied_mark.remove(self._fs, self.directory)  # its run may be numbered like one of ours
+                self.__store(resumed(stored, change))
+            case CompleteMove():
+                moved_addresses.remove(self._fs, self.directory)
+            case RepairStep():
+                with storage_errors(f"{self.directory}: repairing"):
+                    change.run()
+            case Write():
+                for each in changes_in(change):
+                    _OWN_PERSIST(self, each)  # an override has seen the whole write
 
     def resume(self, write: Write) -> None:
         """After `persist(write)` raised `DiskFull`: free space for it, and allow it to be repeated.
@@ -339,32 +353,32 @@ class DiskStorage:
             raise
         self._failure = None
 
-    def _persist_note(self, write: Write) -> None:
-        """Write metadata that only serves to detect a later data loss.
+    def _persist_note(self, notes: Notes) -> None:
+        """Only a fence must be durable, since the preallocated log may have space on a full disk.
 
-        A full disk is not fatal here, since the preallocated log may still have space. The peers'
-        runs and the history then go with the next change of the hard state.
+        The peers' runs and the history then go with the next change of the hard state.
         """
-        try:
-            self._persist_rare(write)
-        except DiskFull:
-            self._kept.remember_later(write)
+        if notes.epoch > self._kept.epoch or (notes.history is not None and notes.history.fence is not None):
+            self._persist_rare(LogWrite(notes=notes))
+        elif notes.met or notes.history is not None or notes.record_durable_index or notes.lease_promise_ms:
+            try:
+                self._persist_rare(LogWrite(notes=notes))
+            except DiskFull:
+                self._kept.remember_later(notes)
 
-    def _persist_rare(self, write: Write) -> None:
-        """Write everything but entries."""
-        kept, self._extent.is_due = self._kept, True
-        kept.epoch = max(kept.epoch, write.epoch)
-        stored = changed(kept.state, write, self.last_index)
-        if write.is_restored:
-            stored = renumbered(stored, self._draw_incarnation(), copied_from=stored.incarnation)
-        elif write.reclaimed is not None:
-            applied_mark.remove(self._fs, self.directory)  # its run may be numbered like one of ours
-        kept.write(stored, self.last_index)
+    def __store(self, stored: StoredHardState) -> None:
+        self._extent.is_due = True
+        self._kept.write(stored, self.last_index)
         self._record_cluster_version(stored.cluster_version)
         if stored.incarnation != self.recovered.incarnation:
             self.recovered = replace(self.recovered, incarnation=stored.incarnation, led_term=0, reclaimable=0)
-        if write.is_restored:
-            self._restored.append(restored(self.directory, stored.node_id, stored.copied_from, stored.incarnation))
+
+    def _persist_rare(self, write: LogWrite) -> None:
+        """Write everything but entries."""
+        kept = self._kept
+        if write.notes is not None:
+            kept.epoch = max(kept.epoch, write.notes.epoch)
+        self.__store(changed(kept.state, write, self.last_index))
         if write.install is not None:
             installed = self._snapshots.install(write.install)
             kept.epoch = max(kept.epoch, installed.membership.epoch)
@@ -376,7 +390,7 @@ class DiskStorage:
             self.repairer.check_truncation(write.discard_from)
             self._log.truncate_behind(write.discard_from - 1)
 
-    def _append(self, write: Write) -> None:
+    def _append(self, write: LogWrite) -> None:
         batches, log = [], self._log
         for frames in write.frames:
             if frames.kinds:
@@ -490,7 +504,7 @@ class DiskStorage:
         hard_state = replace(before, term=meta.term, vote=None) if meta.term > before.term else None
         bound, imported = self.hard_state.history.history, meta.timeline and meta.timeline.history
         forgotten = NO_RECORD if bound not in (None, imported) else None  # the operator has chosen another
-        self.persist(Write(hard_state=hard_state, history=forgotten, install=meta))
+        persist_change(self, LogWrite(hard_state=hard_state, notes=Notes(history=forgotten), install=meta))
         return meta
 
     # -- closing --
@@ -522,6 +536,18 @@ class DiskStorage:
             raise self._failure
         if not self._is_open:
             raise StorageFailed(f"{self.directory}: the storage is closed")
+
+
+_OWN_PERSIST = DiskStorage.persist
+
+
+def persist_change(storage: Storage, change: Change) -> None:
+    """A `persist` that an application has defined, overridden or patched gets a `Write`."""
+    persist = storage.persist
+    if type(persist) is MethodType and persist.__func__ is _OWN_PERSIST:
+        persist(change)
+    else:
+        persist(as_write(change))
 
 
 def data_directory_of(storage: Storage) -> DiskStorage | None:

@@ -48,8 +48,8 @@ from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5, check_suppor
 from replog.errors import DiskFull, FormatUnknown, HardStateCorrupt, MalformedMessage
 from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join
 from replog.history import NO_RECORD, HistoryRecord
+from replog.storage.changes import LogWrite, Notes, Reclaimed
 from replog.storage.files import is_medium_error, replace_file, storage_error, with_checksum
-from replog.storage.interface import Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 
@@ -320,7 +320,18 @@ def remember(state: StoredHardState, met: Iterable[PeerRun]) -> StoredHardState:
     return replace(state, met=tuple(newest.values())[-MET_MAX:])
 
 
-def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHardState:
+def resumed(state: StoredHardState, reclaimed: Reclaimed) -> StoredHardState:
+    """The state of a directory that takes its former incarnation again."""
+    state = replace(state, incarnation=reclaimed.incarnation, reclaimable=0, copied_from=0, run=reclaimed.run)
+    state = replace(state, hard_state=HardState(term=reclaimed.term), maybe_promised=reclaimed.maybe_promised)
+    return _with_history(state, reclaimed.history)
+
+
+def _with_history(state: StoredHardState, record: HistoryRecord | None) -> StoredHardState:
+    return replace(state, history=record, cluster_version=max(state.cluster_version, VERSION_5)) if record else state
+
+
+def changed(state: StoredHardState, write: LogWrite, last_index: Index) -> StoredHardState:
     """The hard state that must be durable before the rest of `write`.
 
     `last_index` is the end of the log. `durable_index` is lowered before a truncation, so that a
@@ -328,17 +339,12 @@ def changed(state: StoredHardState, write: Write, last_index: Index) -> StoredHa
     """
     if write.hard_state is not None:
         state = replace(state, hard_state=write.hard_state)
-    if write.met:
-        state = remember(state, write.met)
-    if write.history is not None:
-        state = replace(state, history=write.history, cluster_version=max(state.cluster_version, VERSION_5))
-    if write.record_durable_index:
-        state = replace(state, durable_index=last_index, led_term=write.led_term or state.led_term)
-    if (reclaimed := write.reclaimed) is not None:
-        state = replace(state, incarnation=reclaimed.incarnation, reclaimable=0, copied_from=0, run=reclaimed.run)
-        state = replace(state, hard_state=HardState(term=reclaimed.term), maybe_promised=reclaimed.maybe_promised)
-    if write.lease_promise_ms:
-        state = replace(state, lease_promise_ms=write.lease_promise_ms)
+    if (notes := write.notes) is not None:
+        state = _with_history(remember(state, notes.met), notes.history)
+        if notes.record_durable_index:
+            state = replace(state, durable_index=last_index, led_term=notes.led_term or state.led_term)
+        if notes.lease_promise_ms:
+            state = replace(state, lease_promise_ms=notes.lease_promise_ms)
     if write.install is not None:
         meta = write.install
         state = replace(state, installing=(meta.index, meta.term), durable_index=min(state.durable_index, meta.index))
@@ -373,8 +379,8 @@ class HardStateFile:
         if state == self.state:
             return
         state = remember(state, self._met_later.values())
-        if self._history_later is not None and state.history is self.state.history:
-            state = changed(state, Write(history=self._history_later), last_index)
+        if state.history is self.state.history:
+            state = _with_history(state, self._history_later)
         store(self._fs, self._directory, state)
         self.state = state
         self._met_later.clear()
@@ -393,7 +399,7 @@ class HardStateFile:
         """Call it before an entry that raises the cluster version is written."""
         self.write(replace(self.state, cluster_version=max(self.state.cluster_version, version)), last_index)
 
-    def remember_later(self, write: Write) -> None:
-        """Defer the runs and the history in `write` to the next one, because the disk is full."""
-        self._met_later.update((one.node, one) for one in write.met)
-        self._history_later = write.history or self._history_later
+    def remember_later(self, notes: Notes) -> None:
+        """Defer the runs and the history in `notes` to the next write, because the disk is full."""
+        self._met_later.update((one.node, one) for one in notes.met)
+        self._history_later = notes.history or self._history_later

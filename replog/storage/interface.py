@@ -9,18 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import BinaryIO, NamedTuple, Protocol
+from typing import BinaryIO, Protocol
 
 from msgspec import Struct
 
 from replog.cluster_version import VERSION_2
 from replog.history import NO_RECORD, NO_STAMP, HistoryRecord, Stamp
+from replog.storage.changes import AppliedMark, Reclaimed, RepairStep
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
-from replog.storage.repairs import Repair, RepairStep
+from replog.storage.repairs import Repair
 from replog.types import (
     NO_NUMBERS,
     EntryFrames,
-    EntryId,
     EntryKind,
     HardState,
     Index,
@@ -32,24 +32,6 @@ from replog.types import (
     Term,
     Time,
 )
-
-
-class AppliedMark(NamedTuple):
-    """An entry that this node has applied; see `replog.storage.applied_mark`."""
-
-    entry: EntryId
-    is_final: bool = False
-    """The node stopped here. It has served nothing newer."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Reclaimed:
-    """What stands in for a lost hard state; see `replog.replica.admission.readmission`."""
-
-    incarnation: int
-    term: Term
-    maybe_promised: Index
-    run: Run
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +67,7 @@ class Recovered:
     salvaged_commit: Stamp = NO_STAMP
     """If corruption has split the log: an entry of it that was committed, if one is known."""
     history: HistoryRecord = NO_RECORD
-    """The last `Write.history`."""
+    """The last `Notes.history`."""
     run: Run = NO_RUN
     """This run of the process."""
     met: tuple[PeerRun, ...] = ()
@@ -95,57 +77,43 @@ class Recovered:
     lease_promise_ms: int = 0
     """The longest lease that this run or an earlier one may have promised; 0 if unknown."""
     led_term: Term = 0
-    """The last `Write.led_term` of this incarnation."""
+    """The last `Notes.led_term` of this incarnation."""
     reclaimable: int = 0
     """The incarnation that was lost with the hard state, if it may be resumed; otherwise 0."""
     applied: AppliedMark | None = None
-    """The last `Write.applied` that has survived. It is final only if the previous run wrote it."""
+    """The last mark that has survived. It is final only if the previous run wrote it."""
     moved_addresses: Mapping[NodeId, str] = field(default_factory=dict)
     """Addresses that were changed offline, and that the membership may not have yet."""
 
 
 class Write(Struct, frozen=True, kw_only=True):
-    """Step 2 of a `Ready`: the changes that one `persist` makes durable, in field order."""
+    """One of `replog.storage.changes` in the flat form that an application's `Storage` takes.
+
+    The fields up to `led_term` are those of `LogWrite` and `Notes`. Each of the others stands for
+    a change of its own. `replog.storage.old_interface` converts between the two forms.
+    """
 
     hard_state: HardState | None = None
     install: SnapshotMeta | None = None
-    """A fully received snapshot to install.
-
-    If the log contains its last entry, later entries are kept. Otherwise the log is emptied.
-    """
     discard_from: Index | None = None
-    """Entries from here on are discarded."""
     frames: Sequence[EntryFrames] = ()
     will_be_read: bool = False
-    """A hint that a lagging follower or reader will soon read these entries from the log."""
     epoch: int = 0
-    """A cluster epoch to record, if it is the highest seen."""
     history: HistoryRecord | None = None
-    """Replaces the recorded one. It raises the directory's cluster version to 5."""
     met: tuple[PeerRun, ...] = ()
-    """Newer runs of peers to record."""
     record_durable_index: bool = False
-    """Record the log's current end in the hard state, so that a later loss is detected."""
     lease_promise_ms: int = 0
-    """Lower `Recovered.lease_promise_ms` to this, for the next start."""
     led_term: Term = 0
-    """A term that this node leads. It is recorded only with `record_durable_index`."""
     reclaimed: Reclaimed | None = None
-    """Resume a former incarnation. A write of its own."""
     is_restored: bool = False
-    """Peers know of votes or entries that this directory lacks, so it needs a new incarnation."""
     repair: RepairStep | None = None
-    """A repair, in a write of its own. Only a storage that has a `repairer` gets one."""
     is_move_complete: bool = False
-    """The membership has `Recovered.moved_addresses`, so they are removed. A write of its own."""
     applied: AppliedMark | None = None
-    """A hint for the next start, in a write of its own. It need not be durable, or kept at all."""
 
     @property
     def size_bytes(self) -> int:
         """The size of its entries."""
-        frames = self.frames
-        return frames[0].size_bytes if len(frames) == 1 else sum([each.size_bytes for each in frames])
+        return sum([each.size_bytes for each in self.frames])
 
 
 class Storage(Protocol):

@@ -42,6 +42,7 @@ from replog.config import ClusterConfig, NodeConfig, check_address, check_name
 from replog.errors import CommittedEntriesLost, ConfigError, MalformedMessage, UnknownNode, WalCorrupt, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
 from replog.storage import applied_mark, extent, format_1, migration, moved_addresses
+from replog.storage.changes import CompleteMove, LogWrite
 from replog.storage.consistency import check_ends
 from replog.storage.corruption import salvage
 from replog.storage.corruption.startup import witnesses
@@ -49,7 +50,6 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
-from replog.storage.interface import Write
 from replog.storage.opening import RECOVERY_ENTRIES, lock_directory
 from replog.storage.repairs import extended
 from replog.storage.snapshots.store import newest_usable
@@ -203,8 +203,8 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
         marks = [encode_cluster_version(VERSION_3), encode_recovery(recovery_floor())]
         assert 1 + len(marks) == RECOVERY_ENTRIES
         after = codec.encode(index + 1, plan.term, EntryKind.SYSTEM, marks, time)
-        storage.persist(Write(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
-        storage.persist(Write(is_move_complete=True))
+        storage.persist(LogWrite(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
+        storage.persist(CompleteMove())
         for given_up in storage.repairer.salvages:
             given_up.keep()
     except OSError as error:

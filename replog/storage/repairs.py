@@ -1,4 +1,4 @@
-"""Automatic repairs: their reports, and their steps as values for `Write.repair`.
+"""The reports of automatic repairs.
 
 A repair never compromises acknowledged data, or the node would refuse to start. It still indicates
 that the disk or host needs checking.
@@ -10,8 +10,6 @@ from collections import Counter, deque
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
-
-from msgspec import Struct
 
 from replog.errors import (
     CommittedEntriesLost,
@@ -25,7 +23,7 @@ from replog.errors import (
 from replog.storage.files import is_unreadable
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
-from replog.types import INDEX_MAX, EntryFrames, Index, NodeId, SnapshotMeta
+from replog.types import INDEX_MAX, Index, NodeId
 from replog.wal import Recovery
 from replog.wal.recovery.decisions import Action, Found
 
@@ -178,57 +176,3 @@ class RepairJournal:
         self.recent.append(Repair(kind.value, text))
         self.counts[kind.value] += 1
         logger.warning("%s: %s", self._node_id, text)
-
-
-class Patch(Struct, frozen=True):
-    """Restore the header and size of the segment with a hole at `index`, and write `frames`."""
-
-    index: Index
-    frames: EntryFrames | None = None
-
-
-class DropThrough(Struct, frozen=True):
-    """Compact the log through the hole at `index`. A snapshot covers the entries up to `upto`."""
-
-    index: Index
-    upto: Index
-
-
-class CloseSalvage(Struct, frozen=True):
-    """Record that the log has replaced a salvage. Its files stay."""
-
-    number: int
-
-
-class RemoveSalvage(Struct, frozen=True):
-    """Delete a closed salvage whose entries the log provably has."""
-
-    number: int
-
-
-class KeepSalvage(Struct, frozen=True):
-    """Leave the files of a closed salvage to the operator; see `Salvage.keep`."""
-
-    number: int
-    tail_from: Index
-
-
-class SetAside(Struct, frozen=True):
-    """Stop using a corrupt snapshot."""
-
-    meta: SnapshotMeta
-
-
-class PublishReceived(Struct, frozen=True):
-    """Use a received snapshot whose last entry is in the log, and leave the log as it is."""
-
-    meta: SnapshotMeta
-
-
-class RewriteHardState(Struct, frozen=True):
-    """Write the hard state again, from memory."""
-
-
-RepairStep = (
-    Patch | DropThrough | CloseSalvage | RemoveSalvage | KeepSalvage | SetAside | PublishReceived | RewriteHardState
-)

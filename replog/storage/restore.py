@@ -37,11 +37,11 @@ from replog.errors import ConfigError, DirectoryExposed
 from replog.filesystem import FileSystem, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage import quorum_recovery, staging
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import DiskStorage, new_incarnation
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.files import storage_errors
 from replog.storage.hard_state import StoredHardState
-from replog.storage.interface import Write
 from replog.storage.opening import lock_directory, wal_options
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.state_directory import StateDirectory
@@ -175,10 +175,10 @@ def _append(storage: DiskStorage, runs: Iterable[EntryFrames]) -> None:
         batch.append(frames)
         size_bytes += frames.size_bytes
         if size_bytes >= _WRITE_BYTES:
-            storage.persist(Write(frames=batch))
+            storage.persist(LogWrite(frames=batch))
             batch, size_bytes = [], 0
     if batch:
-        storage.persist(Write(frames=batch))
+        storage.persist(LogWrite(frames=batch))
 
 
 def _converted(frames: EntryFrames, codec: EntryFrameCodec, membership: Membership) -> Iterator[EntryFrames]:

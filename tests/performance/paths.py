@@ -25,7 +25,7 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.statemachine import StateMachine
-from replog.storage.data_directory import DiskStorage
+from replog.storage.data_directory import DiskStorage, persist_change
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.transport.limits import WireLimits
@@ -66,7 +66,7 @@ class _Member:
                 if isinstance(effect, Send):
                     sent += effect.messages
                 elif isinstance(effect, Persist):
-                    self.storage.persist(effect.write)
+                    persist_change(self.storage, effect.change)
             if not self.replica.has_work:
                 return sent
             inputs = Inputs(now_ticks=inputs.now_ticks)

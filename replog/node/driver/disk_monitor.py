@@ -19,7 +19,7 @@ from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail
 from replog.replica.effects import DiskWork, Fail, Persist
 from replog.replica.replica import Replica
-from replog.storage.interface import Write
+from replog.storage.changes import Change
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
 from replog.transport.interface import PeerSender
@@ -71,24 +71,24 @@ class DiskMonitor:
         self._next_keepalive_ticks = 1
         try:
             if isinstance(effect, Persist):
-                await self._persister.persist(effect.write)
+                await self._persister.persist(effect.change)
             else:
                 await self._persister.in_thread(effect.work)
         except DiskFull as error:
             if not (isinstance(effect, Persist) and self._persister.can_resume):
                 raise
-            await self._wait_for_space(effect.write, error)
+            await self._wait_for_space(effect.change, error)
         finally:
             self._waited_ticks = self.full = None
             self.stalls = False
 
-    async def _wait_for_space(self, write: Write, error: DiskFull) -> None:
+    async def _wait_for_space(self, change: Change, error: DiskFull) -> None:
         text = f"{error}; retrying the write with the reserve, and then until there is space."
         self._replica.repairs.report(RepairKind.DISK_FULL, text)
         pause_seconds = _PAUSE_SECONDS_MIN
         while True:
             try:
-                await self._persister.resume(write)
+                await self._persister.resume(change)
             except DiskFull as again:
                 if self.is_stopping:
                     raise

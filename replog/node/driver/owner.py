@@ -292,7 +292,7 @@ class Owner:
                 self._transport.send(effect.messages)
                 self.windows.sent(effect.messages, self.ticker.seconds)
             elif type(effect) is Persist:
-                if not self.persister.persist_inline(effect.write):
+                if not self.persister.persist_inline(effect.change):
                     return effect
             elif type(effect) is Reply:
                 (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)

@@ -25,8 +25,10 @@ from typing import Any, TypeVar
 from replog.config import KIB
 from replog.errors import DiskFull
 from replog.replica.flow_control import TURN_BYTES_MIN
-from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import Storage, Write
+from replog.storage.changes import AppliedMark, Change, LogWrite
+from replog.storage.data_directory import data_directory_of, persist_change
+from replog.storage.interface import Storage
+from replog.storage.old_interface import as_write
 
 _T = TypeVar("_T")
 _INLINE_SECONDS_MAX = 0.001
@@ -71,27 +73,27 @@ class Persister:
         """Whether the state machine is writing its files. None if it has none."""
         self._contended_until = -math.inf
 
-    async def persist(self, write: Write) -> None:
-        """Returns when `write` is durable; raises what the storage raised."""
-        if not self.persist_inline(write):
-            is_synced = write.applied is None
+    async def persist(self, change: Change) -> None:
+        """Returns when `change` is durable; raises what the storage raised."""
+        if not self.persist_inline(change):
+            is_synced = type(change) is not AppliedMark
             self.persists += is_synced
-            seconds = await self._loop.run_in_executor(self._thread, self._timed, write)
+            seconds = await self._loop.run_in_executor(self._thread, self._timed, change)
             if is_synced:
-                self.measured(seconds, write.size_bytes)
+                self.measured(seconds, change.size_bytes if type(change) is LogWrite else 0)
 
-    def persist_inline(self, write: Write) -> bool:
+    def persist_inline(self, change: Change) -> bool:
         """Write inline if the policy allows it. Returns whether it did."""
-        size_bytes = write.size_bytes
+        size_bytes = change.size_bytes if type(change) is LogWrite else 0
         if not self.is_inline(size_bytes):
             return False
-        if write.applied is not None:  # it is not synced, so it says nothing about the disk's latency
-            self._storage.persist(write)
+        if type(change) is AppliedMark:  # it is not synced, so it says nothing about the disk's latency
+            persist_change(self._storage, change)
             return True
         self.persists += 1
         self.inline_persists += 1
         try:
-            self.measured(self._timed(write), size_bytes)
+            self.measured(self._timed(change), size_bytes)
         except DiskFull:
             return False  # the thread gets the same error, and its caller can wait for space
         return True
@@ -101,17 +103,18 @@ class Persister:
         """Whether the storage lets a write be repeated after `DiskFull`."""
         return self._directory is not None
 
-    async def resume(self, write: Write) -> None:
+    async def resume(self, change: Change) -> None:
         """Repeat a write that raised `DiskFull`; see `DiskStorage.resume`."""
         assert self._directory is not None
+        write = as_write(change)
         await self._loop.run_in_executor(self._thread, self._directory.resume, write)
-        await self._loop.run_in_executor(self._thread, self._timed, write)
+        await self._loop.run_in_executor(self._thread, self._timed, change)
         self.persisted_bytes += write.size_bytes
 
-    def _timed(self, write: Write) -> float:
-        """Persist `write`; returns how many seconds that took."""
+    def _timed(self, change: Change) -> float:
+        """Persist `change`; returns how many seconds that took."""
         began = self._clock()
-        self._storage.persist(write)
+        persist_change(self._storage, change)
         return self._clock() - began
 
     def is_inline(self, size_bytes: int = 0) -> bool:

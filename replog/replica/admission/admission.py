@@ -23,8 +23,6 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import Final
 
-from msgspec.structs import replace as replace_fields
-
 from replog import history
 from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7
 from replog.config import ClusterConfig, NodeConfig
@@ -41,7 +39,7 @@ from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable
 from replog.replica.log.sampling import Sampler
 from replog.replica.messages import ClaimMessage, Message, SnapshotChunk
-from replog.storage.interface import Reclaimed, Write
+from replog.storage.changes import Notes, Reclaimed, Renumber
 from replog.storage.process_runs import Run
 from replog.types import EntryId, Index, Membership, NodeId, Term, Time
 
@@ -133,7 +131,7 @@ class Admission:
         self._note_tick = 0
         self._is_end_due = False
         self.has_notes = False
-        """Whether the next write must carry the metadata of `add_notes`."""
+        """Whether the next write must carry the result of `take_notes`."""
         self.is_due = True
         """Whether the next turn must begin with `settle`."""
 
@@ -543,10 +541,10 @@ class Admission:
         if self.fence is not None:
             core.step_down()
             if self.fence.epoch > self._storage.recovered.epoch:
-                yield Persist(Write(epoch=self.fence.epoch))
+                yield Persist(Notes(epoch=self.fence.epoch))
             elif record.fence != saved.fence:
                 self._saved = record
-                yield Persist(Write(history=record))
+                yield Persist(Notes(history=record))
             self.durable_fence = self.fence
         elif replace(record, committed=saved.committed) != saved or self._known_commit > saved.committed:
             self.has_notes = True
@@ -571,16 +569,12 @@ class Admission:
             claimants=self.readmission.claimants()[:_CLAIMANTS_MAX] if not self._has_data else (),
         )
 
-    def add_notes(self, write: Write) -> Write:
-        """Add to `write` what reveals a later loss of data.
-
-        It is thus durable before the votes and acknowledgements that follow that write.
-        """
+    def take_notes(self) -> Notes:
+        """What reveals a later loss of data. It must precede further votes and acknowledgements."""
         met, self.directories.unsaved_runs = tuple(self.directories.unsaved_runs.values()), {}
         is_end_due, self._is_end_due, self.has_notes = self._is_end_due, False, False
         self._saved = record = self._record()
-        return replace_fields(
-            write,
+        return Notes(
             met=met,
             history=record if record != NO_RECORD else None,
             record_durable_index=is_end_due,
@@ -589,7 +583,7 @@ class Admission:
 
     def renumber(self) -> Iterator[Effect]:
         """Take a new incarnation, because this directory was rolled back."""
-        yield Persist(Write(is_restored=True))
+        yield Persist(Renumber())
         self.is_rolled_back, self._is_renumbered = False, True
         self.readmission.resumed_with = ()
         self._core.step_down()
@@ -605,7 +599,7 @@ class Admission:
             self._bound = self._followed = latest.history
             self._known_commit, self.is_due = latest.committed, True
         self._saved = record = self._record()
-        yield Persist(Write(reclaimed=reclaimed, history=record if record != NO_RECORD else None))
+        yield Persist(replace(reclaimed, history=record if record != NO_RECORD else None))
         self.readmission.resumed(members)
         self._run, self._is_renumbered = reclaimed.run, False
         self._core.assume_promised(reclaimed.term, reclaimed.maybe_promised)

@@ -45,8 +45,9 @@ from replog.raft.core import RaftCore
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.directories import Directories
 from replog.replica.claims import Attestation, Claim
+from replog.storage.changes import Reclaimed
 from replog.storage.corruption.lost_hard_state import TERMS_SKIPPED
-from replog.storage.interface import Reclaimed, Recovered
+from replog.storage.interface import Recovered
 from replog.storage.process_runs import Run
 from replog.types import INDEX_MAX, NodeId
 

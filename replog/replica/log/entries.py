@@ -18,8 +18,9 @@ from replog.replica.log.entry_cache import EntryCache
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import Message
 from replog.storage.batches import join
+from replog.storage.changes import LogWrite
 from replog.storage.entry_frames import EntryFrameCodec, memberships_in
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term, Time
 
 _JOINED_BYTES_MAX = 32 * 1024
@@ -69,8 +70,8 @@ class Entries(EntrySource):
         """Frame and checksum a batch. This happens once, on the leader."""
         return self.codec.encode(first_index, term, kind, payloads, self.clock.now(term), numbers)
 
-    def prepare_write(self, ready: Ready) -> Write | None:
-        """The `Write` for `ready`, or None if it has nothing to persist.
+    def prepare_write(self, ready: Ready) -> LogWrite | None:
+        """The `LogWrite` for `ready`, or None if it has nothing to persist.
 
         New entries are cached now, because they are sent before they are written.
         """
@@ -90,7 +91,7 @@ class Entries(EntrySource):
             frames.append(batch)
             self._cache.append(batch)
             self.clock.ends_with(batch.origins[-1].time)
-        write = Write(
+        write = LogWrite(
             hard_state=ready.hard_state,
             install=ready.snapshot,
             discard_from=ready.discard_from,

@@ -11,7 +11,8 @@ from replog.cluster_version import VERSION_5
 from replog.codec import decode_history
 from replog.errors import MalformedMessage
 from replog.history import STARTS_MAX, Stamp, TermStart, Timeline
-from replog.storage.interface import Storage, Write
+from replog.storage.changes import LogWrite
+from replog.storage.interface import Storage
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, Term
 
 _COMMAND: Final = int(EntryKind.COMMAND)
@@ -53,7 +54,7 @@ class LogTimeline:
     def current(self) -> Timeline:
         return replace(self._timeline, last_index=self.last_index)
 
-    def follow(self, write: Write) -> None:
+    def follow(self, write: LogWrite) -> None:
         """Call it for each write of a `Ready`, before its entries are sent."""
         if write.install is not None:
             self._install(write.install)

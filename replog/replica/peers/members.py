@@ -15,7 +15,7 @@ from replog.replica.apply import Applier
 from replog.replica.effects import Effect, Persist, SetPeers
 from replog.replica.inputs import Inputs
 from replog.replica.pending import PendingReads
-from replog.storage.interface import Write
+from replog.storage.changes import CompleteMove
 from replog.types import Membership, NodeId
 
 
@@ -143,7 +143,7 @@ class Relocation:
         # One entry changes all addresses, so any that still differ have been changed again since.
         if not outdated or (self._moves_itself and self._node_id not in outdated):
             self.addresses = {}
-            yield Persist(Write(is_move_complete=True))
+            yield Persist(CompleteMove())
         elif core.is_leader:
             updates = [UpdateMember(node=node, address=self.addresses[node]) for node in outdated]
             with suppress(MembershipRefused, TryLater, NotLeader):

@@ -18,7 +18,8 @@ from replog.raft.core import RaftCore
 from replog.replica.agenda import Agenda
 from replog.replica.effects import Persist
 from replog.replica.inputs import Inputs
-from replog.storage.interface import Recovered, Write
+from replog.storage.changes import Notes
+from replog.storage.interface import Recovered
 from replog.types import NodeId
 
 
@@ -59,4 +60,4 @@ class PeerSettings:
         self._core.limit_lease(promised_ms * (100 - drift_percent) // (100 * self._cluster.tick_ms))
 
     def _record_promise(self, _inputs: Inputs) -> Iterator[Persist]:
-        yield Persist(Write(lease_promise_ms=self._cluster.lease_promise_ms))
+        yield Persist(Notes(lease_promise_ms=self._cluster.lease_promise_ms))

@@ -9,7 +9,7 @@ from replog.config import ClusterConfig
 from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
 from replog.replica.agenda import Agenda
-from replog.replica.effects import DiskWork, Effect, Persist, Send
+from replog.replica.effects import DiskWork, Effect, Send, repair_step
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
 from replog.replica.messages import RepairReply, RepairRequest
@@ -23,8 +23,7 @@ from replog.replica.state import ReplicatedState
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import Write
-from replog.storage.repairs import PublishReceived, RepairJournal, RepairKind, RewriteHardState, SetAside
+from replog.storage.repairs import RepairJournal, RepairKind
 from replog.text.loggers import named_logger
 from replog.types import EntryId, Index, NodeId, SnapshotMeta, Term
 
@@ -213,7 +212,7 @@ class CorruptionRepair:
                 self._arrived = meta  # the core's `Ready` must come first
             core.adopt_snapshot(meta)
         elif meta.index + 1 >= core.first_index:
-            yield Persist(Write(repair=PublishReceived(meta)))
+            yield repair_step(repairer.publish_received, meta)
             yield from self._state.installed(meta)
             core.compacted(core.first_index, meta)
 
@@ -253,10 +252,10 @@ class CorruptionRepair:
         while self._findings and not snapshots.is_writing:  # its compaction relies on the snapshots that are there
             match self._findings.pop():
                 case CorruptHardState(reason):
-                    yield Persist(Write(repair=RewriteHardState()))
+                    yield repair_step(repairer.rewrite_hard_state)
                     report(RepairKind.HARD_STATE_REPAIRED, f"{reason}. Wrote it again from memory. Check the disk.")
                 case CorruptSnapshot(meta, reason) if repairer.has_snapshot(meta):
-                    yield Persist(Write(repair=SetAside(meta)))
+                    yield repair_step(repairer.set_aside, meta)
                     report(RepairKind.SNAPSHOT_DAMAGED, f"{reason}. It is no longer used. Check the disk.")
                     if meta.index == snapshots.index:
                         snapshots.lose()

@@ -26,7 +26,7 @@ from replog import history
 from replog.errors import MalformedMessage
 from replog.history import NO_STAMP, Stamp, TermStart, Timeline
 from replog.raft.core import RaftCore
-from replog.replica.effects import Effect, Persist
+from replog.replica.effects import Effect, repair_step
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
@@ -34,8 +34,8 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.storage.corruption.lineage import run_ends
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
-from replog.storage.interface import Storage, Write
-from replog.storage.repairs import KeepSalvage, RemoveSalvage, RepairJournal, RepairKind, name_entries
+from replog.storage.interface import Storage
+from replog.storage.repairs import RepairJournal, RepairKind, name_entries
 from replog.types import EntryFrames, EntryId, EntryKind, Index
 
 
@@ -54,7 +54,7 @@ class Disposal:
         self.is_in_doubt = False
         """The log may lack acknowledged entries, so it must not be called repaired."""
         self._core = core
-        self._replaced = repairer.replaced
+        self._repairer = repairer
         self._donor = donor
         self._inquiry = inquiry
         self._report = journal.report
@@ -68,10 +68,10 @@ class Disposal:
 
     def step(self, replies: Sequence[RepairReply], now_ticks: int) -> Iterator[Effect]:
         """Dispose of a salvage, if its fate is decided. The core must have no `Ready`."""
-        core, salvage = self._core, self._replaced[0]
+        core, salvage = self._core, self._repairer.replaced[0]
         end = max(salvage.last_entry, salvage.plan.applied)
         if end.index <= salvage.plan.last_kept:  # the log has never lacked an entry of it
-            yield Persist(Write(repair=RemoveSalvage(salvage.number)))
+            yield repair_step(self._repairer.remove_salvage, salvage)
             return
         if core.committed_index < end.index and (core.term_at(core.committed_index) or 0) <= end.term:
             return
@@ -119,14 +119,14 @@ class Disposal:
         core, plan = self._core, salvage.plan
         first, last = salvage.next_intact(verified + 1), max(salvage.last_entry.index, plan.applied.index)
         if first is None and core.holds(plan.applied) is not False:
-            yield Persist(Write(repair=RemoveSalvage(salvage.number)))
+            yield repair_step(self._repairer.remove_salvage, salvage)
             return
         first = first or verified + 1
         at = min(first, core.committed_index)
         term = core.term_at(at) or self._snapshot_timeline.stamp(at).term
         is_overwritten = term > 0 and not salvage.lineage.has(EntryId(term, first))
         is_tail = verified > 0 and first > plan.applied.index and (is_overwritten or first > plan.certain.index)
-        yield Persist(Write(repair=KeepSalvage(salvage.number, tail_from=first if is_tail else 0)))
+        yield repair_step(self._repairer.keep_salvage, salvage, tail_from=first if is_tail else 0)
         self.is_in_doubt |= not is_tail
         named, files = name_entries(first, max(first, last)), salvage.kept_as(is_tail=is_tail)
         if is_tail:

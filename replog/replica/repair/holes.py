@@ -21,15 +21,16 @@ from collections.abc import Callable, Iterator, Sequence
 from replog.cluster_version import VERSION_4
 from replog.errors import WalCorrupt
 from replog.raft.core import RaftCore
-from replog.replica.effects import Effect, Persist
+from replog.replica.effects import Effect, Persist, repair_step
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.state import ReplicatedState
+from replog.storage.changes import Notes
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.repairer import Hole, Repairer
-from replog.storage.interface import Storage, Write
-from replog.storage.repairs import DropThrough, Patch, RepairJournal, RepairKind, name_entries
+from replog.storage.interface import Storage
+from replog.storage.repairs import RepairJournal, RepairKind, name_entries
 from replog.types import Index
 
 
@@ -73,7 +74,7 @@ class Holes:
             self.suspects.discard(suspect)
             self._open, self.has_progressed = None, True
         elif hole.last < hole.first:
-            yield Persist(Write(repair=Patch(suspect)))
+            yield repair_step(self._repairer.patch, suspect)
             self._repaired(f"{hole.window.path}: restored the segment's header and size. Check the disk.")
         else:
             yield from self._repair(suspect, hole, replies, now_ticks)
@@ -84,13 +85,13 @@ class Holes:
         if self._open is None or self._open[0] != hole.first:
             self._open = (hole.first, self._new_inquiry())
             self._report(RepairKind.LOG_CORRUPT, f"{hole.window.path}: corruption in {named}. Check the disk.")
-            yield Persist(Write(record_durable_index=True))  # a restart must not take it for a torn write
+            yield Persist(Notes(record_durable_index=True))  # a restart must not take it for a torn write
         inquiry, lineage = self._open[1], LogLineage(self._core.run_ends(hole.first))
         offers = [("this node", self._donor.find(hole.first, hole.last, lineage.entries())[0])]
         offers += [(reply.source, inquiry.accept(reply, hole.first, lineage)) for reply in replies]
         for source, frames in offers:
             if frames is not None:
-                yield Persist(Write(repair=Patch(suspect, frames)))
+                yield repair_step(self._repairer.patch, suspect, frames)
                 named = name_entries(hole.first, min(hole.last, frames.last_index))
                 self._repaired(f"repaired {named} of the log with the copy of {source}.")
                 return
@@ -113,7 +114,7 @@ class Holes:
         if meta is None or meta.index < hole.last or snapshots.is_lost:
             yield from snapshots.take_soon()
             return
-        yield Persist(Write(repair=DropThrough(suspect, meta.index)))
+        yield repair_step(self._repairer.drop_through, suspect, meta.index)
         self._core.compacted(self._storage.first_index, meta)
         named = name_entries(hole.first, hole.last)
         self._repaired(f"compacted the log through corrupt {named}; the snapshot at index {meta.index} replaces that.")

@@ -24,7 +24,7 @@ from typing import Final
 
 from replog.raft.core import RaftCore
 from replog.raft.quorum import VoteResult, vote_result
-from replog.replica.effects import Effect, Persist
+from replog.replica.effects import Effect, repair_step
 from replog.replica.log.entries import range_with_memberships
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
@@ -32,8 +32,7 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.snapshots.requester import SnapshotRequester
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
-from replog.storage.interface import Write
-from replog.storage.repairs import CloseSalvage, RepairJournal, RepairKind, name_entries
+from replog.storage.repairs import RepairJournal, RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
 _NOTHING: Final = EntryId(0, 0)
@@ -58,6 +57,7 @@ class Rebuild:
         self._node_id = node_id
         self._core = core
         self._salvages = salvages = repairer.salvages
+        self._repairer = repairer
         self._donor = donor
         self._requester = requester
         self._report = journal.report
@@ -151,7 +151,7 @@ class Rebuild:
     def _close_superseded(self) -> Iterator[Effect]:
         for salvage in tuple(self._salvages):
             if self._core.last_entry >= self._bounded(salvage.plan.possible):
-                yield Persist(Write(repair=CloseSalvage(salvage.number)))
+                yield repair_step(self._repairer.close_salvage, salvage)
 
     def report_repaired(self) -> None:
         """Call it when the log has been shown to have the committed entries of every salvage."""

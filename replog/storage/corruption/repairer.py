@@ -1,7 +1,7 @@
 """`Repairer`: finds and repairs corruption in an open data directory.
 
-The replica reads through it directly. It makes changes with a `RepairStep` in a `Write`, so that
-they are ordered with its other writes.
+The replica reads through it directly. It makes changes with a `RepairStep`, so that they are
+ordered with its other writes.
 """
 
 from __future__ import annotations
@@ -21,17 +21,6 @@ from replog.storage.corruption.scrub import Step
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.files import storage_errors
 from replog.storage.hard_state import HardStateFile
-from replog.storage.repairs import (
-    CloseSalvage,
-    DropThrough,
-    KeepSalvage,
-    Patch,
-    PublishReceived,
-    RemoveSalvage,
-    RepairStep,
-    RewriteHardState,
-    SetAside,
-)
 from replog.storage.snapshots.store import SnapshotStore
 from replog.types import EntryFrames, Index, SnapshotMeta
 from replog.wal import Log
@@ -144,38 +133,39 @@ class Repairer:
         if not blocks or (blocks[0].first, blocks[0].start) != (index, offset):
             raise WalCorrupt(window.path, window.start, index, "cannot truncate there; restart the node to repair it")
 
-    # -- writing --
+    # -- the steps: durable on return, and they raise `OSError` or `StorageError` --
 
-    def carry_out(self, step: RepairStep) -> None:
-        """Durable on return. Raises `DiskFull`, `StorageFailed` or `WalError`."""
-        with storage_errors(f"{self._directory}: repairing"):
-            match step:
-                case Patch(index, frames):
-                    self._patch(index, frames)
-                case DropThrough(index, upto):
-                    self._drop_through(index, upto)
-                case CloseSalvage(number):
-                    salvage = next(each for each in self.salvages if each.number == number)
-                    self._record_durable()
-                    salvage.close()
-                    self.salvages.remove(salvage)
-                    self.replaced.append(salvage)
-                case RemoveSalvage(number) | KeepSalvage(number):
-                    salvage = next(each for each in self.replaced if each.number == number)
-                    if isinstance(step, KeepSalvage):
-                        salvage.keep(step.tail_from)
-                    else:
-                        salvage.remove()
-                    self.replaced.remove(salvage)
-                case SetAside(meta):
-                    self._snapshots.set_aside(meta)
-                    return
-                case PublishReceived(meta):
-                    self._kept.record_cluster_version(meta.cluster_version, self._log.next_sequence - 1)
-                    self._snapshots.install(meta)
-                case RewriteHardState():
-                    hard_state.store(self._fs, self._directory, self._kept.state)
+    def close_salvage(self, salvage: Salvage) -> None:
+        """Record that the log has replaced it. Its files stay."""
+        self._record_durable()
+        salvage.close()
+        self.salvages.remove(salvage)
+        self.replaced.append(salvage)
+
+    def remove_salvage(self, salvage: Salvage) -> None:
+        """Delete a closed salvage whose entries the log provably has."""
+        salvage.remove()
+        self.replaced.remove(salvage)
         self.prune_evidence()
+
+    def keep_salvage(self, salvage: Salvage, tail_from: Index) -> None:
+        """Leave the files of a closed salvage to the operator; see `Salvage.keep`."""
+        salvage.keep(tail_from)
+        self.replaced.remove(salvage)
+        self.prune_evidence()
+
+    def set_aside(self, meta: SnapshotMeta) -> None:
+        """Stop using a corrupt snapshot."""
+        self._snapshots.set_aside(meta)
+
+    def publish_received(self, meta: SnapshotMeta) -> None:
+        """Use a received snapshot whose last entry is in the log, and leave the log as it is."""
+        self._kept.record_cluster_version(meta.cluster_version, self._log.next_sequence - 1)
+        self._snapshots.install(meta)
+        self.prune_evidence()
+
+    def rewrite_hard_state(self) -> None:
+        hard_state.store(self._fs, self._directory, self._kept.state)
 
     def prune_evidence(self) -> None:
         """Enforce `corrupt_bytes_max`, unless a repair is still open."""
@@ -186,7 +176,8 @@ class Repairer:
     def _record_durable(self) -> None:
         self._kept.record_durable(self._log.next_sequence - 1)
 
-    def _patch(self, index: Index, frames: EntryFrames | None) -> None:
+    def patch(self, index: Index, frames: EntryFrames | None = None) -> None:
+        """Restore the header and size of the segment with a hole at `index`, and write `frames`."""
         hole = self.find_hole(index)
         if hole is None:
             return
@@ -196,14 +187,17 @@ class Repairer:
         if frames is not None and frames.first_index == hole.first:
             datas = self._codec.codec.split(frames.buffer, 0, frames.ends)[: hole.last + 1 - hole.first]
             self._log.overwrite(hole.window, hole.start, hole.window.codec.encode_frames(datas)[0])
+        self.prune_evidence()
 
-    def _drop_through(self, index: Index, upto: Index) -> None:
+    def drop_through(self, index: Index, upto: Index) -> None:
+        """Compact the log through the hole at `index`. A snapshot covers it up to `upto`."""
         hole = self.find_hole(index)
         if hole is None or hole.last > upto:
             return
         self._record_durable()
         self._keep(hole)
         self._log.drop_before(hole.window, hole.last + 1, hole.stop, upto + 1)
+        self.prune_evidence()
 
     def _keep(self, hole: Hole) -> None:
         with suppress(OSError):

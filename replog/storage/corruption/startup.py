@@ -13,6 +13,7 @@ from replog.config import ClusterConfig
 from replog.errors import CommittedEntriesLost, HardStateCorrupt, StorageError, WalCorrupt
 from replog.filesystem import FileSystem, join
 from replog.storage import applied_mark, extent, hard_state
+from replog.storage.changes import AppliedMark
 from replog.storage.corruption import salvage
 from replog.storage.corruption.blocks import read_written
 from replog.storage.corruption.evidence import Evidence
@@ -20,7 +21,6 @@ from replog.storage.corruption.survey import Survey
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.files import is_unreadable
 from replog.storage.hard_state import StoredHardState
-from replog.storage.interface import AppliedMark
 from replog.storage.repairs import Repair, RepairKind, extended, name_entries
 from replog.storage.space import spending_reserve
 from replog.storage.staging import WAL_DIRECTORY

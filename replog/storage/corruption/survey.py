@@ -28,6 +28,7 @@ from typing import NamedTuple
 from replog.cluster_version import VERSION_2
 from replog.errors import MalformedMessage
 from replog.filesystem import FileSystem, join, list_if_present
+from replog.storage.changes import AppliedMark
 from replog.storage.corruption.blocks import (
     FRAME_BYTES_MIN,
     Block,
@@ -43,7 +44,6 @@ from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.files import is_medium_error
 from replog.storage.hard_state import StoredHardState
-from replog.storage.interface import AppliedMark
 from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES

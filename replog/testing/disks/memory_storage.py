@@ -24,9 +24,10 @@ from replog.errors import (
 )
 from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.batches import join
+from replog.storage.changes import AppliedMark
 from replog.storage.entry_frames import cluster_version_in
 from replog.storage.hard_state import KEYS_MAX
-from replog.storage.interface import AppliedMark, Recovered, Write
+from replog.storage.interface import Recovered, Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk

@@ -37,6 +37,7 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.interface import Storage, Write
+from replog.storage.old_interface import as_write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
 from replog.testing.properties.safety import Monitor
@@ -325,7 +326,7 @@ class SimulatedNode:
                 if machine.broken is not None:
                     break
                 if type(effect) is Persist:
-                    self._begin_write(replica, effect.write)
+                    self._begin_write(replica, as_write(effect.change))
                 elif type(effect) is TakeSnapshot:
                     self._storage.snapshots.append(effect)
                 yield effect

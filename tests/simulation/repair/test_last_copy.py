@@ -13,8 +13,6 @@ from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
 from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.salvage import SalvagePlan
-from replog.storage.interface import Write
-from replog.storage.repairs import CloseSalvage, KeepSalvage
 from replog.storage.snapshots.format import snapshot_name
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import CODEC
@@ -281,8 +279,9 @@ def test_a_power_cut_while_a_salvage_is_set_aside_loses_nothing(tail_from):
         storage = open_virtual_storage(disk, config)
         disk.fuse = fuse
         with suppress(PowerCut):
-            storage.persist(Write(repair=CloseSalvage(1)))
-            storage.persist(Write(repair=KeepSalvage(1, tail_from)))
+            (salvage,) = storage.repairer.salvages
+            storage.repairer.close_salvage(salvage)
+            storage.repairer.keep_salvage(salvage, tail_from)
             break
         disk.power_cut(0.5)
 

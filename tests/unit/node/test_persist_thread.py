@@ -9,8 +9,8 @@ import pytest
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.node.driver.persist_thread import OneThread, Persister
+from replog.storage.changes import LogWrite
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
 from replog.types import EntryKind
 
@@ -24,15 +24,15 @@ async def persister() -> AsyncIterator[Persister]:
         yield Persister(storage, "adaptive", writer)
 
 
-async def persisted_inline(persister: Persister, write: Write | None = None) -> bool:
+async def persisted_inline(persister: Persister, write: LogWrite | None = None) -> bool:
     before = persister.inline_persists
-    await persister.persist(write or Write())
+    await persister.persist(write or LogWrite())
     return persister.inline_persists > before
 
 
-def batch(*payloads: bytes) -> Write:
+def batch(*payloads: bytes) -> LogWrite:
     codec = EntryFrameCodec("uint32", "crc32")
-    return Write(frames=(codec.encode(1, 1, EntryKind.COMMAND, payloads),))
+    return LogWrite(frames=(codec.encode(1, 1, EntryKind.COMMAND, payloads),))
 
 
 async def test_a_quick_disk_is_synced_on_the_loop(persister: Persister) -> None:

@@ -27,6 +27,7 @@ from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.start import restore_state
 from replog.statemachine import BytesSnapshot, StateMachine
+from replog.storage.data_directory import persist_change
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
 from replog.types import Entry, SnapshotWriter
 
@@ -102,7 +103,7 @@ class LocalNode:
                     case Send(messages):
                         sent += messages
                     case Persist(write):
-                        self.storage.persist(write)
+                        persist_change(self.storage, write)
                     case DiskWork(work):
                         work()
                     case RestoreState(meta):

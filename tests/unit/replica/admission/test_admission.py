@@ -44,7 +44,7 @@ def test_a_higher_epoch_is_durable_first_and_then_everybody_is_sent_away_and_not
 
     persist = leader.effects[0]
     assert isinstance(persist, Persist)
-    assert persist.write.epoch == 3
+    assert persist.change.epoch == 3
     assert sent == []
     assert {type(leader.failures[waiter]) for waiter in ("proposal", "read")} == {NodeStopped}
     told = [

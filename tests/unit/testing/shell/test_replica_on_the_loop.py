@@ -14,6 +14,7 @@ from replog.replica.application import Application
 from replog.replica.effects import Persist, Reply, Resolve
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
+from replog.storage.data_directory import persist_change
 from replog.storage.interface import Storage
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell import run
@@ -43,7 +44,7 @@ class LoneNode:
         for effect in self.replica.turn(inputs):
             match effect:
                 case Persist(write):
-                    await self._in_thread(self.replica.storage.persist, write)
+                    await self._in_thread(persist_change, self.replica.storage, write)
                 case Reply(_, replies):
                     results += replies
                 case Resolve():
