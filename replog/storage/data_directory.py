@@ -358,7 +358,7 @@ class DiskStorage:
 
         The peers' runs and the history then go with the next change of the hard state.
         """
-        if notes.epoch > self._kept.epoch or (notes.history is not None and notes.history.fence is not None):
+        if notes.epoch > self._kept.state.epoch or (notes.history is not None and notes.history.fence is not None):
             self._persist_rare(LogWrite(notes=notes))
         elif notes.met or notes.history is not None or notes.record_durable_index or notes.lease_promise_ms:
             try:

@@ -89,6 +89,21 @@ def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
     assert interrupted > 20
 
 
+def test_a_fencing_epoch_is_durable_after_a_repeated_write():
+    disk, write = VirtualDisk(Random(1)), Write(epoch=3)
+    storage = used(disk)
+    disk.free_bytes = 0
+    with pytest.raises(DiskFull):
+        storage.persist(write)
+    disk.free_bytes = None
+
+    storage.resume(write)
+    storage.persist(write)
+
+    disk.power_cut(0)
+    assert open_virtual_storage(disk, CONFIG).recovered.epoch == 3
+
+
 def test_either_record_of_a_hard_state_is_enough():
     state = hard_state.StoredHardState(
         cluster_id="c", node_id="n1", incarnation=7, hard_state=HardState(term=3, vote="n2"), cluster_version=VERSION_4
