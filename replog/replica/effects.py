@@ -94,6 +94,10 @@ def on_disk(work: Callable[[], _T]) -> Generator[DiskWork, None, _T]:
     return results[0]
 
 
+class WriteRecords(Struct, frozen=True):
+    """Only write the audit's queued records, as before any effect (`replica.audit.records`)."""
+
+
 class RestoreState(Struct, frozen=True):
     """Restore the state machine from this durable snapshot before resuming the turn."""
 
@@ -170,4 +174,6 @@ class Observe(Struct, frozen=True):
 
 SlowEffect = Persist | DiskWork | RestoreState | KeepState
 """The turn waits for these."""
-Effect = SlowEffect | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Resolve | Fail | SetPeers | Observe
+Effect = (
+    SlowEffect | WriteRecords | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Resolve | Fail | SetPeers | Observe
+)

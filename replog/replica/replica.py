@@ -24,14 +24,13 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, StateCorrupt, Unavailable
+from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, Unavailable
 from replog.raft.events import Event
 from replog.raft.messages import AppendEntries, CoreMessage, Heartbeat
 from replog.replica.agenda import Agenda
 from replog.replica.application import Application
 from replog.replica.clock import grace_ms
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Effect, Fail, Fenced, MessageRejected, Observe, Persist, Resolve, Send
 from replog.replica.inputs import Inputs
 from replog.replica.log.entries import Entries
@@ -445,8 +444,6 @@ class Replica:
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
         """Fail all waiters when the node stops. Pending proposals have an unknown outcome."""
-        if isinstance(error.__cause__, StateCorrupt):
-            invalidate_state(self.storage)
         if isinstance(error.__cause__, LocalFailure):
             self.repairs.report(
                 RepairKind.LOCAL_FAILURE, f"stopped after index {self.applied_index}: {error.__cause__}"

@@ -12,7 +12,8 @@ from replog.replica.applied_commands import AppliedCommands
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine, StateRepair
-from replog.replica.effects import Effect, Persist, RestoreState
+from replog.replica.audit.records import AuditRecords
+from replog.replica.effects import Effect, Persist, RestoreState, WriteRecords
 from replog.replica.log.entries import Entries, EntriesUnreadable
 from replog.replica.pending import PendingReads
 from replog.replica.read_floor import ReadFloor
@@ -38,7 +39,7 @@ class ReplicatedState:
     ) -> None:
         """Tells `core` what the node's records show to be committed."""
         storage, node_id = log.storage, config.node_id
-        found, files = storage.recovered, data_directory_of(storage)
+        found = storage.recovered
         self._config = config
         self._core = core
         self._log = log
@@ -48,11 +49,11 @@ class ReplicatedState:
         membership = membership_at(applied_index, base_membership(cluster, found), found.memberships)
         self.applier = applier = Applier(application, log, applied_index, membership)
         self.history = AppliedCommands(storage, log, applier)
-        self.repair = StateRepair(node_id, core, files.suspects if files else None, applied_index)
+        self.records = records = AuditRecords(data_directory_of(storage), is_enabled=bool(cluster.state_digest_entries))
+        self.repair = StateRepair(node_id, core, records, applied_index)
         self.requester = SnapshotRequester(node_id, core, self.repair)
-        outcomes = files._replog_outcomes if files else None
         self.auditor = applier.audit = Auditor(
-            node_id, cluster, core, found, outcomes, application, applier, self.repair
+            node_id, cluster, core, found, records, application, applier, self.repair
         )
         log.timeline.committed_index = core.committed_index
         self.quarantine = Quarantine(node_id, core, self.repair, self.reads)
@@ -75,6 +76,9 @@ class ReplicatedState:
         replies = applier.replies = []
         try:
             applier.apply_some()
+            if applier.is_stalled and self.records.queued:  # see `Auditor.may_apply`
+                yield WriteRecords()
+                applier.apply_some()
         except Exception as error:
             self.auditor.after_turn()
             yield from replies

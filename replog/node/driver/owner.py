@@ -13,7 +13,7 @@ from concurrent.futures import Executor
 from typing import Any, Final
 
 from replog.client.futures import set_results
-from replog.errors import Busy, NodeStopped, NotLeader, OutcomeUnknown
+from replog.errors import Busy, NodeStopped, NotLeader, OutcomeUnknown, StateCorrupt
 from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
@@ -24,6 +24,7 @@ from replog.node.driver.waiters import answer, fail, resolve
 from replog.node.event_log import log_failure
 from replog.node.gate import Gate
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
+from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import (
     DiskWork,
     Effect,
@@ -41,6 +42,7 @@ from replog.replica.effects import (
     SlowEffect,
     TakeSnapshot,
     Waiter,
+    WriteRecords,
 )
 from replog.replica.flow_control import SendWindows, TurnSize
 from replog.replica.inputs import Inputs
@@ -123,6 +125,7 @@ class Owner:
         """A slow effect of an inline turn, left for `run`."""
         self._is_idle = False
         """`run` is waiting for the inbox, and no turn is in progress."""
+        self._queued_records = replica.state.records.queued
         self._entry_bytes_max = cluster.entry_bytes_max
 
     # -- filling the inbox ------------------------------------------------------------------------
@@ -286,8 +289,11 @@ class Owner:
 
     def _run_effects(self) -> SlowEffect | None:
         """Carry out effects up to the next slow one, and return it; None at the end of the turn."""
+        queued = self._queued_records
         for effect in self._effects:
             self._effect = effect
+            if queued:
+                self.replica.state.records.write()
             if type(effect) is Send:
                 self._transport.send(effect.messages)
                 self.windows.sent(effect.messages, self.ticker.seconds)
@@ -311,6 +317,8 @@ class Owner:
                 return effect
             else:
                 self._carry_out(effect)
+        if queued:
+            self.replica.state.records.write()
         self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
         if self.after_turn is not None:
             self.after_turn()
@@ -343,6 +351,8 @@ class Owner:
                     observer(effect)
             case TakeSnapshot() | Flush():
                 self.snapshots.take(effect)
+            case WriteRecords():
+                pass
             case _:
                 raise AssertionError(effect)
 
@@ -365,6 +375,10 @@ class Owner:
         self.restored.set()
         error = NodeStopped("the node has stopped" if self.failure is None else f"the node has failed: {self.failure}")
         error.__cause__ = self.failure
+        if self.failure is not None:
+            self.replica.state.records.write()  # of the turn that has failed
+        if isinstance(self.failure, StateCorrupt):
+            invalidate_state(self.replica.storage)
         for effect in self.replica.close(error):
             if isinstance(effect, Fail):
                 fail(effect.waiters, effect.error)

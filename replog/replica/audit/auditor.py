@@ -24,6 +24,7 @@ from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester, boundary
 from replog.replica.audit.quarantine import StateRepair
+from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace
 from replog.replica.audit.trust import StateTrust
@@ -33,7 +34,7 @@ from replog.replica.messages import AuditReport, Point, SnapshotChunk, StateRepo
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import Digest
 from replog.storage.interface import Recovered
-from replog.storage.outcomes import Mark, OutcomesFile
+from replog.storage.outcomes import Mark
 from replog.storage.replaced import Reason
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, EntryId, Index, NodeId, Term, Time
@@ -59,7 +60,7 @@ class Auditor(Audit):
         cluster: ClusterConfig,
         core: RaftCore,
         found: Recovered,
-        file: OutcomesFile | None,
+        records: AuditRecords,
         application: Application,
         applier: Applier,
         repair: StateRepair,
@@ -72,7 +73,7 @@ class Auditor(Audit):
         self._cluster = cluster
         self._core = core
         self._found = found
-        self._file = file if self.is_enabled else None
+        self._records = records
         self._application = application
         self._applier = applier
         self._repair = repair
@@ -98,22 +99,21 @@ class Auditor(Audit):
         self._marked = self._marked_digest = applier.applied_index
         self._loaded_tick, self._loaded_index = -1, applier.applied_index
         """Of the last snapshot or checkpoint that the state was read from."""
-        if file is not None and not self.is_enabled:
-            file.clear()  # the operator has accepted whatever the replay does
+        if not self.is_enabled:
             if repair.outvoted_index:
                 logger.warning("%s: serves a state that was outvoted, because state_digest_entries is 0", node_id)
             repair.cancel()  # without reports it could wait forever, for peers that are outvoted too
         self._replay = Replay(application, self._recall(), applier.applied_index)
         stored_index = max(applier.applied_index, self._replay.last_index)
         self.trust = StateTrust(
-            node_id, cluster, core, repair, self._file, stored_index, may_change=application.may_change
+            node_id, cluster, core, repair, records, stored_index, may_change=application.may_change
         )
         self.trust.on_refuted = self._on_refuted
         self._plan()
 
     def _recall(self) -> list[Mark]:
         core, sessions, applied_index = self._core, self._application.sessions, self._applier.applied_index
-        stored = self._file.load() if self._file is not None else []
+        stored = self._records.marks()
         marks = [mark for mark in stored if mark.index >= applied_index and core.holds(EntryId(mark.term, mark.index))]
         for mark in marks[:1]:
             if (mark.index, mark.time) == (applied_index, sessions.time) and sessions.tally.since == applied_index:
@@ -175,7 +175,8 @@ class Auditor(Audit):
     def may_apply(self, first: Index, last: Index) -> bool:
         if self._repair.wrong_since is None and not self.trust.is_live:
             self.trust.applies_late(first, last)
-            return True
+            # A state machine that stores each command itself must wait for the record of that.
+            return not (self._application.is_durable and self._records.queued)
         return not (self.trust.is_held and self._core.is_leader)
 
     def at_stop(self, index: Index, time: Time) -> None:
@@ -204,14 +205,14 @@ class Auditor(Audit):
 
     def after_turn(self) -> None:
         """Record the outcomes before they are returned, with a digest if that is cheap."""
-        if self._applier.last_command <= self._marked or self._file is None or not self.may_store:
+        if self._applier.last_command <= self._marked or not self._records.keeps_marks or not self.may_store:
             return
         mark, digester = self._new_mark(), self._digester
         if digester.is_spare() and self.trust.may_change and self._has_digest and self._applier.is_at_rest:
             digester.begin(mark.index, mark.index, partial(self._mark, mark, sweep=mark.index))
         if mark.index > self._marked:  # a digest that has finished has written it
             self._marked = mark.index
-            self._file.add(mark)
+            self._records.add_mark(mark)
 
     def can_skip(self, error: ApplicationOutdated) -> bool:
         """Whether a peer's snapshot may replace the entry that has raised `error`.
@@ -275,8 +276,7 @@ class Auditor(Audit):
         """Another node's snapshot has replaced the state. Call it before `StateRepair.restored`."""
         if self._repair.wrong_since is not None:
             self._replay = Replay(self._application, (), index)
-            if self._file is not None:
-                self._file.clear_marks()
+            self._records.clear_marks()
         self._comparison.forget(self._node_id)  # those points say nothing of this state
         self._recent.clear()
         self._unsent.clear()
@@ -292,7 +292,7 @@ class Auditor(Audit):
     # -- this node's parts ------------------------------------------------------------------------
 
     def _may_record(self) -> bool:
-        return self._file is not None and self.may_store
+        return self._records.keeps_marks and self.may_store
 
     def _new_mark(self) -> Mark:
         applier = self._applier
@@ -300,12 +300,11 @@ class Auditor(Audit):
         return Mark(index, self._core.term_at(index) or 0, applier.applied_time, applier.sessions.tally.pack())
 
     def _mark(self, mark: Mark, digest: Digest | None = None, *, sweep: int = 0) -> None:
-        assert self._file is not None
         if digest is not None and digest.parts and not digest.is_corrupt and mark.index > self._marked_digest:
             self._marked_digest = mark.index
-            self._file.add(Mark(mark.index, mark.term, mark.time, mark.tally, sweep, recorded(digest.parts)))
+            self._records.add_mark(Mark(mark.index, mark.term, mark.time, mark.tally, sweep, recorded(digest.parts)))
         elif mark.index > self._marked:
-            self._file.add(mark)
+            self._records.add_mark(mark)
         self._marked = max(self._marked, mark.index)
 
     def _audit(self, sweep: int, *, with_digest: bool) -> None:
@@ -421,8 +420,7 @@ class Auditor(Audit):
             self._comparison.forget(node)
         if self._node_id in wrong:
             self._digester.cancel()
-            if self._file is not None:
-                self._file.clear_marks()
+            self._records.clear_marks()
             trust.outvoted(index, tuple(node for node in majority.right if node in voters))
         return []
 

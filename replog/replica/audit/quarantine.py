@@ -17,9 +17,9 @@ from typing import Final
 
 from replog.errors import ReplogError, Unavailable
 from replog.raft.core import RaftCore
+from replog.replica.audit.records import AuditRecords
 from replog.replica.effects import Effect, Fail, Observe, StateRepaired
 from replog.replica.pending import PendingReads
-from replog.storage.suspects import SuspectsFile
 from replog.types import Index, NodeId
 
 _RETRY_TICKS: Final = 50
@@ -29,16 +29,16 @@ _HAND_OVER_DOUBLINGS_MAX: Final = 3
 
 
 class StateRepair:
-    def __init__(self, node_id: NodeId, core: RaftCore, file: SuspectsFile | None, applied_index: Index) -> None:
+    def __init__(self, node_id: NodeId, core: RaftCore, records: AuditRecords, applied_index: Index) -> None:
         self.wrong_since: Index | None = None
         """The index at which this node's divergence was detected, or None if it is healthy."""
         self.divergences = 0
         """The number of divergences detected, on any node."""
         self.repaired = 0
         self._core = core
-        self._file = file
+        self._records = records
         self.donors: tuple[NodeId, ...] = ()
-        self.outvoted_index = file.load() if file is not None else 0
+        self.outvoted_index = records.outvoted_index()
         """Where a majority has contradicted this state, or 0. A restart preserves it."""
         others = tuple(sorted(core.membership.all_voters - {node_id}))
         if self.outvoted_index and applied_index and others:
@@ -47,8 +47,8 @@ class StateRepair:
             self.acquit()
 
     def _store(self, index: Index) -> None:
-        if index != self.outvoted_index and self._file is not None:
-            self._file.store(index)
+        if index != self.outvoted_index:
+            self._records.store_outvoted(index)
         self.outvoted_index = index
 
     def outvoted(self, index: Index, right: tuple[NodeId, ...]) -> None:

@@ -27,10 +27,10 @@ from replog.errors import ApplicationOutdated
 from replog.raft.core import RaftCore
 from replog.replica.audit.comparison import PartVerdict
 from replog.replica.audit.quarantine import StateRepair
+from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import refusal
 from replog.replica.audit.rules import Fact, Phase, TrustAction, decide, may_replace
 from replog.replica.messages import Doubt, Point, StateReport
-from replog.storage.outcomes import OutcomesFile
 from replog.types import Index, NodeId
 
 _PATIENCE_MS_MIN: Final = 3_000
@@ -69,7 +69,7 @@ class StateTrust:
         cluster: ClusterConfig,
         core: RaftCore,
         repair: StateRepair,
-        file: OutcomesFile | None,
+        records: AuditRecords,
         stored_index: Index,
         *,
         may_change: bool,
@@ -84,8 +84,6 @@ class StateTrust:
         self.refuted_index: Index = 0
         """The end of the record that it cannot reproduce, or 0."""
         self.on_refuted: Callable[[ApplicationOutdated, Index], None] = lambda _error, _index: None
-        self.on_confirmed: Callable[[], None] = lambda: None
-        """A majority of voters that are neither late nor in doubt has agreed with this copy."""
         self.may_change = may_change
         self.takes_part: Callable[[NodeId], bool | None] = lambda _: None
         """Whether a peer sends reports; None if it is not connected."""
@@ -94,8 +92,8 @@ class StateTrust:
         self._node_id = node_id
         self._core = core
         self._repair = repair
-        self._file = file
-        self.late_from, self.is_copy = file.standing() if file is not None else (0, False)
+        self._records = records
+        self.late_from, self.is_copy = records.standing()
         """The first late command. Invariant: it is 0 exactly in `Phase.TRUSTED`."""
         self.phase = Phase.RELEASED if self.late_from else Phase.TRUSTED
         self.is_held = False
@@ -142,8 +140,7 @@ class StateTrust:
             self._store(syncs=bool(late_from))
 
     def _store(self, *, syncs: bool) -> None:
-        if self._file is not None:
-            self._file.store_standing(self.reported_late_from, is_copy=self.is_copy, syncs=syncs)
+        self._records.store_standing(self.reported_late_from, is_copy=self.is_copy, syncs=syncs)
 
     def _wait(self) -> None:
         self._deadline = self.now_ticks + self._patience_ticks
@@ -255,7 +252,7 @@ class StateTrust:
             self._store(syncs=False)
             self._repair.acquit()
             if has_majority:
-                self.on_confirmed()
+                self._records.copy_confirmed()
 
     def _weigh(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> dict[Fact, bool]:
         own, reports = points[self._node_id], self.reports()

@@ -45,8 +45,6 @@ class IncomingSnapshots:
         self._space = space
         self._corruption = corruption
         self._deliver = deliver
-        if self.kept is not None:
-            state.auditor.trust.on_confirmed = partial(self.kept.remove, Reason.BEHIND)
 
     def receive(self, chunk: SnapshotChunk) -> Iterator[Effect]:
         core, state = self._core, self._state

@@ -343,7 +343,7 @@ _AUDIT = "replog.replica.audit"
         ),
         (
             the_leader_returns_after_the_others_have_continued,
-            Edit(f"{_AUDIT}.trust", "StateTrust._store", "self._file is not None", "False"),
+            Edit(f"{_AUDIT}.records", "AuditRecords.store_standing", "self._outcomes is not None", "False"),
         ),
         (
             never_serves_the_new_meaning,

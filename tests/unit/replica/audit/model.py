@@ -45,7 +45,7 @@ class World(NamedTuple):
 
 
 class Process:
-    """Stands in for the `Auditor`, and for the files `outcomes` and `suspects`."""
+    """Stands in for the `Auditor`, and for its `AuditRecords`."""
 
     def __init__(self, name, disk, code):
         self.name, self.disk, self.code, self.state, self.is_up = name, disk, code, disk.state, True
@@ -62,10 +62,13 @@ class Process:
     def store_standing(self, late_from, *, is_copy, syncs):
         self.disk = self.disk._replace(late_from=late_from, is_copy=is_copy)
 
-    def load(self):
+    def copy_confirmed(self):
+        pass
+
+    def outvoted_index(self):
         return self.disk.outvoted_index
 
-    def store(self, index):
+    def store_outvoted(self, index):
         self.disk = self.disk._replace(outvoted_index=index)
 
     @property
