@@ -142,10 +142,13 @@ class Applier:
                 frames = self._begun or self._entries.piece(self.applied_index + 1, end, _READ_BYTES_MAX)
                 self._begun = frames
                 self._apply_frames(frames)
-                count = self.applied_index - frames.first_index + 1
-                done_bytes = frames.ends[count - 1] if count else 0
-                self.bytes_since_snapshot += done_bytes - self._begun_bytes
-                self._begun, self._begun_bytes = (frames, done_bytes) if count < frames.count else (None, 0)
+                if self.applied_index == frames.last_index:
+                    self.bytes_since_snapshot += frames.size_bytes - self._begun_bytes
+                    self._begun, self._begun_bytes = None, 0
+                elif self.applied_index >= frames.first_index:
+                    done_bytes = frames.ends[self.applied_index - frames.first_index]
+                    self.bytes_since_snapshot += done_bytes - self._begun_bytes
+                    self._begun_bytes = done_bytes
                 if self.applied_index >= end or self.is_stalled:
                     return
                 if self.bytes_since_snapshot >= end_bytes or self.application.is_turn_over:

@@ -57,6 +57,8 @@ class Clock:
 
     def observe_time(self, now_ms: int) -> None:
         """Advance to `now_ms`, this node's monotonic time rounded down to milliseconds."""
+        if now_ms == self._observed_ms:
+            return
         elapsed, self._observed_ms = now_ms - self._observed_ms, now_ms
         if not self.is_stopped:
             self._now_ms += min(elapsed, self._grace_ms)

@@ -159,7 +159,8 @@ class Replica:
             yield Persist(admission.take_notes())
         if admission.recipients:
             yield admission.send_claims()
-        self.log.evict()
+        if self.log.has_grown:
+            self.log.evict()
         if state.reads:
             yield from state.release_reads()
         if inputs.ticks:

@@ -44,6 +44,8 @@ _TURN_SECONDS: Final = 0.005
 """The time budget for applying in one turn, which keeps heartbeats on time."""
 _CALL_SECONDS: Final = 0.02
 """The target duration of one call. Batches are sized to it from recent timings."""
+_FULL_BATCH_SECONDS: Final = _CALL_SECONDS / APPLY_BATCH_MAX
+"""Commands that take at most this long each allow the largest batch."""
 _SLOW_SECONDS: Final = 0.25
 """Slower calls are logged."""
 _ONLY_BYTES: Final = {bytes}
@@ -234,8 +236,9 @@ class Application:
             self.failures.slow(
                 "apply", f"index {first}" if count == 1 else f"the {count} commands from index {first} on", seconds
             )
-        fitting = int(count * _CALL_SECONDS / seconds) if seconds > 0 else APPLY_BATCH_MAX
-        self.batch_size = max(1, min(fitting, 2 * self.batch_size, APPLY_BATCH_MAX))
+        if seconds > count * _FULL_BATCH_SECONDS or self.batch_size < APPLY_BATCH_MAX:
+            fitting = int(count * _CALL_SECONDS / seconds) if seconds > 0 else APPLY_BATCH_MAX
+            self.batch_size = max(1, min(fitting, 2 * self.batch_size, APPLY_BATCH_MAX))
 
     def announce(self, versions: bytes) -> None:
         """Apply the leader's announcement of the members' application versions."""

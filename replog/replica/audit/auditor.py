@@ -208,7 +208,7 @@ class Auditor(Audit):
         if self._applier.last_command <= self._marked or not self._records.keeps_marks or not self.may_store:
             return
         mark, digester = self._new_mark(), self._digester
-        if digester.is_spare() and self.trust.may_change and self._has_digest and self._applier.is_at_rest:
+        if self._has_digest and self.trust.may_change and digester.is_spare() and self._applier.is_at_rest:
             digester.begin(mark.index, mark.index, partial(self._mark, mark, sweep=mark.index))
         if mark.index > self._marked:  # a digest that has finished has written it
             self._marked = mark.index

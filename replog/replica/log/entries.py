@@ -59,6 +59,8 @@ class Entries(EntrySource):
         self.timeline = LogTimeline(storage)
         self._append_bytes_max = config.append_bytes_max
         self._cache = EntryCache(config.cache_bytes)
+        self.has_grown = False
+        """Since the last `evict`."""
         self.begin_term: Callable[[Term], bytes] = lambda _term: b""
         """Returns the payload of this node's first entry as the leader of a term."""
         self.is_corrupt: Callable[[Index], bool] = lambda _index: False
@@ -81,7 +83,7 @@ class Entries(EntrySource):
             self._cache.clear()
         if ready.discard_from is not None:
             self._cache.truncate_from(ready.discard_from)
-        frames = []
+        frames, self.has_grown = [], True
         for entries in ready.entries:
             batch = (
                 self._own_entry(entries)
@@ -198,6 +200,7 @@ class Entries(EntrySource):
 
     def evict(self) -> None:
         """Enforce the cache's limit. Only persisted entries are evicted, applied or not."""
+        self.has_grown = False
         if self._cache.is_too_full():
             self._cache.evict(self.storage.last_index)
 

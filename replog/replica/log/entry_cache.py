@@ -77,9 +77,9 @@ class EntryCache:
 
     def batch_with(self, index: Index) -> EntryFrames | None:
         """The whole batch that has the entry at `index`; None if it is not here."""
-        if not self._firsts or not self._firsts[0] <= index <= self._batches[-1].last_index:
-            return None
-        return self._batches[bisect_right(self._firsts, index) - 1]
+        if (count := bisect_right(self._firsts, index)) and index <= (batch := self._batches[count - 1]).last_index:
+            return batch
+        return None
 
 
 _SPARE_PARTS: Final = 16
