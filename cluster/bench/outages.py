@@ -15,7 +15,7 @@ from itertools import cycle, product
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 import grpc
 from google.protobuf.message import Message
@@ -26,8 +26,10 @@ from cluster.bench.tables import Lines, header, progress
 from replog.config import MIB, CertificateFiles
 from replog.errors import OperatorError
 from replog.kv.client import KeyValueClient
-from replog.rpc.channel import open_channel
+from replog.net.certificates import read_pem
+from replog.rpc.channel import channel_options
 from replog.rpc.etcd import api_pb2 as pb
+from replog.security.identity import CERTIFIED_NAME
 from replog.server.local import LocalCluster
 
 _M = TypeVar("_M", bound=Message)
@@ -53,7 +55,13 @@ class GrpcClient:
 
     def __init__(self, addresses: Mapping[str, str], tls: CertificateFiles | None) -> None:
         backoff = [(f"grpc.{bound}_reconnect_backoff_ms", 100) for bound in ("initial", "max")]
-        self._channels = {name: open_channel(at, MIB, tls=tls, options=backoff) for name, at in addresses.items()}
+        options = [*channel_options(MIB), *backoff]
+        connect: Callable[..., Any] = grpc.aio.insecure_channel
+        if tls is not None:
+            credentials = grpc.ssl_channel_credentials(*map(read_pem, (tls.authority, tls.key, tls.certificate)))
+            connect = partial(grpc.aio.secure_channel, credentials=credentials)
+            options.append(("grpc.ssl_target_name_override", CERTIFIED_NAME))
+        self._channels = {name: connect(at, options=options) for name, at in addresses.items()}
 
     async def __aenter__(self) -> Self:
         return self

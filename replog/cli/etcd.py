@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict, dataclass
 from functools import cache
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
-import grpc
-import grpc.aio
 import typer
 
 from replog.cli import values
@@ -22,11 +18,11 @@ from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.mirror.copying import FOLLOWING, Copied, Copying
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
-from replog.kv.mirror.relay import verified_channel
 from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import UserCopy, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
-from replog.rpc.channel import channel_options, open_channel
+from replog.net.grpc.client import NodeChannel
+from replog.rpc.channel import GrpcioChannel
 from replog.system import platform
 from replog.validation import parsing
 
@@ -175,34 +171,20 @@ def _etcd(endpoints: str, option: str, given: CopyOptions) -> EtcdClient:
     if bool(cert) != bool(key):
         raise ConfigError("--cert, --key", cert or key, "both or neither")
     login = _login_of("--user", given.user)
-    options = channel_options(_MESSAGE_BYTES_MAX)
-    channels: dict[str, Any] = {}
-    credentials = grpc.ssl_channel_credentials(*(read_pem(path) if path else None for path in (cacert, key, cert)))
-    for address, is_https in needs_tls.items():
-        if is_https or cacert or cert:
-            channels[address] = grpc.aio.secure_channel(address, credentials, options=options)
-        else:
-            channels[address] = grpc.aio.insecure_channel(address, options=options)
+    pems = [read_pem(path) if path else None for path in (cacert, key, cert)]
+    channels = [
+        GrpcioChannel(address, pems if is_https or cacert or cert else None, _MESSAGE_BYTES_MAX)
+        for address, is_https in needs_tls.items()
+    ]
     return EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
 
 
-@asynccontextmanager
-async def _replog(where: Where, user: str) -> AsyncIterator[EtcdClient]:
-    """Open an etcd API client for the replog cluster."""
+def _replog(where: Where, user: str) -> EtcdClient:
+    """Create the client for the etcd API of the replog cluster."""
     login = _login_of("--replog-user", user)
-    tls = where.tls or None
-    certificates = Certificates(tls, listens=False, alpn=HTTP2) if tls is not None else None
-    warn_once = cache(print_warning)
-    async with AsyncExitStack() as stack:
-        channels = {
-            address: await stack.enter_async_context(
-                verified_channel(address, _MESSAGE_BYTES_MAX, certificates, warn_once)
-                if certificates is not None and certificates.trust.revoked
-                else open_channel(address, _MESSAGE_BYTES_MAX, tls=tls)
-            )
-            for address in where.addresses
-        }
-        yield EtcdClient(channels, user=login, timeout=_SILENT_SECONDS)
+    certificates = Certificates(where.tls, listens=False, alpn=HTTP2) if where.tls else None
+    channels = [NodeChannel(address, certificates, _MESSAGE_BYTES_MAX) for address in where.addresses]
+    return EtcdClient(channels, user=login, timeout=_SILENT_SECONDS, warn=cache(print_warning))
 
 
 def _login_of(option: str, user: str) -> tuple[str, str] | None:

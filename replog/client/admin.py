@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import PurePath
@@ -17,15 +16,14 @@ from replog.client.old_status import completed
 from replog.config import MIB, check_address
 from replog.errors import MalformedMessage, OutcomeUnknown, PeerRefused, PermissionDenied, ReplogError, Unavailable
 from replog.net.certificates import HTTP2, Certificates
-from replog.net.dial import CertificateRejected, ConnectFailed, connect, diagnose_certificates
-from replog.net.grpc.client import GrpcConnection, NotProcessed
+from replog.net.dial import CertificateRejected, ConnectFailed, diagnose_certificates
+from replog.net.grpc.client import NodeChannel, NotProcessed
 from replog.net.grpc.status import status_name
 from replog.net.streams import INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED, UNAVAILABLE, Refused
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import error_of
 from replog.security.discovery import Tls, chosen
-from replog.security.trust import TrustStore
 from replog.types import NodeId
 from replog.validation.arguments import check_seconds, check_sequence, check_type
 
@@ -71,13 +69,7 @@ class AdminClient:
         self.timeout = timeout
         self._tls = chosen(tls, [address])
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._certificates: Certificates | None = None
-        self._connecting = asyncio.Lock()
-        self._connections: list[GrpcConnection] = []
-        """The last one takes new calls. The others are draining."""
-        self._verified_with: tuple[ssl.SSLContext, TrustStore] | None = None
-        """The certificates of the last connection. New ones, or new revocations, replace it."""
-        self._closed = False
+        self._channel = NodeChannel(address, None, _MESSAGE_BYTES_MAX)
 
     @property
     def timeout(self) -> float:
@@ -185,11 +177,9 @@ class AdminClient:
 
     async def close(self) -> None:
         """Close the connection, failing any calls in flight. Closing twice is harmless."""
-        self._closed = True
+        self._channel.is_closed = True
         if self._loop is asyncio.get_running_loop():
-            while self._connections:
-                self._connections.pop().abort("this client was closed")
-            await asyncio.sleep(0)  # the sockets close in the next loop iteration
+            await self._channel.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -204,57 +194,32 @@ class AdminClient:
         await self._ask(method, request, reply, harmless=False)
         return reply.message
 
-    def _check_open(self) -> None:
-        if self._closed:
-            raise Unreachable(f"this client of {self.address} is closed; nothing was sent")
-
-    async def _connection(self) -> GrpcConnection:
-        """The open connection, or a new one. Raises `ConnectFailed` or `NotProcessed`."""
-        async with self._connecting:
-            self._check_open()
-            certificates = self._certificates
-            current = (certificates.for_client(), certificates.trust) if certificates is not None else None
-            if self._connections:
-                if self._verified_with == current and self._connections[-1].is_usable:
-                    return self._connections[-1]
-                self._connections[-1].drain()
-            connection = GrpcConnection(await connect(self.address, certificates), self.address, _MESSAGE_BYTES_MAX)
-            self._connections = [*(each for each in self._connections if not each.is_closed), connection]
-            self._verified_with = current
-            try:
-                self._check_open()
-                await connection.wait_ready()
-            except BaseException:
-                connection.drain()
-                raise
-            return connection
-
-    async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
-        """Fill `reply`, or raise its failure. A `harmless` call has no unknown outcome."""
-        self._check_open()
-        loop = asyncio.get_running_loop()
+    def _enter(self) -> NodeChannel:
+        """Bind the client to the running loop, and load its certificates on first use."""
+        channel, loop = self._channel, asyncio.get_running_loop()
+        channel.check_open()
         if self._loop not in (None, loop):
             raise RuntimeError(
                 "this AdminClient belongs to another event loop (or to the parent of a fork); create a new one"
             )
-        if self._tls is not None and self._certificates is None:
-            self._certificates = Certificates(self._tls, listens=False, alpn=HTTP2)
-        self._loop, deadline = loop, loop.time() + self.timeout
+        if self._tls is not None and channel.certificates is None:
+            channel.certificates = Certificates(self._tls, listens=False, alpn=HTTP2)
+        self._loop, channel.address = loop, self.address
+        return channel
+
+    async def _ask(self, method: str, request: Message, reply: Message, *, harmless: bool) -> None:
+        """Fill `reply`, or raise its failure. A `harmless` call has no unknown outcome."""
+        path = methods.admin_method(method)
         try:
-            async with asyncio.timeout_at(deadline):
-                connection = await self._connection()
-            path = methods.admin_method(method)
-            reply.ParseFromString(await connection.call(path, request.SerializeToString(), deadline - loop.time()))
+            reply.ParseFromString(await self._enter().call(path, request.SerializeToString(), self.timeout))
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:
             raise Unreachable(str(error)) from None
-        except TimeoutError:
-            raise Unreachable(f"{self.address}: no answer within {self.timeout:g} s") from None
         except DecodeError:
             raise Unavailable(f"{self.address}: the response to {method} is not a replog reply") from None
         except Refused as error:
-            if error.status == UNAVAILABLE and not self._closed and (reason := await self._certificate_problem()):
+            if error.status == UNAVAILABLE and (reason := await self._certificate_problem()):
                 raise PeerRefused(reason) from None
             raise self._error(method, error, harmless=harmless) from None
         if "failure" in reply.DESCRIPTOR.fields_by_name and reply.HasField("failure"):
@@ -262,6 +227,8 @@ class AdminClient:
 
     async def _certificate_problem(self) -> str:
         """A server that rejects our certificate, or needs one, just closes the connection."""
+        if self._channel.is_closed:
+            return ""
         return await diagnose_certificates(
             self.address, Certificates(self._tls, listens=False) if self._tls is not None else None
         )

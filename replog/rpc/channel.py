@@ -1,19 +1,21 @@
-"""grpcio channels, for the commands that talk to etcd's API.
+"""The `Channel` to servers other than replog's, such as etcd and its proxies.
 
+It uses grpcio, which verifies ordinary host name certificates and follows any server's limits.
 Keepalive detects a dead or frozen server within `KEEPALIVE_SECONDS` + `KEEPALIVE_TIMEOUT_SECONDS`.
 Newer versions of gRPC take the timeout from `ping_timeout_ms`, whose default is a minute.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import grpc.aio
 
-from replog.config import CertificateFiles
-from replog.net.certificates import read_pem
-from replog.security.identity import CERTIFIED_NAME
+from replog.net.grpc.client import Metadata
+from replog.net.streams import Refused
 
 _aio: Any = grpc.aio
 """grpcio's asyncio API, untyped because its stubs are out of date."""
@@ -22,30 +24,52 @@ KEEPALIVE_TIMEOUT_SECONDS: Final = 2.0
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
 """The HTTP/2 flow control window. With gRPC's default, large messages take nearly twice as long."""
 
-Option = tuple[str, int | str]
+
+class GrpcioChannel:
+    """See `replog.net.grpc.client.Channel`."""
+
+    def __init__(self, address: str, tls: Sequence[bytes | None] | None, message_bytes_max: int) -> None:
+        """`tls` is the PEM of the CA, the key and the certificate, each of which is optional."""
+        self.address = address
+        options = channel_options(message_bytes_max)
+        if tls is None:
+            self._channel = _aio.insecure_channel(address, options)
+        else:
+            self._channel = _aio.secure_channel(address, grpc.ssl_channel_credentials(*tls), options)
+
+    async def call(self, path: str, request: bytes, seconds: float, metadata: Metadata = ()) -> bytes:
+        with _as_refused():
+            return bytes(await self._channel.unary_unary(path)(request, timeout=seconds, metadata=metadata))
+
+    async def stream(
+        self, path: str, requests: Sequence[bytes], seconds: float | None, metadata: Metadata = ()
+    ) -> AsyncGenerator[bytes, None]:
+        begin = self._channel.stream_stream(path)
+        call = begin(None if seconds is None else iter(requests), timeout=seconds, metadata=metadata)
+        try:
+            with _as_refused():
+                if seconds is None:
+                    with suppress(asyncio.InvalidStateError):  # it has ended, and `read` tells why
+                        for request in requests:
+                            await call.write(request)
+                while (response := await call.read()) is not _aio.EOF:
+                    yield response
+        finally:
+            call.cancel()
+
+    async def close(self) -> None:
+        await self._channel.close()
 
 
-EOF: Final[object] = _aio.EOF
-"""Returned by `read` at the end of a stream."""
+@contextmanager
+def _as_refused() -> Iterator[None]:
+    try:
+        yield
+    except grpc.aio.AioRpcError as error:
+        raise Refused(error.code().value[0], str(error.details())) from None
 
 
-def open_channel(
-    address: str, message_bytes_max: int, options: Sequence[Option] = (), *, tls: CertificateFiles | None = None
-) -> Any:
-    """Open a channel with its own connection to `address`.
-
-    Raises `ConfigError` if a certificate file cannot be read.
-    """
-    chosen = [*channel_options(message_bytes_max), *options]
-    if tls is None:
-        return _aio.insecure_channel(address, options=chosen)
-    credentials = grpc.ssl_channel_credentials(*map(read_pem, (tls.authority, tls.key, tls.certificate)))
-    return _aio.secure_channel(
-        address, credentials, options=[*chosen, ("grpc.ssl_target_name_override", CERTIFIED_NAME)]
-    )
-
-
-def channel_options(message_bytes_max: int) -> list[Option]:
+def channel_options(message_bytes_max: int) -> list[tuple[str, int | str]]:
     """Channel options. Subchannels are not shared, so each channel has its own backoff."""
     return [
         ("grpc.use_local_subchannel_pool", 1),

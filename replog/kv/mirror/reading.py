@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final
-
-import grpc.aio
 
 from replog.errors import ReplogError
 from replog.kv.commands import Item
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
-from replog.rpc.channel import EOF
 from replog.rpc.etcd import api_pb2 as pb
 
 EVERYTHING: Final = b"\0"
@@ -105,12 +103,9 @@ async def changes(client: EtcdClient, since: int) -> AsyncIterator[list[Item]]:
     """
     while True:
         await newest_revision(client)  # finds a live endpoint and refreshes the token
-        stream = await client.converse("Watch/Watch")
         create = pb.WatchCreateRequest(key=EVERYTHING, range_end=EVERYTHING, start_revision=since)
-        try:
-            await stream.write(pb.WatchRequest(create_request=create).SerializeToString())
-            while (data := await stream.read()) is not EOF:
-                answer = pb.WatchResponse.FromString(data)
+        async with aclosing(client.watch(create)) as responses:
+            async for answer in responses:
                 if answer.compact_revision:
                     raise HistoryLost(f"{client.where} has compacted its history since revision {since}")
                 if answer.canceled:
@@ -118,10 +113,6 @@ async def changes(client: EtcdClient, since: int) -> AsyncIterator[list[Item]]:
                 if answer.events:
                     yield [_change_of(event) for event in answer.events]
                     since = answer.events[-1].kv.mod_revision + 1
-        except grpc.aio.AioRpcError:
-            continue
-        finally:
-            stream.cancel()
 
 
 def _change_of(event: pb.Event) -> Item:

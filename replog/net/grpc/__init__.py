@@ -1,7 +1,7 @@
 """gRPC over HTTP/2: routing, message framing and status trailers.
 
 `GrpcMethods.serve` handles the streams of an HTTP/2 connection. A method is unary (`UnaryCall`) or
-streaming (`replog.net.streams.Stream`). `client` is a small client for unary calls.
+streaming (`replog.net.streams.Stream`). `client` makes calls.
 
 The protocol: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 """

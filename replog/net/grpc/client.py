@@ -1,33 +1,45 @@
-"""A gRPC client for unary calls, on a connection that the caller has opened.
+"""`Channel`, through which every gRPC call is made, and its implementation for replog's nodes.
 
-grpcio does not expose the server's certificate, so it cannot reject a revoked key. With this client
-the caller does the TLS handshake, and verifies the very connection that carries the calls. Unlike
-grpcio it also runs on the simulator's network, and tells an unsent call from an unanswered one.
+grpcio does not expose the server's certificate, so it can check neither a node's identity nor its
+revocation. `NodeChannel` verifies the very connection that carries the calls. It also runs on the
+simulator's network, and tells an unsent call from an unanswered one.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+import ssl
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 from urllib.parse import unquote
 
 import hpack
 
 from replog.net import streams
+from replog.net.certificates import Certificates
+from replog.net.dial import ConnectFailed, connect
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES
 from replog.net.http2 import wire
 from replog.net.http2.headers import HEADERS_BYTES_MAX
 from replog.net.http2.wire import FRAME_BYTES_FIRST, ConnectionFault, ErrorCode, frame
 from replog.net.streams import Refused
 from replog.net.transports import peer_has_closed
+from replog.security.trust import TrustStore
 
 KEEPALIVE_SECONDS: Final = 2.0
 """A server that is silent for this long during a call is pinged, and has as long to answer."""
 IDLE_SECONDS_MAX: Final = 30.0
 """An unused connection is closed, so a client that is never closed leaks no descriptor."""
 _TIMEOUT_MS_MAX: Final = 99_999_999
+_CONNECT_SECONDS_MAX: Final = 15.0
+"""For a stream without a deadline."""
+_WINDOW_BYTES: Final = 16 * 1024 * 1024
+"""How far the server may be ahead of a stream's reader."""
+_NO_STATUS: Final = streams.INTERNAL, "the response has no gRPC status"
+
+Metadata = tuple[tuple[str, str], ...]
 
 
 class NotProcessed(Refused):
@@ -37,27 +49,128 @@ class NotProcessed(Refused):
         super().__init__(streams.UNAVAILABLE, text)
 
 
-@dataclass(slots=True, kw_only=True)
+class Channel(Protocol):
+    """Calls to one server, which connect as needed.
+
+    They raise `Refused` with their status, or `ConnectFailed`.
+    """
+
+    address: str
+
+    async def call(self, path: str, request: bytes, seconds: float, metadata: Metadata = ()) -> bytes:
+        """Call a unary method."""
+
+    def stream(
+        self, path: str, requests: Sequence[bytes], seconds: float | None, metadata: Metadata = ()
+    ) -> AsyncGenerator[bytes, None]:
+        """Send one or more requests, and yield the responses. Closing the generator cancels it.
+
+        A stream without a deadline is not half-closed, since etcd's proxy would end a watch then.
+        """
+
+    async def close(self) -> None:
+        """Fail the calls in flight, and all later ones."""
+
+
+class NodeChannel:
+    """The `Channel` to a replog node. `certificates` must negotiate HTTP/2."""
+
+    def __init__(self, address: str, certificates: Certificates | None, reply_bytes_max: int) -> None:
+        self.address = address
+        self.certificates = certificates
+        self.is_closed = False
+        self._reply_bytes_max = reply_bytes_max
+        self._connecting = asyncio.Lock()
+        self._connections: list[_GrpcConnection] = []
+        """The last one takes new calls. The others are draining."""
+        self._verified_with: tuple[ssl.SSLContext, TrustStore] | None = None
+        """The certificates of the last connection. New ones, or new revocations, replace it."""
+
+    async def call(self, path: str, request: bytes, seconds: float, metadata: Metadata = ()) -> bytes:
+        async with aclosing(self.stream(path, [request], seconds, metadata)) as replies:
+            reply = await anext(replies, None)
+            if reply is None or await anext(replies, None) is not None:
+                raise Refused(streams.INTERNAL, "the response is not exactly one gRPC message")
+            return reply
+
+    async def stream(
+        self, path: str, requests: Sequence[bytes], seconds: float | None, metadata: Metadata = ()
+    ) -> AsyncGenerator[bytes, None]:
+        limit = _CONNECT_SECONDS_MAX if seconds is None else seconds
+        try:
+            async with asyncio.timeout(limit) as timeout:
+                connection = await self._connection()
+        except TimeoutError:
+            raise ConnectFailed(f"{self.address}: no answer within {limit:g} s") from None
+        with connection.open(path, requests, None if seconds is None else timeout.when(), metadata) as call:
+            while (prefix := await connection.read(call, PREFIX_BYTES)) is not None:
+                is_compressed, length = PREFIX.unpack(prefix)
+                if length > self._reply_bytes_max:
+                    raise Refused(streams.RESOURCE_EXHAUSTED, f"the reply exceeds {self._reply_bytes_max} bytes")
+                if is_compressed or (message := await connection.read(call, length)) is None:
+                    break
+                yield message
+            if prefix is not None or call.received:
+                raise Refused(streams.INTERNAL, "a gRPC message of the response is compressed or incomplete")
+
+    async def close(self) -> None:
+        self.is_closed = True
+        while self._connections:
+            self._connections.pop().abort("this client was closed")
+        await asyncio.sleep(0)  # the sockets close in the next loop iteration
+
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise ConnectFailed(f"this client of {self.address} is closed; nothing was sent")
+
+    async def _connection(self) -> _GrpcConnection:
+        """The open connection, or a new one. Raises `ConnectFailed` or `NotProcessed`."""
+        async with self._connecting:
+            self.check_open()
+            certificates = self.certificates
+            current = (certificates.for_client(), certificates.trust) if certificates is not None else None
+            if self._connections:
+                if self._verified_with == current and self._connections[-1].is_usable:
+                    return self._connections[-1]
+                self._connections[-1].drain()
+            connection = _GrpcConnection(await connect(self.address, certificates), self.address)
+            self._connections = [*(each for each in self._connections if not each.is_closed), connection]
+            self._verified_with = current
+            try:
+                self.check_open()
+                await connection.wait_ready()
+            except BaseException:
+                connection.drain()
+                raise
+            return connection
+
+
+@dataclass(slots=True)
 class _Call:
-    reply: asyncio.Future[bytes]
-    unsent: bytes
+    number: int
+    deadline: float | None
+    unsent: memoryview
     window: int
-    body: bytearray = field(default_factory=bytearray)
+    """The bytes that we may still send, and `credit` those that the server may."""
+    credit: int
+    received: bytearray = field(default_factory=bytearray)
+    outcome: Refused | None = None
+    """Set when the call has ended; its status may be `OK`."""
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def fail(self, error: Refused) -> None:
-        if not self.reply.done():
-            self.reply.set_exception(error)
+    def end(self, outcome: Refused) -> None:
+        self.outcome = self.outcome or outcome
+        self.changed.set()
 
 
-class GrpcConnection(asyncio.Protocol):
-    """One HTTP/2 connection that multiplexes unary calls."""
+class _GrpcConnection(asyncio.Protocol):
+    """One HTTP/2 connection that multiplexes calls."""
 
-    def __init__(self, transport: asyncio.Transport, authority: str, reply_bytes_max: int) -> None:
+    def __init__(self, transport: asyncio.Transport, authority: str) -> None:
         self._transport = transport
         self._loop = asyncio.get_running_loop()
         scheme = "http" if transport.get_extra_info("ssl_object") is None else "https"
         self._pseudo_headers = [(":method", "POST"), (":scheme", scheme), (":authority", authority)]
-        self._body_bytes_max = PREFIX_BYTES + reply_bytes_max
         self._encoder, self._decoder = hpack.Encoder(), hpack.Decoder()
         self._encoder.header_table_size = 0
         self._received = bytearray()
@@ -77,7 +190,7 @@ class GrpcConnection(asyncio.Protocol):
             self.abort("connection closed")
             return
         transport.set_protocol(self)
-        ours = wire.write_settings({wire.ENABLE_PUSH: 0, wire.INITIAL_WINDOW_SIZE: wire.WINDOW_MAX})
+        ours = wire.write_settings({wire.ENABLE_PUSH: 0, wire.INITIAL_WINDOW_SIZE: _WINDOW_BYTES})
         more = wire.U32.pack(wire.WINDOW_MAX - wire.WINDOW_FIRST)
         transport.write(wire.PREFACE + frame(wire.SETTINGS, 0, 0, ours) + frame(wire.WINDOW_UPDATE, 0, 0, more))
 
@@ -96,35 +209,49 @@ class GrpcConnection(asyncio.Protocol):
         if self._is_draining:
             raise NotProcessed("failed to connect: the HTTP/2 handshake failed")
 
-    async def call(self, path: str, request: bytes, seconds: float) -> bytes:
-        """Send `request` and return the reply. Raises `Refused` with the call's status."""
+    @contextmanager
+    def open(self, path: str, requests: Sequence[bytes], deadline: float | None, metadata: Metadata) -> Iterator[_Call]:
+        """Start a call, and cancel it on exit unless it has ended. Raises `NotProcessed`."""
         if not self.is_usable:
             raise NotProcessed("connection closed")
         number, self._next_stream = self._next_stream, self._next_stream + 2
-        headers = [
-            *self._pseudo_headers,
-            (":path", path),
-            ("content-type", "application/grpc"),
-            ("te", "trailers"),
-            ("grpc-timeout", f"{max(1, int(min(1000 * seconds, _TIMEOUT_MS_MAX)))}m"),
-        ]
-        message = PREFIX.pack(0, len(request)) + request
-        call = self._calls[number] = _Call(
-            reply=self._loop.create_future(), unsent=message, window=self._initial_window
-        )
+        headers = [*self._pseudo_headers, (":path", path), ("content-type", "application/grpc"), ("te", "trailers")]
+        if deadline is not None:
+            left_ms = min(1000 * (deadline - self._loop.time()), _TIMEOUT_MS_MAX)
+            headers.append(("grpc-timeout", f"{max(1, int(left_ms))}m"))
+        headers += metadata
+        data = b"".join(PREFIX.pack(0, len(request)) + request for request in requests)
+        call = self._calls[number] = _Call(number, deadline, memoryview(data), self._initial_window, _WINDOW_BYTES)
         self._send(wire.HEADERS, wire.END_HEADERS, number, self._encoder.encode(headers))
         self._send_requests()
         try:
-            async with asyncio.timeout(seconds):
-                return await call.reply
-        except TimeoutError:
-            raise Refused(streams.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+            yield call
         finally:
             self._used_at = self._loop.time()
             if self._calls.pop(number, None) is not None:  # the stream is still open
                 self._send(wire.RST_STREAM, 0, number, wire.U32.pack(ErrorCode.CANCEL))
             if self._is_draining:
                 self.drain()
+
+    async def read(self, call: _Call, size: int) -> bytes | None:
+        """The next `size` bytes of the response; None if it has ended before. Raises `Refused`."""
+        while len(call.received) < size:
+            if call.outcome is not None:
+                if call.outcome.status != streams.OK:
+                    raise call.outcome
+                return None
+            if call.credit < _WINDOW_BYTES // 2:
+                self._send(wire.WINDOW_UPDATE, 0, call.number, wire.U32.pack(_WINDOW_BYTES - call.credit))
+                call.credit = _WINDOW_BYTES
+            call.changed.clear()
+            try:
+                async with asyncio.timeout_at(call.deadline):
+                    await call.changed.wait()
+            except TimeoutError:
+                raise Refused(streams.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+        data = bytes(call.received[:size])
+        del call.received[:size]
+        return data
 
     def drain(self) -> None:
         """Start no new calls, and close once those in flight have ended."""
@@ -139,7 +266,7 @@ class GrpcConnection(asyncio.Protocol):
         self._timer.cancel()
         self._transport.abort()
         while self._calls:
-            self._calls.popitem()[1].fail(Refused(streams.UNAVAILABLE, reason))
+            self._calls.popitem()[1].end(Refused(streams.UNAVAILABLE, reason))
 
     def _send(self, kind: int, flags: int, number: int, payload: bytes = b"") -> None:
         if not self.is_closed:
@@ -151,7 +278,9 @@ class GrpcConnection(asyncio.Protocol):
                 data, call.unsent = call.unsent[:size], call.unsent[size:]
                 call.window -= size
                 self._window -= size
-                self._send(wire.DATA, 0 if call.unsent else wire.END_STREAM, number, data)
+                self._send(
+                    wire.DATA, 0 if call.unsent or call.deadline is None else wire.END_STREAM, number, bytes(data)
+                )
 
     def _check(self) -> None:
         self._timer = self._loop.call_later(KEEPALIVE_SECONDS, self._check)
@@ -208,12 +337,12 @@ class GrpcConnection(asyncio.Protocol):
                 self._send_requests()
             case wire.GOAWAY:
                 for each in [each for each in self._calls if each > _u31(payload)]:
-                    self._calls.pop(each).fail(NotProcessed("the server is closing the connection"))
+                    self._calls.pop(each).end(NotProcessed("the server is closing the connection"))
                 self.drain()
             case wire.RST_STREAM if number in self._calls:
                 text = f"the server reset the stream with error code {_u31(payload)}"
                 is_refused = _u31(payload) == ErrorCode.REFUSED_STREAM
-                self._calls.pop(number).fail(NotProcessed(text) if is_refused else Refused(streams.UNAVAILABLE, text))
+                self._calls.pop(number).end(NotProcessed(text) if is_refused else Refused(streams.UNAVAILABLE, text))
             case wire.DATA:
                 self._on_data(flags, number, payload)
             case wire.HEADERS | wire.CONTINUATION:
@@ -223,13 +352,15 @@ class GrpcConnection(asyncio.Protocol):
         if payload:
             self._send(wire.WINDOW_UPDATE, 0, 0, wire.U32.pack(len(payload)))
         call = self._calls.get(number)
-        if call is None or call.reply.done():
+        if call is None or call.outcome is not None:
             return
-        call.body += wire.without_padding(flags, payload)
-        if len(call.body) > self._body_bytes_max:
-            call.fail(Refused(streams.RESOURCE_EXHAUSTED, f"the reply exceeds {self._body_bytes_max} bytes"))
-        elif flags & wire.END_STREAM:
-            call.fail(Refused(streams.INTERNAL, "the response has no gRPC status"))
+        call.credit -= len(payload)
+        if call.credit < 0:
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "more data than the window allows")
+        call.received += wire.without_padding(flags, payload)
+        call.changed.set()
+        if flags & wire.END_STREAM:
+            call.end(Refused(*_NO_STATUS))
 
     def _on_headers(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         if kind == wire.HEADERS:
@@ -241,19 +372,14 @@ class GrpcConnection(asyncio.Protocol):
             return
         fields, self._block = dict(self._decoder.decode(self._block, raw=True)), b""
         call = self._calls.get(number)
-        if call is None or call.reply.done() or not self._block_flags & wire.END_STREAM:
+        if call is None or not self._block_flags & wire.END_STREAM:
             return
-        if not call.unsent:
+        if not call.unsent and call.deadline is not None:  # both sides have ended
             del self._calls[number]
-        status, text = streams.INTERNAL, "the response has no gRPC status"
+        status, text = _NO_STATUS
         with suppress(ValueError):
             status, text = int(fields.get(b"grpc-status", b"")), unquote(fields.get(b"grpc-message", b""))
-        if status:
-            call.fail(Refused(status, text))
-        elif call.body[:PREFIX_BYTES] != PREFIX.pack(0, max(0, len(call.body) - PREFIX_BYTES)):
-            call.fail(Refused(streams.INTERNAL, "the response is not one uncompressed gRPC message"))
-        else:
-            call.reply.set_result(bytes(call.body[PREFIX_BYTES:]))
+        call.end(Refused(status, text))
 
 
 def _u31(payload: bytes) -> int:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 import math
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
 
 from replog import ReplogClient
+from replog.cli.etcd import _replog
+from replog.cli.options import Where
 from replog.errors import PermissionDenied, Unavailable
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Command, encode_command
@@ -22,10 +25,9 @@ from replog.kv.commands.auth import (
     RevokeRole,
     SetAuth,
 )
-from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdRefused
 from replog.node.group import Group
 from replog.node.node import Node
-from replog.rpc.channel import open_channel
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import Role
 from tests.certificates import Authority
@@ -112,13 +114,12 @@ async def test_a_node_that_starts_learns_the_rights_first(tmp_path: Path, monkey
 
         monkeypatch.setattr(node, "read_barrier", lambda **_: give(node, *ON))
         monkeypatch.setattr(node, "lease_read", node.read_barrier)
-        async with EtcdClient({"n1": open_channel(node.bound_address, 1024, tls=files)}) as client:
+        async with _replog(Where([node.bound_address], tls=files), "") as client:
             with pytest.raises(EtcdRefused, match="permission denied"):
                 await client.call("KV/Put", pb.PutRequest(key=b"k", value=b"v"), pb.PutResponse)
             await give(node, *OFF)
             with pytest.raises(EtcdRefused, match="permission denied"):
                 await client.call("KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
             await give(node, *OFF)
-            watch = await client.converse("Watch/Watch")
-            await watch.write(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"k")).SerializeToString())
-            assert "permission denied" in pb.WatchResponse.FromString(await watch.read()).cancel_reason
+            async with aclosing(client.watch(pb.WatchCreateRequest(key=b"k"))) as watch:
+                assert "permission denied" in (await anext(watch)).cancel_reason

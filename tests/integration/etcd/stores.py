@@ -10,11 +10,12 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import grpc.aio
 import pytest
 
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
 from replog.kv.mirror.reading import read_all
+from replog.net.grpc.client import NodeChannel
+from replog.rpc.channel import GrpcioChannel
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.cluster_of_nodes import free_ports
 from tests.integration.etcd.etcd_caller import etcd_nodes
@@ -26,8 +27,9 @@ ETCD = os.environ.get("REPLOG_TEST_ETCD", "etcd")
 class Store(EtcdClient):
     """A store that is copied, or copied to."""
 
-    def __init__(self, address: str) -> None:
-        super().__init__({address: grpc.aio.insecure_channel(address)})
+    def __init__(self, address: str, channel: Any = NodeChannel, user: tuple[str, str] | None = None) -> None:
+        super().__init__([channel(address, None, 1 << 30)], user=user)
+        self.channel = channel
         self.address = address
 
     async def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
@@ -97,7 +99,7 @@ async def etcd_store(directory: Path, *flags: str) -> AsyncIterator[Store]:
     flags = (*(f"--{name}={value}" for name, value in arguments.items()), *flags)
     process = await asyncio.create_subprocess_exec(ETCD, *flags)
     try:
-        async with Store(client.removeprefix("http://")) as store:
+        async with Store(client.removeprefix("http://"), GrpcioChannel) as store:
             yield store
     finally:
         with suppress(ProcessLookupError):  # it has crashed

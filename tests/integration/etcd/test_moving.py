@@ -7,11 +7,12 @@ import shutil
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
-import grpc.aio
 import pytest
 from google.protobuf.message import Message
 
@@ -24,6 +25,7 @@ from replog.kv.mirror.etcd_client import EtcdClient
 from replog.kv.mirror.reading import changes, read_leases
 from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import copy_users
+from replog.net.streams import UNAVAILABLE, Refused
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import etcd_nodes
@@ -348,14 +350,15 @@ async def test_a_deletion_that_is_too_large_to_take_over_says_what_to_do(target:
 async def test_calls_that_fail_together_continue_at_the_next_endpoint() -> None:
     asked: list[str] = []
 
-    async def send(channel: str) -> None:
-        asked.append(channel)
+    async def call(address: str, *_: object) -> bytes:
+        asked.append(address)
         await asyncio.sleep(0)
         if len(asked) <= 2:
-            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), "", "")
+            raise Refused(UNAVAILABLE, "")
+        return b""
 
-    client = EtcdClient({"a": "dead", "b": "alive"})
-    await asyncio.gather(client.attempt(send), client.attempt(send))
+    client = EtcdClient([SimpleNamespace(address=each, call=partial(call, each)) for each in ("dead", "alive")])
+    await asyncio.gather(read_leases(client), read_leases(client))
 
     assert asked == ["dead", "dead", "alive", "alive"]
 
@@ -374,10 +377,7 @@ async def test_a_copy_gives_up_its_own_role_last(source: Store, target: Store) -
         await source.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role="root"), pb.AuthResponse)
     await let_only_root_in(source)
 
-    admin, root = (
-        EtcdClient({source.address: grpc.aio.insecure_channel(source.address)}, user=(user, "p"))
-        for user in ("admin", "root")
-    )
+    admin, root = (Store(source.address, source.channel, user=(user, "p")) for user in ("admin", "root"))
     async with admin, root:
         await copy_users(target, admin)
         zoe = await root.call("Auth/UserGet", pb.AuthUserGetRequest(name="zoe"), pb.AuthUserGetResponse)
@@ -388,7 +388,7 @@ async def test_a_copy_gives_up_its_own_role_last(source: Store, target: Store) -
 async def test_following_begins_when_the_token_has_ended(source: Store) -> None:
     revision = await source.put(b"k", b"")
     await let_only_root_in(source)
-    async with EtcdClient({source.address: grpc.aio.insecure_channel(source.address)}, user=("root", "p")) as root:
+    async with Store(source.address, source.channel, user=("root", "p")) as root:
         same = pb.AuthUserChangePasswordRequest(name="root", password="p")
         await root.call("Auth/UserChangePassword", same, pb.AuthResponse)  # ends the token
 

@@ -22,7 +22,7 @@ from replog.node.status import NodeStatus
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
-from replog.rpc.channel import open_channel
+from replog.rpc.channel import channel_options
 from replog.types import EntryId, Member, Membership, NodeId, SnapshotMeta
 from tests.integration.door import Door
 from tests.unit.cli.test_cluster_cli_report import peer
@@ -357,7 +357,7 @@ async def test_an_unknown_member_is_not_readmitted() -> None:
 async def test_garbage_is_an_invalid_argument_and_the_service_continues(method: str) -> None:
     node = OperatedNode()
     async with operated(node) as admin:
-        channel = open_channel(admin.address, 1 << 20)
+        channel = grpc.aio.insecure_channel(admin.address, channel_options(1 << 20))
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await channel.unary_unary(methods.admin_method(method))(b"\xff" * 30)
         await channel.close()

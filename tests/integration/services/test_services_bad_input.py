@@ -20,7 +20,7 @@ from replog.node.services import log, session
 from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods
 from replog.rpc import raft_pb2 as rpb
-from replog.rpc.channel import EOF, open_channel
+from replog.rpc.channel import channel_options
 from replog.testing import virtual_time
 from tests.integration.door import RawFrames
 from tests.integration.served_node import ENTRY_BYTES_MAX, ServedNode, served, until
@@ -36,7 +36,7 @@ RUBBISH = [
 @asynccontextmanager
 async def stream(address: str, method: str) -> AsyncIterator[Any]:
     """A raw bytes stream to `method`."""
-    channel = open_channel(address, 100 << 20)
+    channel = grpc.aio.insecure_channel(address, channel_options(100 << 20))
     call = channel.stream_stream(method)()
     try:
         yield call
@@ -52,7 +52,7 @@ async def end_of(call: Any) -> tuple[str, str]:
         return {code.value[0]: code.name for code in grpc.StatusCode}.get(status, str(status)), text
     try:
         async with asyncio.timeout(10):
-            while await call.read() is not EOF:
+            while await call.read() is not grpc.aio.EOF:
                 pass
     except grpc.aio.AioRpcError:
         pass
@@ -170,7 +170,7 @@ async def test_a_client_that_closes_its_side_still_gets_its_answers() -> None:
         await until(lambda: bool(node.appended))
         node.hold.set()
         replies: list[cpb.Reply] = []
-        while (data := await call.read()) is not EOF:
+        while (data := await call.read()) is not grpc.aio.EOF:
             replies += cpb.Replies.FromString(data).replies
 
     assert [reply.id for reply in replies] == [0, 1]
