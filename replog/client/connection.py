@@ -21,7 +21,8 @@ from replog.errors import PeerRefused, ReplogError
 from replog.net import streams
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, dial
-from replog.net.frames import FramedConnection, Goodbye
+from replog.net.frames import FramedConnection
+from replog.net.streams import Refused
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER, OLDEST_VERSION, PROTOCOL_VERSION
 
@@ -248,7 +249,7 @@ class NodeConnection:
 
     def _refusal(self, error: Exception | None, reason: str) -> ReplogError:
         """The error for a connection that ended during the handshake."""
-        if isinstance(error, Goodbye):
+        if isinstance(error, Refused):
             if error.status == streams.INVALID_ARGUMENT:
                 return PeerRefused(f"{self.address} refused this client: {reason}")
             if error.status == streams.RESOURCE_EXHAUSTED:

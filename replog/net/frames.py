@@ -7,19 +7,22 @@
         0xFFFFFFFD | status u16 | length u16 | text     close, with the reason
 
 `FramedConnection` is one end of such a connection. It delivers complete payloads in batches,
-and detects a peer that is dead or has stopped reading.
+and detects a peer that is dead or has stopped reading. `FrameStream` offers it as a `Stream`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, cast
 
 from replog.errors import Busy, MalformedMessage
 from replog.net.slots import ConnectionSlot
-from replog.net.transports import SendProgress, abort_when_stalled, close_gracefully
+from replog.net.streams import INVALID_ARGUMENT, OK, RESOURCE_EXHAUSTED, Refused, StreamBroken
+from replog.net.transports import SendProgress, abort_when_stalled, close_gracefully, wake
+from replog.security.callers import ANONYMOUS
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -33,10 +36,6 @@ _PING: Final = LENGTH.pack(0xFFFFFFFF)
 _PONG: Final = LENGTH.pack(0xFFFFFFFE)
 _PING_NUMBER: Final = 0xFFFFFFFF
 _PONG_NUMBER: Final = 0xFFFFFFFE
-INVALID_ARGUMENT: Final = 3
-"""The close status for a protocol violation."""
-RESOURCE_EXHAUSTED: Final = 8
-"""The close status for an exhausted quota."""
 _TEXT_BYTES_MAX: Final = 1_000
 _PAYLOADS_PER_ITERATION_MAX: Final = 1_024
 """Further payloads are deferred to the next loop iteration, with reading paused."""
@@ -48,22 +47,17 @@ _CLOSE_SECONDS_MAX: Final = 5.0
 """Time without progress allowed for flushing on close."""
 _CHECKS: Final = 4
 """Keepalive checks per timeout period."""
-
-
-class Goodbye(Exception):
-    """The other end closed the connection with a reason. `status` is a gRPC status code."""
-
-    def __init__(self, status: int, text: str) -> None:
-        super().__init__(text)
-        self.status = status
-        self.text = text
+_QUEUED_MAX: Final = 4_096
+"""Limit on the number of unread payloads. Empty ones take memory too."""
+_QUEUED_BYTES_MAX: Final = 1024 * 1024
+"""Limit on the bytes of unread payloads. The last one may exceed it."""
 
 
 class FramedConnection(asyncio.Protocol):
     """One end of a framed connection.
 
     `deliver` gets the payloads of one read, in order, and must not block. `ended` is called once:
-    with None after a clean close, otherwise with `Goodbye`, `MalformedMessage` or an `OSError`.
+    with None after a clean close, otherwise with `Refused`, `MalformedMessage` or an `OSError`.
     `writable` is called when `write` may be used again.
 
     After a write, and for as long as `is_waiting` is true, the other end must show activity within
@@ -243,7 +237,7 @@ class FramedConnection(asyncio.Protocol):
             try:
                 rest = self._split(bytes(came), payloads)
                 self._partial += memoryview(came)[rest:]
-            except (MalformedMessage, Goodbye) as error:
+            except (MalformedMessage, Refused) as error:
                 self._error = error
             self._count()
         if payloads:
@@ -296,7 +290,7 @@ class FramedConnection(asyncio.Protocol):
     def _split(self, data: bytes, payloads: list[bytes]) -> int:
         """Append the complete frames in `data` to `payloads`, and return the offset of the rest.
 
-        Raises `MalformedMessage` or `Goodbye`; the earlier frames are in `payloads` by then.
+        Raises `MalformedMessage` or `Refused`; the earlier frames are in `payloads` by then.
         """
         at, end, controls = 0, len(data), 0
         self._is_pinged = False
@@ -347,7 +341,7 @@ class FramedConnection(asyncio.Protocol):
         if len(data) < end:
             self._needed = end - head
             return -1
-        raise Goodbye(status, data[end - length : end].decode(errors="replace"))
+        raise Refused(status, data[end - length : end].decode(errors="replace"))
 
     # -- keepalive --------------------------------------------------------------------------------
 
@@ -383,3 +377,127 @@ class FramedConnection(asyncio.Protocol):
             self._is_owed = False
         self._has_received = False
         self._schedule_check()
+
+
+class FrameStream:
+    """A `Stream` over replog's frames. `frames` is the protocol to install on the connection."""
+
+    def __init__(
+        self, peer: str, *, payload_bytes_max: int, silence_seconds_max: float, slot: ConnectionSlot | None = None
+    ) -> None:
+        self.peer = peer
+        self.caller = slot.caller if slot is not None else ANONYMOUS
+        self.fields: Mapping[str, str] = {}
+        self.frames = FramedConnection(
+            payload_bytes_max=payload_bytes_max,
+            silence_seconds_max=silence_seconds_max,
+            deliver=self._deliver,
+            ended=self._end,
+            writable=lambda: wake(self._writer),
+            is_waiting=lambda: slot is not None,  # so that a dead client frees its slot
+            slot=slot,
+        )
+        self.take_at_once: Callable[[bytes], bool] = lambda _: False
+        """Fast path for a single payload that arrives while `read` is waiting.
+
+        It saves waking a task. If it returns False, the payload goes to `read`.
+        """
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        self._slot = slot
+        self._counted_bytes = 0
+        """Charged to the slot: the size of the queue when it became full."""
+        self._is_paused = False
+        self._reader: asyncio.Future[None] | None = None
+        self._writer: asyncio.Future[None] | None = None
+        self._is_over = False
+        self._error: Exception | None = None
+
+    async def read(self) -> bytes | None:
+        while not self._queue:
+            if self._is_over:
+                if self._error is None:
+                    return None
+                raise StreamBroken(_reason(self._error)) from self._error
+            self._reader = asyncio.get_running_loop().create_future()
+            await self._reader
+        payload = self._queue.popleft()
+        self._queued_bytes -= len(payload)
+        if self._is_paused and not self._queue:
+            self._is_paused = False
+            self._count(0)
+            self.frames.resume_reading()
+        return payload
+
+    async def write(self, message: bytes) -> None:
+        await self._until_free()
+        if self._is_over:
+            raise StreamBroken(_reason(self._error)) from self._error
+        self.frames.write((message,))
+        await self._until_free()
+
+    async def write_parts(self, parts: Sequence[bytes]) -> None:
+        await self.write(b"".join(parts))  # only etcd's API has large ones, and it is not served here
+
+    async def _until_free(self) -> None:
+        while self.frames.is_blocked and not self._is_over:
+            self._writer = asyncio.get_running_loop().create_future()
+            await self._writer
+
+    @property
+    def is_free(self) -> bool:
+        """Whether a write would not have to wait."""
+        return not self._is_over and not self.frames.is_blocked
+
+    def write_if_free(self, messages: Sequence[bytes]) -> bool:
+        if not self.is_free:
+            return False
+        for message in messages:
+            self.frames.write((message,))
+        return True
+
+    def close(self, status: int = OK, text: str = "") -> None:
+        """Close the connection. A status other than `OK` is sent to the client with `text`."""
+        self.take_at_once = lambda _: False  # break the cycle with its owner
+        self.frames.close(status, text)
+
+    def _deliver(self, payloads: list[bytes]) -> None:
+        reader = self._reader
+        if (
+            len(payloads) == 1
+            and not self._queue
+            and reader is not None
+            and not reader.done()
+            and self.take_at_once(payloads[0])
+        ):
+            return
+        self._queue += payloads
+        self._queued_bytes += sum(map(len, payloads))
+        if (self._queued_bytes > _QUEUED_BYTES_MAX or len(self._queue) > _QUEUED_MAX) and not self._is_paused:
+            self._is_paused = True
+            self.frames.pause_reading()
+            self._count(self._queued_bytes)
+        wake(self._reader)
+
+    def _count(self, size: int) -> None:
+        """Set the bytes charged to the slot. Over the quota, close the connection."""
+        if self._slot is None:
+            return
+        try:
+            self._slot.grow(size - self._counted_bytes)
+        except Busy as busy:
+            self._queue.clear()
+            self._queued_bytes = 0
+            self.close(RESOURCE_EXHAUSTED, str(busy))
+        else:
+            self._counted_bytes = size
+
+    def _end(self, error: Exception | None) -> None:
+        self._is_over, self._error = True, error
+        self._count(0)
+        wake(self._reader)
+        wake(self._writer)
+
+
+def _reason(error: Exception | None) -> str:
+    return "the connection is closed" if error is None else str(error) or type(error).__name__

@@ -27,8 +27,8 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 
 from replog.errors import PeerError, PeerRefused, ReplogError
 from replog.net.dial import ConnectFailed, dial
-from replog.net.frames import FramedConnection, Goodbye
-from replog.net.streams import UNAVAILABLE
+from replog.net.frames import FramedConnection
+from replog.net.streams import UNAVAILABLE, Refused
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
@@ -338,5 +338,5 @@ class _Attempt:
 
     def end(self, error: Exception | None) -> None:
         if not self.ended.done():
-            self.peer_stops = isinstance(error, Goodbye) and error.status == UNAVAILABLE
+            self.peer_stops = isinstance(error, Refused) and error.status == UNAVAILABLE
             self.ended.set_result(str(error) if error is not None else "")

@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 
 from replog.net.certificates import Certificates
 from replog.net.dial import dial
-from replog.net.frames import Goodbye
+from replog.net.frames import FrameStream
 from replog.net.grpc import Answer, Converse, GrpcMethods
 from replog.net.http1 import Handle, Request, Response, Upgrade
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
 from replog.net.slots import ConnectionSlot
-from replog.net.streams import FrameStream, StreamBroken
+from replog.net.streams import Refused, StreamBroken
 
 MIB = 1024 * 1024
 
@@ -77,7 +77,7 @@ class RawFrames(FrameStream):
                     pass
         except StreamBroken as broken:
             reason = broken.__cause__
-            return (reason.status, reason.text) if isinstance(reason, Goodbye) else (-1, str(reason))
+            return (reason.status, reason.text) if isinstance(reason, Refused) else (-1, str(reason))
         return 0, ""
 
 

@@ -16,9 +16,10 @@ from typing import Final
 
 from replog.errors import MalformedMessage
 from replog.net import streams
+from replog.net.frames import FrameStream
 from replog.net.http1 import Request, Response
 from replog.net.slots import ConnectionSlot
-from replog.net.streams import FrameStream, Refused, Stream, StreamBroken
+from replog.net.streams import Refused, Stream, StreamBroken
 from replog.node.services.interfaces import ServedGroup
 from replog.node.services.roles import Roles
 from replog.node.services.session import ServedStream, Shared

@@ -11,8 +11,9 @@ from functools import partial
 from typing import NamedTuple
 
 from replog.errors import Busy, ReplogError
+from replog.net.frames import FrameStream
 from replog.net.quotas import Quota
-from replog.net.streams import FrameStream, Stream
+from replog.net.streams import Stream
 from replog.node.services import replies
 from replog.node.services.open_requests import OpenRequests
 from replog.node.services.replies import REPLIES_BYTES_TARGET, ErrorClass, Fill, Results
@@ -128,7 +129,7 @@ class ReplyWriter:
         elif self.requests_open == 1 and not self.ended and self._frames is not None and self._frames.is_free:
             # Nothing else is in flight that could be batched with this reply.
             data, leaving = self._take()
-            self._frames.write_at_once(data)
+            self._frames.frames.write((data,))
             self._written(leaving)
         else:
             waiter.set_result(None)

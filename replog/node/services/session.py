@@ -15,9 +15,10 @@ from typing import Any, Final, TypeVar
 
 from replog.config import KIB, MIB
 from replog.errors import Busy, MalformedMessage, NodeStopped, PermissionDenied, QueryFailed, Unavailable
+from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
-from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, FrameStream, Refused, Stream
+from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
 from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.interfaces import ServedGroup

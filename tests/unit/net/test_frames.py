@@ -8,8 +8,9 @@ import random
 import pytest
 
 from replog.errors import Busy, MalformedMessage
-from replog.net.frames import LENGTH, FramedConnection, Goodbye
+from replog.net.frames import LENGTH, FramedConnection
 from replog.net.slots import ConnectionSlots
+from replog.net.streams import Refused
 from tests.unit.net.wire import MIB, Wire
 
 pytestmark = pytest.mark.usefixtures("own_clock")
@@ -84,7 +85,7 @@ async def test_single_bytes() -> None:
 
     assert end.received == [b"a", b"hello"]
     [goodbye] = end.ends
-    assert isinstance(goodbye, Goodbye)
+    assert isinstance(goodbye, Refused)
     assert (goodbye.status, goodbye.text) == (8, "full")
 
 

@@ -7,11 +7,12 @@ import gzip
 
 import pytest
 
+from replog.net.frames import FrameStream
 from replog.net.grpc import UnaryCall
 from replog.net.http1 import Request, Response
 from replog.net.http2.wire import ErrorCode
 from replog.net.scheduling import DecodeBudget, TaskBudget
-from replog.net.streams import FrameStream, Stream
+from replog.net.streams import Stream
 from replog.security.callers import ANONYMOUS
 from tests.unit.net.http2 import frames_of_http2 as h2
 from tests.unit.net.http2.frames_of_http2 import DATA, END_STREAM, HEADERS, call, frame, message, request
