@@ -26,8 +26,7 @@ from replog.net.quotas import Quota
 from replog.net.streams import Stream
 from replog.node.deadlines import within
 from replog.node.services.interfaces import ServedGroup
-from replog.node.services.replies import Results
-from replog.node.services.reply_writer import ReplyWriter
+from replog.node.services.replies import ReplyWriter, Results
 from replog.node.services.roles import Roles, in_session
 from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN

@@ -1,7 +1,7 @@
 """A session: one client's stream, with many requests in flight.
 
 The reader starts requests without waiting for them. Replies are sent in order of completion
-(`replog.node.services.reply_writer`). A session at one of its limits is not read from
+(`replog.node.services.replies`). A session at one of its limits is not read from
 (backpressure).
 """
 
@@ -19,14 +19,12 @@ from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
-from replog.node.services import replies
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.interfaces import ServedGroup
 from replog.node.services.open_requests import OpenRequests
 from replog.node.services.proposals import SessionProposals
 from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
-from replog.node.services.replies import REPLIES_BYTES_TARGET
-from replog.node.services.reply_writer import ReplyWriter
+from replog.node.services.replies import REPLIES_BYTES_TARGET, ReplyWriter
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
@@ -278,7 +276,7 @@ class ServedStream:
             time=self._group.cluster_time(),
         )
         self._replies.open(0)
-        self._replies.reply(request_id, partial(replies.fill_welcome, welcome), 0)
+        self._replies.reply({"id": request_id, "welcome": welcome})
 
     def _is_of_format_1(self, request: pb.Request) -> bool:
         """Whether the state machine would misread it; see `replog.kv.legacy.format_1_kv`."""
@@ -298,12 +296,10 @@ class ServedStream:
             if self._is_bound and not refusal and content == "propose":
                 refusal = self._shared.roles.refusal_by_state(caller, self._stream.peer, "propose")
             if refusal:
-                self._replies.open(0)
-                self._replies.fail(request.id, PermissionDenied(refusal), 0)
+                self._replies.reject(request.id, PermissionDenied(refusal))
                 return
         if self._may_be_of_format_1 and self._is_of_format_1(request):
-            self._replies.open(0)
-            self._replies.fail(request.id, MalformedMessage(_UPGRADE_THE_CLIENT), 0)
+            self._replies.reject(request.id, MalformedMessage(_UPGRADE_THE_CLIENT))
             return
         match content:
             case "propose":
@@ -352,8 +348,7 @@ class ServedStream:
             if waits:
                 self._begin_long_poll()
         except Busy as busy:
-            self._replies.open(0)
-            self._replies.fail(request_id, busy, 0)
+            self._replies.reject(request_id, busy)
             return False
         return True
 
@@ -369,7 +364,7 @@ class ServedStream:
     async def _barrier(self, request_id: int, timeout_ms: int) -> None:
         self._group.gate.admit()
         index = await self._group.read_barrier(timeout=_read_seconds(timeout_ms))
-        self._replies.reply(request_id, partial(replies.fill_barrier, index), 0)
+        self._replies.reply({"id": request_id, "barrier": {"index": index}})
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
         try:
@@ -429,9 +424,7 @@ class ServedStream:
             self._shared.answers.check(self._client)
         finally:
             self._end_long_poll()
-        size = replies.size_of(page)
-        self._replies.count_answers(size)
-        self._replies.reply(request_id, partial(replies.fill_page, page), size, answer_bytes=size)
+        self._replies.reply_page(request_id, page)
 
     async def _page(self, follow: pb.Follow) -> Page:
         """The requested page, or an empty one. Raises `Unavailable` or `UnknownCall`.
