@@ -7,109 +7,66 @@ no response.
 
 from __future__ import annotations
 
-from replog.errors import (
-    Busy,
-    CommandFailed,
-    DeadlineExceeded,
-    DiskFull,
-    HistoryCompacted,
-    IndexUnknown,
-    MalformedMessage,
-    MembershipRefused,
-    NodeStopped,
-    NotLeader,
-    OutcomeUnknown,
-    PermissionDenied,
-    ProposalTooLarge,
-    QueryFailed,
-    ReplogError,
-    SessionExpired,
-    StateMachineFailed,
-    Unavailable,
-    UnknownCall,
-    UnknownNode,
-)
+from typing import Any, Final
+
+from replog import errors
 from replog.rpc import client_pb2 as pb
 from replog.text.escaping import readable
 
 _Code = pb.Failure
-_PLAIN: tuple[tuple[type[ReplogError], pb.Failure.Code], ...] = (
-    (Unavailable, _Code.UNAVAILABLE),
-    (DeadlineExceeded, _Code.DEADLINE_EXCEEDED),
-    (MalformedMessage, _Code.MALFORMED),
-    (NodeStopped, _Code.STOPPED),
-    (MembershipRefused, _Code.REFUSED),
-    (PermissionDenied, _Code.PERMISSION_DENIED),
-    (OutcomeUnknown, _Code.OUTCOME_UNKNOWN),
-    (UnknownCall, _Code.UNKNOWN_CALL),
-    (DiskFull, _Code.DISK_FULL),
-)
-"""Errors that carry only a message."""
+_TEXT: Final[dict[str, str | None]] = {"message": None}
+_ERRORS: Final[dict[pb.Failure.Code, tuple[type[errors.ReplogError], dict[str, str | None]]]] = {
+    _Code.NOT_LEADER: (errors.NotLeader, {"node": "leader", "address": "address"}),
+    _Code.BUSY: (errors.Busy, {"kind": "what", "value": "value", "limit": "limit"}),
+    _Code.TOO_LARGE: (errors.ProposalTooLarge, {"value": "size_bytes", "limit": "limit_bytes"}),
+    _Code.HISTORY_COMPACTED: (errors.HistoryCompacted, {"value": "since", "limit": "oldest"}),
+    _Code.INDEX_UNKNOWN: (errors.IndexUnknown, {"value": "since", "limit": "newest"}),
+    _Code.SESSION_EXPIRED: (errors.SessionExpired, {**_TEXT, "value": "time"}),
+    _Code.UNKNOWN_NODE: (errors.UnknownNode, {"node": "node", "known": "known"}),
+    _Code.QUERY_FAILED: (errors.QueryFailed, {"kind": "kind", "message": "detail"}),
+    _Code.COMMAND_FAILED: (errors.CommandFailed, {"kind": "kind", "message": "detail"}),
+    _Code.STATE_MACHINE_FAILED: (errors.StateMachineFailed, {"kind": "hook", "value": "index", "message": "detail"}),
+    _Code.UNAVAILABLE: (errors.Unavailable, _TEXT),
+    _Code.DEADLINE_EXCEEDED: (errors.DeadlineExceeded, _TEXT),
+    _Code.MALFORMED: (errors.MalformedMessage, _TEXT),
+    _Code.STOPPED: (errors.NodeStopped, _TEXT),
+    _Code.REFUSED: (errors.MembershipRefused, _TEXT),
+    _Code.PERMISSION_DENIED: (errors.PermissionDenied, _TEXT),
+    _Code.OUTCOME_UNKNOWN: (errors.OutcomeUnknown, _TEXT),
+    _Code.UNKNOWN_CALL: (errors.UnknownCall, _TEXT),
+    _Code.DISK_FULL: (errors.DiskFull, _TEXT),
+}
+"""The class for each code; the first that matches applies. For each argument of its constructor:
+the field of `Failure`, and the error's attribute, or None for its text.
+"""
+_OPTIONAL: Final = ("leader", "address", "index")
+"""These attributes are None if their field is empty."""
 
 
 def failure_of(error: BaseException) -> pb.Failure:
     """Encode `error`. A foreign exception becomes `INTERNAL`, which means an unknown outcome."""
-    text = readable(error)
-    match error:
-        case NotLeader():
-            return pb.Failure(
-                code=_Code.NOT_LEADER,
-                message=text,
-                node=readable(error.leader or ""),
-                address=readable(error.address or ""),
-            )
-        case Busy():
-            return pb.Failure(
-                code=_Code.BUSY, message=text, kind=error.what, value=max(0, error.value), limit=max(0, error.limit)
-            )
-        case ProposalTooLarge():
-            return pb.Failure(code=_Code.TOO_LARGE, message=text, value=error.size_bytes, limit=error.limit_bytes)
-        case HistoryCompacted():
-            return pb.Failure(code=_Code.HISTORY_COMPACTED, message=text, value=error.since, limit=error.oldest)
-        case IndexUnknown():
-            return pb.Failure(code=_Code.INDEX_UNKNOWN, message=text, value=error.since, limit=error.newest)
-        case SessionExpired():
-            return pb.Failure(code=_Code.SESSION_EXPIRED, message=text, value=error.time)
-        case UnknownNode():
-            return pb.Failure(code=_Code.UNKNOWN_NODE, message=text, node=error.node, known=error.known)
-        case QueryFailed():
-            return pb.Failure(code=_Code.QUERY_FAILED, message=readable(error.detail), kind=readable(error.kind))
-        case CommandFailed():
-            return pb.Failure(code=_Code.COMMAND_FAILED, message=readable(error.detail), kind=readable(error.kind))
-        case StateMachineFailed():
-            return pb.Failure(
-                code=_Code.STATE_MACHINE_FAILED, message=readable(error.detail), kind=error.hook, value=error.index or 0
-            )
-    for kind, code in _PLAIN:
+    for code, (kind, arguments) in _ERRORS.items():
         if isinstance(error, kind):
-            return pb.Failure(code=code, message=text)
-    return pb.Failure(code=_Code.INTERNAL, message=text, kind=type(error).__name__)
+            values = {field: _encoded(field, getattr(error, name)) for field, name in arguments.items() if name}
+            return pb.Failure(code=code, **{"message": readable(error), **values})
+    return pb.Failure(code=_Code.INTERNAL, message=readable(error), kind=type(error).__name__)
 
 
-def error_of(failure: pb.Failure) -> ReplogError:
+def _encoded(field: str, value: Any) -> Any:
+    if value is None or field == "known":
+        return value
+    return max(0, value) if field in ("value", "limit") else readable(value)
+
+
+def error_of(failure: pb.Failure) -> errors.ReplogError:
     """Decode `failure`. An unknown code becomes `OutcomeUnknown`."""
-    code = failure.code
-    if code == _Code.NOT_LEADER:
-        return NotLeader(failure.node or None, failure.address or None)
-    if code == _Code.BUSY:
-        return Busy(failure.kind, failure.value, failure.limit)
-    if code == _Code.TOO_LARGE:
-        return ProposalTooLarge(failure.value, failure.limit)
-    if code == _Code.HISTORY_COMPACTED:
-        return HistoryCompacted(failure.value, failure.limit)
-    if code == _Code.INDEX_UNKNOWN:
-        return IndexUnknown(failure.value, failure.limit)
-    if code == _Code.SESSION_EXPIRED:
-        return SessionExpired(failure.message, failure.value)
-    if code == _Code.UNKNOWN_NODE:
-        return UnknownNode(failure.node, tuple(failure.known))
-    if code == _Code.QUERY_FAILED:
-        return QueryFailed(failure.kind, failure.message)
-    if code == _Code.COMMAND_FAILED:
-        return CommandFailed(failure.kind, failure.message)
-    if code == _Code.STATE_MACHINE_FAILED:
-        return StateMachineFailed(failure.kind, failure.value or None, failure.message)
-    for kind, known in _PLAIN:
-        if code == known:
-            return kind(failure.message)
-    return OutcomeUnknown(f"the node failed while handling the request: {failure.kind}: {failure.message}")
+    if failure.code not in _ERRORS:
+        return errors.OutcomeUnknown(f"the node failed while handling the request: {failure.kind}: {failure.message}")
+    kind, arguments = _ERRORS[failure.code]
+    return kind(*(_decoded(name, getattr(failure, field)) for field, name in arguments.items()))
+
+
+def _decoded(name: str | None, value: Any) -> Any:
+    if name in _OPTIONAL:
+        return value or None
+    return tuple(value) if name == "known" else value
