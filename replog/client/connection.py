@@ -26,6 +26,8 @@ from replog.net.streams import Refused
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER, OLDEST_VERSION, PROTOCOL_VERSION
 
+MESSAGE_BYTES_MAX: Final = 80 * MIB
+"""Limit on a message from a node. The node's own limit is lower."""
 REQUESTS_BYTES_TARGET: Final = 2 * MIB
 REQUEST_OVERHEAD_BYTES: Final = 32
 """Upper bound on the size of a request without its items."""
@@ -53,13 +55,12 @@ class NodeConnection:
         self,
         address: str,
         cluster_id: str,
-        message_bytes_max: int,
         *,
         on_broken: Callable[[NodeConnection], None],
-        may_leave: Callable[[], bool] = lambda: True,
-        on_leader: Callable[[str, str], None] | None = None,
-        certificates: Certificates | None = None,
-        forwards_for: Callable[[], str] | None = None,
+        may_leave: Callable[[], bool],
+        on_leader: Callable[[str, str], None] | None,
+        certificates: Certificates | None,
+        forwards_for: Callable[[], str] | None,
     ) -> None:
         """`may_leave` tells whether there is another node to try if this one stops responding.
 
@@ -87,7 +88,7 @@ class NodeConnection:
         """The reply to the hello."""
         self._is_writing_later = False
         self._frames = FramedConnection(
-            payload_bytes_max=message_bytes_max,
+            payload_bytes_max=MESSAGE_BYTES_MAX,
             silence_seconds_max=_SILENCE_SECONDS_UNKNOWN,
             deliver=self._deliver,
             ended=self._end,
@@ -106,10 +107,10 @@ class NodeConnection:
             async with asyncio.timeout(seconds):
                 await self._handshake()
         except TimeoutError:
-            await self.close()
+            self.close()
             raise TooLate(f"no answer from {self.address} within {seconds:g} s") from None
         except BaseException:
-            await self.close()
+            self.close()
             raise
         announced = self.welcome.election_timeout_ms / 1000 or _SILENCE_SECONDS_UNKNOWN
         self._frames.silence_seconds_max = min(max(announced, SILENCE_SECONDS_MIN), SILENCE_SECONDS_MAX)
@@ -175,12 +176,9 @@ class NodeConnection:
     def is_idle(self) -> bool:
         return not self._queue and all(call.over for call in self._awaited.values())
 
-    async def close(self) -> None:
+    def close(self) -> None:
         """Close the connection, failing the calls in flight."""
-        if self._hello_reply is not None:
-            self._hello_reply.cancel()  # no effect if the handshake is complete
         self._break("closed by this client")
-        self._frames.close()
 
     # -- sending ----------------------------------------------------------------------------------
 
@@ -192,7 +190,6 @@ class NodeConnection:
                 data = self._take()
             except Exception as error:  # noqa: BLE001 - a bug: fail the calls instead of leaving them waiting
                 self._break(repr(error))
-                frames.close()
                 return
             if data:
                 frames.write((data,))
@@ -229,7 +226,6 @@ class NodeConnection:
                 replies = pb.Replies.FromString(data).replies
             except DecodeError:
                 self._break(f"{len(data)} bytes do not parse as a reply")
-                self._frames.close()
                 return
             for reply in replies:
                 call = awaited.get(reply.id)
@@ -257,10 +253,13 @@ class NodeConnection:
         return NotSent(f"{self.address}: {reason}")
 
     def _break(self, reason: str) -> None:
-        """Fail all calls. Those that were in flight have an unknown outcome."""
+        """Close, and fail all calls. Those that were in flight have an unknown outcome."""
+        self._frames.close()
         if self.broken:
             return
         self.broken = True
+        if self._hello_reply is not None:
+            self._hello_reply.cancel()  # no effect if the handshake is complete
         error = NotSent(f"the session with {self.address} broke: {reason}")
         calls = [*self._awaited.values(), *self._queue]
         self._awaited.clear()

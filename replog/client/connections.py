@@ -11,13 +11,10 @@ from typing import Final
 from replog.client.connection import NodeConnection, TooLate
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import NotSent
-from replog.config import MIB
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
 from replog.net.scheduling import ConnectPermit, cancel_and_wait
 
-MESSAGE_BYTES_MAX: Final = 80 * MIB
-"""Limit on a message from a node. The node's own limit is lower."""
 CONNECT_PATIENCE_SECONDS: Final = 1.0
 """A request waits this long for a connection and then tries another node. The attempt to connect
 continues, for later requests.
@@ -55,14 +52,13 @@ class Connections:
         self._handshake_seconds = GREETING_SECONDS_MIN
         self._open: dict[str, NodeConnection] = {}
         self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[NodeConnection]]] = {}
-        self._closing: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, PeerRefused] = {}
         """The errors of configured addresses that refused this client."""
 
     def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
         if connection is not None and self.objection(connection.welcome.node):
-            self._close_later(self._open.pop(address))
+            self._open.pop(address).close()
             return None
         return connection if connection is not None and not connection.broken else None
 
@@ -84,16 +80,14 @@ class Connections:
 
     def _close_if_idle(self, connection: NodeConnection) -> None:
         if self._open.get(connection.address) is connection and connection.is_idle:
-            self._close_later(self._open.pop(connection.address))
+            self._open.pop(connection.address).close()
 
     async def close(self) -> None:
         """Close all connections, failing the calls in flight."""
         await cancel_and_wait(*(task for _, task in self._opening.values()))
         for connection in list(self._open.values()):
-            await connection.close()
-        self._open.clear()
-        while self._closing:
-            await asyncio.wait(self._closing)
+            connection.close()
+        await asyncio.sleep(0)  # the sockets close in the next loop iteration
 
     async def _to(self, address: str) -> NodeConnection:
         connection = self.get(address)
@@ -123,7 +117,6 @@ class Connections:
         connection = NodeConnection(
             address,
             self._cluster_id,
-            MESSAGE_BYTES_MAX,
             on_broken=self._on_broken,
             may_leave=lambda: self._tracker.knows_others,
             on_leader=self._on_leader if self._follow_leader else None,
@@ -155,7 +148,7 @@ class Connections:
 
     def _check_node(self, connection: NodeConnection) -> None:
         if objection := self.objection(connection.welcome.node):
-            self._close_later(connection)
+            connection.close()
             raise NotSent(objection)
 
     def _on_leader(self, leader: str, address: str) -> None:
@@ -176,17 +169,10 @@ class Connections:
         if self._open.get(connection.address) is connection:
             del self._open[connection.address]
             self._tracker.failed(connection.address)
-        self._close_later(connection)
         if connection.timed_out:
             # The same outage may have killed the others, and each would cost a caller a timeout.
             for other in [other for other in self._open.values() if other.is_idle]:
-                del self._open[other.address]
-                self._close_later(other)
-
-    def _close_later(self, connection: NodeConnection) -> None:
-        task = asyncio.get_running_loop().create_task(connection.close())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+                self._open.pop(other.address).close()
 
 
 def _connect_ended(permit: ConnectPermit, task: asyncio.Task[NodeConnection]) -> None:
