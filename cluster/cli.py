@@ -23,8 +23,9 @@ from replog.cli.main import is_usage_error, print_usage_error
 from replog.cli.output import say
 from replog.cli.serve import serve
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
+from replog.net.scheduling import loop_factory
 from replog.server.config_file import load
-from replog.server.process import EXIT_FAILED, EXIT_REFUSED, loop_factory, print_error, run
+from replog.server.process import EXIT_FAILED, EXIT_REFUSED, print_error, run
 from replog.validation import parsing
 
 app = typer.Typer(

@@ -31,7 +31,8 @@ from cluster.bench.stalls import stalls
 from cluster.bench.tables import Lines, header
 from cluster.bench.watches import watches
 from replog.config import KIB, MIB, check_choice, check_range
-from replog.server.process import loop_factory, quieten_garbage_collection
+from replog.net.scheduling import loop_factory
+from replog.server.process import quieten_garbage_collection
 from replog.system import platform
 
 COSTS: Final = ((1, 1), (64, 1), (1024, 1), (4096, 1), (64, 10), (64, 100), (64, 1000))

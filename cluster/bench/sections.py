@@ -32,7 +32,7 @@ from cluster.bench.workloads import workloads
 from replog.cli.wal import bench as wal_bench
 from replog.config import MIB
 from replog.errors import OperatorError
-from replog.server.process import loop_factory
+from replog.net.scheduling import loop_factory
 
 _T = TypeVar("_T")
 Check = Callable[[str], object]

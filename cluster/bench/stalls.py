@@ -42,8 +42,9 @@ from replog.kv.commands import (
     encode_command,
     encode_put,
 )
+from replog.net.scheduling import loop_factory
 from replog.rpc.etcd import api_pb2 as pb
-from replog.server.process import loop_factory, quieten_garbage_collection
+from replog.server.process import quieten_garbage_collection
 
 _BEGIN, _END = b"large/", b"large0"
 _VALUE: Final = bytes(100)

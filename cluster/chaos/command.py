@@ -46,7 +46,7 @@ def run_chaos(
 
     With `loopback`, or if namespaces are unavailable, the nodes run without them.
     """
-    from replog.server.process import loop_factory
+    from replog.net.scheduling import loop_factory
 
     def say(line: str) -> None:
         output.say(line, stderr=as_json)

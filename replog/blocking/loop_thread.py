@@ -22,11 +22,11 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 
 from replog.blocking import greenlets
 from replog.blocking.calls import AwaitedCall, LoopCall, ResultQueue, SubmittedCall, WaitedCall, wait_in_slices
+from replog.net.scheduling import loop_factory
 from replog.node.deadlines import too_late
 from replog.validation.arguments import check_seconds
 
@@ -300,15 +300,7 @@ class LoopThread:
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
-    """uvloop's where it is installed (the extra `speed`), else asyncio's."""
-    if greenlets.is_patched():
-        return greenlets.new_loop()
-    if find_spec("uvloop") is None:
-        return asyncio.new_event_loop()
-    import uvloop
-
-    loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
-    return loop
+    return greenlets.new_loop() if greenlets.is_patched() else loop_factory()()
 
 
 def _close_all() -> None:

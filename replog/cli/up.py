@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import shutil
 import sys
@@ -36,13 +35,13 @@ from replog.cli.rendering import ROLE_STYLES, styled
 from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
+from replog.net.scheduling import loop_factory, sleep_unless
 from replog.restore import RestorePlan
 from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables, load
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
-from replog.server.process import loop_factory
 from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine
 from replog.system import platform
 from replog.system.directories import relative_path
@@ -277,7 +276,7 @@ async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
             while not stop.is_set():
                 statuses = await cluster.statuses()
                 live.update(status_table(statuses, rates=rates.of(statuses)), refresh=True)
-                await _pause(stop)
+                await sleep_unless(stop, REFRESH_SECONDS)
         return
     shown = ""
     while not stop.is_set():
@@ -289,7 +288,7 @@ async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
         if line != shown:
             shown = line
             say(line)
-        await _pause(stop)
+        await sleep_unless(stop, REFRESH_SECONDS)
 
 
 def status_table(statuses: Mapping[str, Mapping[str, Any] | None], rates: Mapping[str, float]) -> Table:
@@ -328,11 +327,6 @@ async def _renew_certificates(cluster: LocalCluster) -> None:
             cluster.renew_certificates()
         except (ConfigError, OSError) as error:
             say(f"! certificates were not renewed: {error}")
-
-
-async def _pause(stop: asyncio.Event) -> None:
-    with contextlib.suppress(TimeoutError):
-        await asyncio.wait_for(stop.wait(), REFRESH_SECONDS)
 
 
 class _Rates:

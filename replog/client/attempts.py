@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from contextlib import suppress
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -23,6 +22,7 @@ from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import Retry, decide, pause_seconds_max
 from replog.client.sessions import SessionSource
 from replog.errors import ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.net.scheduling import Tasks, cancel_and_wait, sleep_unless
 
 HINTS_IN_A_ROW_MAX: Final = 4
 """Redirects followed without backoff. Two nodes that each take the other for the leader would
@@ -49,7 +49,7 @@ class Attempts:
         self._connections = connections
         self._sessions = sessions
         self._through_others = through_others
-        self._calls: set[asyncio.Task[None]] = set()
+        self._calls = Tasks()
         self._deadlines = Deadlines()
 
     def begin(self, call: Call) -> None:
@@ -96,20 +96,14 @@ class Attempts:
 
     async def close(self) -> None:
         """Cancel all retries."""
-        calls = list(self._calls)
-        for task in calls:
-            task.cancel()
-        if calls:
-            await asyncio.wait(calls)
+        await cancel_and_wait(*self._calls)
 
     def _drive(self, call: Call) -> None:
-        task = call.retrying = asyncio.get_running_loop().create_task(self._retry(call))
-        self._calls.add(task)
-        task.add_done_callback(partial(self._driven, call))
+        call.retrying = self._calls.start(self._retry(call))
+        call.retrying.add_done_callback(partial(self._driven, call))
 
     def _driven(self, call: Call, task: asyncio.Task[None]) -> None:
         """End the call however its task ended, even if it was cancelled before it started."""
-        self._calls.discard(task)
         if call.over:
             return
         if task.cancelled():
@@ -153,10 +147,8 @@ async def _back_off(call: Call, seconds: float) -> None:
     """Sleep for `seconds`, or until a new leader is announced."""
     if call.leader_announced is None or not seconds:
         await asyncio.sleep(seconds)
-        return
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await call.leader_announced.wait()
+    else:
+        await sleep_unless(call.leader_announced, seconds)
 
 
 class Deadlines:

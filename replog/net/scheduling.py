@@ -8,15 +8,18 @@ timeout. So each kind of work shares one budget per loop iteration:
 - `BackgroundBudget`: low-priority tasks, which also pause between their slices.
 - `HandshakeQueue` and `ConnectPermit`: TLS handshakes and outgoing connections.
 - `CancellationQueue`: the tasks of clients that have disconnected.
+
+The module also chooses the event loop, and starts and cancels background tasks.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextlib import closing, suppress
+from importlib.util import find_spec
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -328,3 +331,29 @@ async def cancel_and_wait(*tasks: asyncio.Task[Any] | None) -> None:
         task.cancel()
     if existing:
         await asyncio.wait(existing)
+
+
+class Tasks(set[asyncio.Task[Any]]):
+    """Background tasks that have not ended. The loop itself holds only weak references."""
+
+    def start(self, work: Coroutine[Any, Any, _T], name: str | None = None) -> asyncio.Task[_T]:
+        task = asyncio.create_task(work, name=name)
+        self.add(task)
+        task.add_done_callback(self.discard)
+        return task
+
+
+async def sleep_unless(event: asyncio.Event, seconds: float) -> None:
+    """Sleep for `seconds`, or until `event` is set."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
+
+
+def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
+    """uvloop's where it is installed (the extra `speed`), else asyncio's."""
+    if find_spec("uvloop") is None:
+        return asyncio.new_event_loop
+    import uvloop
+
+    return uvloop.new_event_loop

@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import importlib.util
 import json
 import logging
 import os
@@ -41,6 +40,7 @@ from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
+from replog.net.scheduling import loop_factory
 from replog.node.endpoints import check_host
 from replog.node.node import Node
 from replog.server.audit_file import audit_to
@@ -186,16 +186,6 @@ def run(
 def print_error(error: Exception) -> None:
     """One line on stderr, whatever the error's text looks like."""
     print_always(logging.ERROR, "replog", " ".join(str(error).split()))
-
-
-def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop's loop where it is installed (the extra `speed`), else asyncio's."""
-    if importlib.util.find_spec("uvloop") is None:
-        return None
-    import uvloop
-
-    factory: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
-    return factory
 
 
 async def _serve(configuration: Configuration, make: MakeNode, control: Control | None, reload: Load | None) -> int:

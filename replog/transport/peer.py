@@ -19,7 +19,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -28,6 +28,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from replog.errors import PeerError, PeerRefused, ReplogError
 from replog.net.dial import ConnectFailed, dial
 from replog.net.frames import FramedConnection
+from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.net.streams import UNAVAILABLE, Refused
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
@@ -110,8 +111,7 @@ class Peer:
     # -- for the transport ------------------------------------------------------------------------
 
     async def stop(self) -> None:
-        self._task.cancel()
-        await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     def write_at_once(self, message: Message) -> bool:
         """Fast path for a single message. Returns False if it must be queued behind others."""
@@ -163,17 +163,12 @@ class Peer:
     async def _run(self) -> None:
         while True:
             await AsyncRetrying(
-                sleep=self._pause,
+                sleep=partial(sleep_unless, self._nudge),
                 wait=wait_random_exponential(
                     multiplier=BACKOFF_SECONDS_MIN, min=BACKOFF_SECONDS_MIN, max=self._local.redial_seconds_max
                 ),
                 retry=retry_if_exception_type((ConnectionEnded, PeerError)),
             )(self._one_connection)
-
-    async def _pause(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._nudge.wait()
 
     async def _one_connection(self) -> None:
         """Connect, and wait until the connection ends.

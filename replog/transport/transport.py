@@ -13,6 +13,7 @@ from operator import attrgetter
 
 from replog.net.certificates import Certificates
 from replog.net.http1 import Request, Response
+from replog.net.scheduling import Tasks
 from replog.replica.messages import Message
 from replog.security.audit import AuditLog
 from replog.transport.inbound import InboundConnections
@@ -57,7 +58,7 @@ class PeerTransport:
         self._callers: dict[NodeId, str] = {}
         """Advertised addresses of the nodes connected to us, for replies to non-members."""
         self._inbound = InboundConnections(self._local, on_connected=self._peer_connected, on_disconnected=self._forget)
-        self._stopping: set[asyncio.Task[None]] = set()
+        self._stopping = Tasks()
         self._receive: Receive | None = None
         self._peer_lost: PeerLost | None = None
         self._peer_down: PeerDown | None = None
@@ -133,7 +134,7 @@ class PeerTransport:
     def _reconcile(self, wanted: Mapping[NodeId, str]) -> None:
         """Keep exactly one `Peer` for each node in `wanted`."""
         for node in [node for node, peer in self._peers.items() if wanted.get(node) != peer.address]:
-            self._end(self._peers.pop(node))
+            self._stopping.start(self._peers.pop(node).stop())
         for node, address in wanted.items():
             if node not in self._peers:
                 self._open(node, address)
@@ -146,11 +147,6 @@ class PeerTransport:
     def _open(self, node: NodeId, address: str) -> Peer:
         peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
         return peer
-
-    def _end(self, peer: Peer) -> None:
-        task = asyncio.get_running_loop().create_task(peer.stop())
-        self._stopping.add(task)
-        task.add_done_callback(self._stopping.discard)
 
     def _report_lost(self, node: NodeId) -> None:
         if self._peer_lost is not None and self._receive is not None:
@@ -181,4 +177,4 @@ class PeerTransport:
 
     def _end_answers_to(self, node: NodeId) -> None:
         if node not in self._members and node in self._peers:
-            self._end(self._peers.pop(node))
+            self._stopping.start(self._peers.pop(node).stop())

@@ -11,11 +11,10 @@ import asyncio
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from importlib import import_module
 from importlib.metadata import version
 from importlib.util import find_spec
 from shutil import rmtree
@@ -23,9 +22,10 @@ from statistics import median
 from tempfile import mkdtemp
 from threading import Thread
 from time import perf_counter
-from typing import Any, Final
+from typing import Final
 
 from replog import wal
+from replog.net.scheduling import loop_factory
 from replog.system import platform
 from replog.wal import Log, SyncPolicy, WalOptions
 
@@ -196,8 +196,8 @@ def measure_in_flight(bench: Bench) -> Values:
     values: Values = {}
     for count in (16, 128, 1024):
         rounds = max(_IN_FLIGHT_ROUNDS_MIN, min(200, _IN_FLIGHT_APPENDS // count))
-        with bench.log(wal.GroupedSync()) as log:
-            values[f"grouped, {count} awaited"] = count * rounds / run_loop(_await_appends(log, count, rounds))
+        with bench.log(wal.GroupedSync()) as log, asyncio.Runner(loop_factory=loop_factory()) as runner:
+            values[f"grouped, {count} awaited"] = count * rounds / runner.run(_await_appends(log, count, rounds))
     for count in (16, 128):
         rounds = 60
         with bench.log(wal.GroupedSync()) as log:
@@ -207,15 +207,6 @@ def measure_in_flight(bench: Bench) -> Values:
 
 def loop_name() -> str:
     return "asyncio" if find_spec("uvloop") is None else f"uvloop {version('uvloop')}"
-
-
-def run_loop(work: Coroutine[Any, Any, float]) -> float:
-    """Run a coroutine on uvloop if it is installed."""
-    factory: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop
-    if find_spec("uvloop") is not None:
-        factory = import_module("uvloop").new_event_loop
-    with asyncio.Runner(loop_factory=factory) as runner:
-        return runner.run(work)
 
 
 async def _await_appends(log: Log, count: int, rounds: int) -> float:

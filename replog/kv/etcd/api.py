@@ -31,6 +31,7 @@ from replog.kv.etcd.services.members import MemberService
 from replog.kv.etcd.services.watches import WatchService
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import Request, Response
+from replog.net.scheduling import cancel_and_wait
 from replog.node.node import Node
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import in_session
@@ -80,10 +81,7 @@ class EtcdApi(Backend):
         self._is_closing = True
         for work in self._streams:
             work.cancel()
-        for task in [*self._tasks]:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        await cancel_and_wait(*self._tasks)
 
     async def page(self, request: Request) -> Response | None:
         """Serve an HTTP request, or return None if it is not for this API."""

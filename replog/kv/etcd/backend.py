@@ -29,7 +29,7 @@ from replog.net import streams
 from replog.net.grpc import UnaryCall, seconds_of
 from replog.net.grpc.status import status_name
 from replog.net.quotas import Quota, RequestQuota, bytes_for
-from replog.net.scheduling import TaskBudget
+from replog.net.scheduling import TaskBudget, Tasks
 from replog.net.streams import Refused, Stream
 from replog.node.gate import Gate
 from replog.node.node import Node
@@ -113,7 +113,7 @@ class Backend:
         self.query_time = TaskBudget()
         self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._streams: dict[asyncio.Task[None], str] = {}
         """The open streams, each with the path of its method."""
         self._is_closing = False
@@ -465,10 +465,7 @@ class Backend:
         return self.spawn(done())
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.start(work)
 
 
 class Service:

@@ -32,6 +32,7 @@ from replog.kv.mirror.reading import (
     read_leases,
 )
 from replog.kv.mirror.targets import CopyTarget
+from replog.net.scheduling import cancel_and_wait
 
 _POLL_SECONDS: Final = 0.2
 FOLLOWING: Final = "following, at revision"
@@ -141,9 +142,7 @@ class Copying:
                 work.cancel()
             return seen
         finally:
-            for task in (work, waiting):
-                task.cancel()
-            await asyncio.wait([work, waiting])
+            await cancel_and_wait(work, waiting)
 
     async def _compare(self, reading: Reading, at_target: int, leases: int) -> Copied:
         found = await read_all(

@@ -16,6 +16,7 @@ from replog.kv.commands import TTL_SECONDS_MAX, Adopt, Item
 from replog.kv.errors import NotACopy
 from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
 from replog.kv.mirror.reading import Progress, Reading, no_progress, read_all, read_leases
+from replog.net.scheduling import sleep_unless
 from replog.rpc.etcd import api_pb2 as pb
 
 _STEP_BYTES: Final = 512 * 1024
@@ -226,9 +227,7 @@ class Putting:
     async def _renew(self) -> None:
         """Keep the leases alive at the target until their holders switch over from the source."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._seconds_min / _RENEWALS_A_TERM):
-                    await self._has_shorter.wait()
+            await sleep_unless(self._has_shorter, self._seconds_min / _RENEWALS_A_TERM)
             self._has_shorter.clear()
             with suppress(EtcdRefused, EtcdUnreachable):  # the next write reports it
                 await self._renew_all()

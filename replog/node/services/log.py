@@ -18,6 +18,7 @@ from replog.errors import MalformedMessage
 from replog.net import streams
 from replog.net.frames import FrameStream
 from replog.net.http1 import Request, Response
+from replog.net.scheduling import Tasks
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import Refused, Stream, StreamBroken
 from replog.node.services.interfaces import ServedGroup
@@ -49,7 +50,7 @@ class ClientService:
         self.shared = Shared(group, roles if roles is not None else Roles())
         self._sessions: dict[ServedStream, None] = {}
         """The oldest first."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._closing = False
 
     @property
@@ -82,9 +83,7 @@ class ClientService:
             silence_seconds_max=SILENCE_SECONDS_MAX,
             slot=request.slot,
         )
-        task = asyncio.get_running_loop().create_task(self._converse_in_frames(stream, request.slot))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._converse_in_frames(stream, request.slot))
         return stream.frames
 
     def upgrade_for_node(self, request: Request) -> asyncio.Protocol | Response:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from replog.errors import (
     Busy,
@@ -23,6 +23,7 @@ from replog.errors import (
     Unavailable,
 )
 from replog.net.quotas import Quota
+from replog.net.scheduling import Tasks
 from replog.net.streams import Stream
 from replog.node.deadlines import within
 from replog.node.services.interfaces import ServedGroup
@@ -61,7 +62,7 @@ class SessionProposals:
         self._client = stream.caller.quota_key(stream.peer)
         self._replies = replies
         self._entry_bytes_max = group.cluster.entry_bytes_max
-        self.tasks: set[asyncio.Task[Any]] = set()
+        self.tasks = Tasks()
         self.has_redirected = False
         """A proposal has failed with `NotLeader`, so the client may be looking for the leader."""
 
@@ -122,14 +123,10 @@ class SessionProposals:
 
     def _forward(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
-        task = asyncio.get_running_loop().create_task(
-            within(FORWARD_SECONDS_MAX, self._group.propose_numbered(commands, numbers)), name="replog-hand-on"
-        )
-        self.tasks.add(task)
-        task.add_done_callback(partial(self._forwarded, waiter))
+        work = within(FORWARD_SECONDS_MAX, self._group.propose_numbered(commands, numbers))
+        self.tasks.start(work, "replog-hand-on").add_done_callback(partial(self._forwarded, waiter))
 
     def _forwarded(self, waiter: _Waiter, task: asyncio.Task[list[bytes | CommandError]]) -> None:
-        self.tasks.discard(task)
         if task.cancelled():
             waiter.set_exception(asyncio.CancelledError("the node cancelled the proposal"))
         elif (error := task.exception()) is not None:
@@ -149,9 +146,7 @@ class SessionProposals:
                 merged.insert(position, oversized[position])
             results = merged
         if len(results) > _ERRORS_PER_STEP_MAX and set(map(type, results)) != _ONLY_BYTES:
-            task = asyncio.get_running_loop().create_task(self._answer_in_portions(request_id, results, size))
-            self.tasks.add(task)
-            task.add_done_callback(self.tasks.discard)
+            self.tasks.start(self._answer_in_portions(request_id, results, size))
         else:
             self._replies.reply_results(request_id, results, CommandFailed, size)
 

@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError, Message
 
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
-from replog.net.scheduling import cancel_and_wait
+from replog.net.scheduling import Tasks, cancel_and_wait
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -30,7 +30,7 @@ class UnaryCalls:
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
         self.refused_for_room = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     def method(
         self, request_type: type[_Request], work: Callable[[UnaryCall, _Request], Coroutine[Any, Any, None]]
@@ -51,15 +51,13 @@ class UnaryCalls:
                 self.refused_for_room += 1
                 call.fail(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
                 return
-            task = asyncio.get_running_loop().create_task(work(call, request), name=f"replog-admin-{name}")
-            self._tasks.add(task)
+            task = self._tasks.start(work(call, request), name=f"replog-admin-{name}")
             task.add_done_callback(partial(self._worked, call))
             call.on_cancelled = task.cancel
 
         return serve
 
     def _worked(self, call: UnaryCall, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("%s: internal error in an admin call", self._node_id, exc_info=error)
             call.fail(streams.INTERNAL, "internal error; see the node's log")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from replog.net.dial import ConnectFailed, PageReader, connect
-from replog.server.process import loop_factory
+from replog.net.scheduling import loop_factory
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
