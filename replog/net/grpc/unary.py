@@ -22,7 +22,7 @@ _SMALL_BYTES_MAX: Final = 16 * 1024
 _unpack_prefix: Final = PREFIX.unpack_from
 
 Answer = Callable[["UnaryCall", bytes], None]
-"""The handler of a unary method. It calls `UnaryCall.reply` or `fail`, now or later."""
+"""The handler of a unary method. It raises `Refused`, or ends the `UnaryCall` now or later."""
 
 
 class UnaryCall(Protocol):
@@ -82,7 +82,7 @@ class SmallCall(SmallRequest):
         try:
             answer(self, message)
         except Exception as error:  # noqa: BLE001 - it is logged
-            _fail_internally(self, error)
+            _fail_with(self, error)
         return True
 
     @property
@@ -114,9 +114,13 @@ def status_for(caller: Caller) -> int:
     return streams.UNAUTHENTICATED if caller.identity is None else streams.PERMISSION_DENIED
 
 
-def _fail_internally(call: UnaryCall, error: Exception) -> None:
-    logger.error("internal error: %s", call.head.path[:100], exc_info=error)
-    call.fail(streams.INTERNAL, "internal error; see the node's log")
+def _fail_with(call: UnaryCall, error: BaseException) -> None:
+    """End `call` with what its handler has raised."""
+    if isinstance(error, Refused):
+        call.fail(error.status, error.text)
+    else:
+        logger.error("internal error: %s", call.head.path[:100], exc_info=error)
+        call.fail(streams.INTERNAL, "internal error; see the node's log")
 
 
 class PartialCall(Receiver):
@@ -188,24 +192,20 @@ class PartialCall(Receiver):
     def end(self) -> None:
         if self.is_over:
             return
-        request, messages = self._request, self._messages
-        if messages is not None:
-            if messages.is_partial:
-                self.fail(streams.INTERNAL, "the request is incomplete")
-                return
-            try:
-                request = messages.take() if len(messages) else None
-            except Refused as refused:
-                self.fail(refused.status, refused.text)
-                return
-        if request is None:
-            self.fail(streams.UNIMPLEMENTED, "no request in a unary call")
-            return
-        self._request = None
         try:
-            self._answer(self, request)
+            self._answer(self, self._take_request())
         except Exception as error:  # noqa: BLE001 - it is logged
-            _fail_internally(self, error)
+            _fail_with(self, error)
+
+    def _take_request(self) -> bytes:
+        request, self._request, messages = self._request, None, self._messages
+        if messages is not None and messages.is_partial:
+            raise Refused(streams.INTERNAL, "the request is incomplete")
+        if messages:
+            return messages.take()
+        if request is None:
+            raise Refused(streams.UNIMPLEMENTED, "no request in a unary call")
+        return request
 
     def late(self) -> None:
         self.fail(streams.DEADLINE_EXCEEDED, "request timeout: the request is incomplete")

@@ -6,18 +6,17 @@ import asyncio
 from itertools import islice
 from typing import Final
 
-from google.protobuf.message import DecodeError
 from grpc_health.v1 import health_pb2
 
 from replog.net import streams
 from replog.net.grpc import UnaryCall
 from replog.net.streams import Refused, Stream
+from replog.net.transports import wake
+from replog.node.services.unary_calls import REQUEST_BYTES_MAX, parse_request
 from replog.rpc.methods import ADMIN_SERVICE, CLIENT_SERVICE
 
 _Status = health_pb2.HealthCheckResponse
-_NOT_FOUND: Final = 5
 _SERVICES: Final = ("", CLIENT_SERVICE, ADMIN_SERVICE)
-_REQUEST_BYTES_MAX: Final = 64 * 1024
 _NOTIFIED_PER_STEP: Final = 32
 CHECK: Final = "/grpc.health.v1.Health/Check"
 WATCH: Final = "/grpc.health.v1.Health/Watch"
@@ -44,28 +43,18 @@ class HealthService:
         """
         for watcher in [*islice(self._watchers, min(left, _NOTIFIED_PER_STEP))]:
             del self._watchers[watcher]
-            if not watcher.done():
-                watcher.set_result(None)
+            wake(watcher)
         if left > _NOTIFIED_PER_STEP:
             asyncio.get_running_loop().call_soon(self._notify, left - _NOTIFIED_PER_STEP)
 
     def check(self, call: UnaryCall, data: bytes) -> None:
-        try:
-            service = _service_of(data)
-        except DecodeError:
-            call.fail(streams.INVALID_ARGUMENT, f"{len(data)} bytes do not parse as HealthCheckRequest")
-            return
-        if service in _SERVICES:
-            call.reply(_Status(status=self._status).SerializeToString())
-        else:
-            call.fail(_NOT_FOUND, f"unknown service {service[:100]!r}")
+        if (service := _service_of(data)) not in _SERVICES:
+            raise Refused(streams.NOT_FOUND, f"unknown service {service[:100]!r}")
+        call.reply(_Status(status=self._status).SerializeToString())
 
     async def watch(self, stream: Stream) -> None:
         """Stream the current status and each change."""
-        try:
-            known = _service_of(await stream.read() or b"") in _SERVICES
-        except DecodeError:
-            raise Refused(streams.INVALID_ARGUMENT, "the request does not parse as HealthCheckRequest") from None
+        known = _service_of(await stream.read() or b"") in _SERVICES
         while True:
             status = self._status
             await stream.write(_Status(status=status if known else _Status.SERVICE_UNKNOWN).SerializeToString())
@@ -80,6 +69,6 @@ class HealthService:
 
 def _service_of(request: bytes) -> str:
     """A large request cannot name one of our services, and is not parsed."""
-    if len(request) > _REQUEST_BYTES_MAX:
+    if len(request) > REQUEST_BYTES_MAX:
         return f"in a request of {len(request)} bytes"
-    return str(health_pb2.HealthCheckRequest.FromString(request).service)
+    return str(parse_request(health_pb2.HealthCheckRequest, request).service)

@@ -9,13 +9,12 @@ from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
-from google.protobuf.message import DecodeError
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
-from replog.net import streams
 from replog.net.scheduling import TaskBudget
-from replog.net.streams import Refused, Stream
+from replog.net.streams import Stream
+from replog.node.services.unary_calls import parse_request
 from replog.rpc import admin_pb2, client_pb2
 
 REFLECTION: Final = tuple(
@@ -40,12 +39,7 @@ class ReflectionService:
             library = await asyncio.to_thread(import_module, "grpc_reflection.v1alpha.reflection")
             self._servicer = library.ReflectionServicer(*self._catalog())
         while (data := await stream.read()) is not None:
-            if len(data) > _REQUEST_BYTES_MAX:
-                raise Refused(streams.INVALID_ARGUMENT, f"a reflection request has at most {_REQUEST_BYTES_MAX} bytes")
-            try:
-                request = reflection_pb2.ServerReflectionRequest.FromString(data)
-            except DecodeError:
-                raise Refused(streams.INVALID_ARGUMENT, "the message is not a ServerReflectionRequest") from None
+            request = parse_request(reflection_pb2.ServerReflectionRequest, data, _REQUEST_BYTES_MAX)
             await self._time.wait()
             for response in self._servicer.ServerReflectionInfo([request], None):
                 await stream.write(response.SerializeToString())

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError, Message
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
 from replog.net.scheduling import Tasks, cancel_and_wait
+from replog.net.streams import Refused
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -22,6 +23,17 @@ CALLS_MAX: Final = 64
 """Limit on calls in flight."""
 REQUEST_BYTES_MAX: Final = 64 * 1024
 """A larger request is rejected unparsed, as millions of fields would block the loop."""
+
+
+def parse_request(kind: type[_Request], data: bytes, bytes_max: int = REQUEST_BYTES_MAX) -> _Request:
+    """Raises `Refused`."""
+    name = kind.DESCRIPTOR.name
+    if len(data) > bytes_max:
+        raise Refused(streams.INVALID_ARGUMENT, f"MalformedMessage: {name} has more than {bytes_max} bytes")
+    try:
+        return kind.FromString(data)
+    except DecodeError:
+        raise Refused(streams.INVALID_ARGUMENT, f"MalformedMessage: {len(data)} bytes do not parse as {name}") from None
 
 
 class UnaryCalls:
@@ -38,20 +50,11 @@ class UnaryCalls:
         """The listener's handler for `work`, which must end the call."""
 
         def serve(call: UnaryCall, data: bytes) -> None:
-            name = request_type.DESCRIPTOR.name
-            if len(data) > REQUEST_BYTES_MAX:
-                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {name} has more than {REQUEST_BYTES_MAX} bytes")
-                return
-            try:
-                request = request_type.FromString(data)
-            except DecodeError:
-                call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {len(data)} bytes do not parse as {name}")
-                return
+            request = parse_request(request_type, data)
             if len(self._tasks) >= CALLS_MAX:
                 self.refused_for_room += 1
-                call.fail(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
-                return
-            task = self._tasks.start(work(call, request), name=f"replog-admin-{name}")
+                raise Refused(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
+            task = self._tasks.start(work(call, request), name=f"replog-admin-{request_type.__name__}")
             task.add_done_callback(partial(self._worked, call))
             call.on_cancelled = task.cancel
 
