@@ -44,10 +44,9 @@ class BenchRow:
     unit: str
     base: str | None = None
     """The baseline row for the ratio."""
-    ratio_max: float | None = None
-    ratio_min: float | None = None
-    value_min: float | None = None
-    value_max: float | None = None
+    at_most: float | None = None
+    at_least: float | None = None
+    """The target: for the ratio if there is a baseline, and otherwise for the value."""
     go: str = ""
 
 
@@ -59,27 +58,27 @@ ROWS: Final = (
     BenchRow("write 100 B", _MICRO, go="1.0"),
     BenchRow("write 1 KiB", _MICRO),
     BenchRow("append 0 B", _MICRO, _WRITE, go="1.13"),
-    BenchRow("append 100 B", _MICRO, _WRITE, ratio_max=1.8, go="1.15"),
+    BenchRow("append 100 B", _MICRO, _WRITE, at_most=1.8, go="1.15"),
     BenchRow("append 1 KiB", _MICRO, _WRITE_LONG, go="1.98"),
-    BenchRow("append_many 100 B", _MICRO, _WRITE, ratio_max=0.75),
+    BenchRow("append_many 100 B", _MICRO, _WRITE, at_most=0.75),
     BenchRow("append_many 1 KiB", _MICRO, _WRITE_LONG),
     BenchRow("read 0 B", _MICRO, _WRITE, go="1.37"),
-    BenchRow("read 100 B", _MICRO, _WRITE, ratio_max=1.0, go="2.01"),
+    BenchRow("read 100 B", _MICRO, _WRITE, at_most=1.0, go="2.01"),
     BenchRow("read batches 100 B", _MICRO, _WRITE),
     BenchRow("read 1 KiB", _MICRO, _WRITE, go="2.32"),
     BenchRow("read 16 KiB", _MICRO, _WRITE, go="5.5"),
     BenchRow(_SYNC, _MICRO, go="120"),
     BenchRow("append immediate", _MICRO, _SYNC, go="137"),
-    BenchRow("append grouped, lone", _MICRO, _SYNC, ratio_max=1.2, go="1,300"),
+    BenchRow("append grouped, lone", _MICRO, _SYNC, at_most=1.2, go="1,300"),
     BenchRow("grouped, 16 awaited", _RATE, go="12,000"),
     BenchRow("grouped, 128 awaited", _RATE, go="124,000"),
-    BenchRow("grouped, 1024 awaited", _RATE, value_min=200_000, go="331,000"),
+    BenchRow("grouped, 1024 awaited", _RATE, at_least=200_000, go="331,000"),
     BenchRow("grouped, 16 threads", _RATE, go="12,000"),
     BenchRow("grouped, 128 threads", _RATE, go="124,000"),
     BenchRow(_BLOCKS, _SPEED),
-    BenchRow("append_many 1 KiB, durable", _SPEED, _BLOCKS, ratio_min=0.6),
-    BenchRow("open and verify", _SPEED, value_min=500),
-    BenchRow("memory while reading", _BYTES, value_max=16),
+    BenchRow("append_many 1 KiB, durable", _SPEED, _BLOCKS, at_least=0.6),
+    BenchRow("open and verify", _SPEED, at_least=500),
+    BenchRow("memory while reading", _BYTES, at_most=16),
 )
 
 
@@ -95,25 +94,16 @@ class Figure:
     @property
     def met(self) -> bool | None:
         """Whether the target is met; None where there is none."""
-        row = self.row
-        if row.ratio_max is not None:
-            return self.ratio is not None and self.ratio <= row.ratio_max
-        if row.ratio_min is not None:
-            return self.ratio is not None and self.ratio >= row.ratio_min
-        if row.value_min is not None:
-            return self.value >= row.value_min
-        return self.value <= row.value_max if row.value_max is not None else None
+        row, measured = self.row, self.value if self.ratio is None else self.ratio
+        if row.at_most is not None:
+            return measured <= row.at_most
+        return measured >= row.at_least if row.at_least is not None else None
 
     @property
     def target(self) -> str:
         row = self.row
-        if row.ratio_max is not None:
-            return f"<= {row.ratio_max:g} x"
-        if row.ratio_min is not None:
-            return f">= {row.ratio_min:g} x"
-        if row.value_min is not None:
-            return f">= {row.value_min:,.0f}"
-        return f"<= {row.value_max:,.0f}" if row.value_max is not None else ""
+        sign, bound = (">=", row.at_least) if row.at_most is None else ("<=", row.at_most)
+        return "" if bound is None else f"{sign} {bound:,g}{' x' if row.base else ''}"
 
     def as_json(self) -> Json:
         return {

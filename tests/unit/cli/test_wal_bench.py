@@ -28,11 +28,11 @@ def test_every_row_is_measured_and_nothing_is_left_behind(replog: Replog, tmp_pa
 @pytest.mark.parametrize(
     ("row", "value", "ratio", "met", "target"),
     [
-        (BenchRow("a", "us", "b", ratio_max=1.8), 1.0, 1.8, True, "<= 1.8 x"),
-        (BenchRow("a", "us", "b", ratio_max=1.8), 1.0, 1.81, False, "<= 1.8 x"),
-        (BenchRow("a", "MB/s", "b", ratio_min=0.6), 1.0, 0.59, False, ">= 0.6 x"),
-        (BenchRow("a", "/s", value_min=200_000), 200_000.0, None, True, ">= 200,000"),
-        (BenchRow("a", "MiB", value_max=16), 17.0, None, False, "<= 16"),
+        (BenchRow("a", "us", "b", at_most=1.8), 1.0, 1.8, True, "<= 1.8 x"),
+        (BenchRow("a", "us", "b", at_most=1.8), 1.0, 1.81, False, "<= 1.8 x"),
+        (BenchRow("a", "MB/s", "b", at_least=0.6), 1.0, 0.59, False, ">= 0.6 x"),
+        (BenchRow("a", "/s", at_least=200_000), 200_000.0, None, True, ">= 200,000"),
+        (BenchRow("a", "MiB", at_most=16), 17.0, None, False, "<= 16"),
         (BenchRow("a", "us", "b"), 1.0, 7.0, None, ""),
     ],
 )
