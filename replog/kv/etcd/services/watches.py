@@ -2,6 +2,16 @@
 
 Responses are ordered: a watch's creation, its events, then its cancellation. A progress
 notification is sent only after all events up to its revision.
+
+All events of a revision must arrive as one response, however many there are. etcd guarantees this,
+and its clients rely on it: after a disconnect they resume after the last revision seen. Encoding a
+million events takes seconds, though, so a response is encoded in parts::
+
+    without fragments    | part | part | part |          one message: protobuf merges
+                                                         concatenated messages
+    with fragments       | part |  | part |  | part |    all but the last set `fragment`
+
+The Go client discards the fragments it has collected if another response arrives between them.
 """
 
 from __future__ import annotations
@@ -12,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Final
+from typing import Final, Self
 
 from replog.errors import Busy, Unavailable
 from replog.kv.commands import TO_THE_END
@@ -20,10 +30,10 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service
 from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.etcd.plain import Headers, event, watch_id
-from replog.kv.etcd.services.watch_responses import WatchResponseBuilder
 from replog.kv.versions.version import Version
 from replog.kv.watch import Watch, WatchQueue, in_parts
 from replog.net import streams
+from replog.net.quotas import Quota
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -40,6 +50,10 @@ _RESPONSE_REVISIONS_MAX: Final = 1_000
 """Revisions in one response, as in etcd."""
 _EVENT_BYTES: Final = 128
 """An upper bound for an encoded event, apart from its keys and values."""
+_UNCHARGED_BYTES: Final = 64 * 1024
+"""Responses up to this size are not charged to the quota."""
+_JOINED_BYTES_MAX: Final = 1024 * 1024
+_FRAGMENT: Final = pb.WatchResponse(fragment=True).SerializeToString()
 _GO_CLIENT: Final = "client-api-version"
 """Metadata that etcd's Go client sends. That client accepts messages of up to 2 GiB."""
 _CODES: Final = {
@@ -127,7 +141,7 @@ class _Watching:
         self._next_number = 0
         self._control_responses: deque[pb.WatchResponse] = deque()
         """Pending control responses, which are sent before events."""
-        self._response = WatchResponseBuilder(stream, api.answers, call.client)
+        self._response = _ResponseBuilder(stream, api.answers, call.client)
         self._control_response_sent = asyncio.Event()
         self._progress_requests = 0
         self._seen = 0
@@ -397,6 +411,62 @@ class _Watching:
             if watched.wants_progress and not watched.has_events and watched.start <= header.revision:
                 await self._send(pb.WatchResponse(header=header, watch_id=watched.number))
             watched.has_events = False
+
+
+class _ResponseBuilder:
+    """Builds one `WatchResponse` from parts. Leaving its `with` block drops unsent parts."""
+
+    def __init__(self, stream: Stream, answers: Quota, client: str) -> None:
+        """`answers` is the quota for responses in flight, and `client` is the one charged."""
+        self._stream = stream
+        self._answers = answers
+        self._client = client
+        self._parts: list[bytes] = []
+        self._size_bytes = 0
+        """The total size of `_parts`."""
+        self._counted_bytes = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._forget()
+
+    async def add(self, data: bytes, *, in_fragments: bool) -> None:
+        """Append `data`, an encoded `WatchResponse` with some of the events.
+
+        Raises `Refused` if too much is buffered for slow clients. The client can then reconnect and
+        resume.
+        """
+        if in_fragments and self._parts:
+            self._parts.append(_FRAGMENT)
+            await self.send()
+        self._parts.append(data)
+        self._size_bytes += len(data)
+        if self._size_bytes > _UNCHARGED_BYTES:
+            more = self._size_bytes - self._counted_bytes
+            try:
+                self._answers.grow(self._client, self._counted_bytes, more)
+            except Busy as busy:
+                self._answers.requests_refused += 1
+                raise Refused(streams.UNAVAILABLE, f"etcdserver: too many requests: {busy}") from None
+            self._counted_bytes = self._size_bytes
+
+    async def send(self) -> None:
+        """Send the buffered parts, if any."""
+        if self._parts:
+            parts, self._parts = self._parts, []
+            if self._size_bytes > _JOINED_BYTES_MAX:
+                await self._stream.write_parts(parts)
+            else:
+                await self._stream.write(b"".join(parts))
+            self._forget()
+
+    def _forget(self) -> None:
+        self._parts.clear()
+        if self._counted_bytes:
+            self._answers.add(self._client, -self._counted_bytes)
+        self._size_bytes = self._counted_bytes = 0
 
 
 def _batches(versions: list[Version], watched: _Watched, *, is_cut_by_size: bool) -> Iterator[list[Version]]:
