@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from replog.client.call import Call
 from replog.client.retry import NotSent
 from replog.config import MIB
-from replog.errors import PeerRefused, ReplogError
+from replog.errors import PeerRefused
 from replog.net import streams
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, dial
@@ -37,11 +37,6 @@ SILENCE_SECONDS_MAX: Final = 60.0
 _SILENCE_SECONDS_UNKNOWN: Final = 2.0
 """Used if the node does not announce its election timeout; equals the default one."""
 _HELLO_ID: Final = 0
-_TOO_MANY_REQUESTS: Final = 429
-
-
-class TurnedAway(NotSent):
-    """The node is up, but has reached its session limit."""
 
 
 class TooLate(NotSent):
@@ -133,7 +128,7 @@ class NodeConnection:
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:
-            raise (TurnedAway if error.status == _TOO_MANY_REQUESTS else NotSent)(str(error)) from None
+            raise NotSent(str(error)) from None
         versions = pb.Hello(version=PROTOCOL_VERSION, oldest_version=OLDEST_VERSION, cluster_id=self._cluster_id)
         versions.wants_leader = self._on_leader is not None
         hello = pb.Request(id=_HELLO_ID, hello=versions)
@@ -240,17 +235,11 @@ class NodeConnection:
         reason = str(error) if error is not None else "the node ended the session"
         hello_reply = self._hello_reply
         if hello_reply is not None and not hello_reply.done():
-            hello_reply.set_exception(self._refusal(error, reason))
+            if isinstance(error, Refused) and error.status == streams.INVALID_ARGUMENT:
+                hello_reply.set_exception(PeerRefused(f"{self.address} refused this client: {reason}"))
+            else:
+                hello_reply.set_exception(NotSent(f"{self.address}: {reason}"))
         self._break(reason)
-
-    def _refusal(self, error: Exception | None, reason: str) -> ReplogError:
-        """The error for a connection that ended during the handshake."""
-        if isinstance(error, Refused):
-            if error.status == streams.INVALID_ARGUMENT:
-                return PeerRefused(f"{self.address} refused this client: {reason}")
-            if error.status == streams.RESOURCE_EXHAUSTED:
-                return TurnedAway(f"{self.address}: {reason}")
-        return NotSent(f"{self.address}: {reason}")
 
     def _break(self, reason: str) -> None:
         """Close, and fail all calls. Those that were in flight have an unknown outcome."""
