@@ -15,14 +15,13 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
-from rich.table import Table
 
 from replog.cli import values
 from replog.cli.exit_codes import EXIT_FAILURE
 from replog.cli.groups import Commands
 from replog.cli.options import Directory
 from replog.cli.output import JSON_OPTION, Form, console, emit, print_result, print_warning
-from replog.cli.rendering import print_table
+from replog.cli.rendering import new_table, print_table
 from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
@@ -269,9 +268,7 @@ def _described(where: str) -> dict[str, Any]:
 
 
 def _print(rows: list[dict[str, Any]]) -> None:
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for name in ("subject", "role", "expires", "", "directory"):
-        table.add_column(name, no_wrap=True)
+    table = new_table("subject", "role", "expires", "", "directory")
     for row in rows:
         ends = datetime.fromisoformat(row["valid_until"])
         who = f"{row['kind'] or 'unknown'} {row.get('name') or ''}"

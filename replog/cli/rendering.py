@@ -5,8 +5,10 @@ rich takes long to import, so this is apart from `replog.cli.output`.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Any, Final
 
+from rich.box import Box
 from rich.cells import cell_len
 from rich.console import Console
 from rich.table import Column, Table
@@ -29,6 +31,16 @@ class TextConsole(Console):
 
     def render_str(self, text: str, **options: Any) -> Text:
         return super().render_str(escape(text), **{**options, "markup": False, "emoji": False, "highlight": False})
+
+
+def new_table(
+    *names: str, right: Container[str] = (), wraps: str | None = None, gap: int = 2, box: Box | None = None
+) -> Table:
+    """A table with these columns. `right` ones are right-aligned, and only `wraps` is folded."""
+    table = Table(box=box, pad_edge=False, padding=(0, gap, 0, 0))
+    for name in names:
+        table.add_column(name, justify="right" if name in right else "left", no_wrap=name != wraps, overflow="fold")
+    return table
 
 
 def print_table(console: Console, table: Table) -> None:

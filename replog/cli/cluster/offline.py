@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from rich.table import Table
 
 from replog import wal
 from replog.cli import values
@@ -31,7 +30,7 @@ from replog.cli.output import (
     print_warning,
     say,
 )
-from replog.cli.rendering import print_table
+from replog.cli.rendering import new_table, print_table
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotCorrupt, StorageFailed, UnknownNode
 from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, join
@@ -145,10 +144,8 @@ def _header(path: str) -> SnapshotHeader:
 
 
 def _print_rows(rows: list[Json], *, whole: bool) -> None:
-    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
-    for name in ("index", "term", "size", "voters"):
-        table.add_column(name, justify="left" if name == "voters" else "right", no_wrap=name != "voters")
-    table.add_column("verified" if whole else "header", no_wrap=True)
+    numbers = ("index", "term", "size")
+    table = new_table(*numbers, "voters", "verified" if whole else "header", right=numbers, wraps="voters")
     corrupt = [row for row in rows if row["damage"]]
     for row in rows:
         if not row["damage"]:

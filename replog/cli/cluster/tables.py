@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from rich.console import Console
-from rich.table import Table
 from rich.text import Text
 
 from replog.cli.output import format_number
-from replog.cli.rendering import ROLE_STYLES, print_table, styled
+from replog.cli.rendering import ROLE_STYLES, new_table, print_table, styled
 from replog.client.cluster_report import ClusterReport, duration
 
 _GROUPED_MAX = 10_000_000
@@ -19,11 +18,8 @@ def print_status(console: Console, report: ClusterReport) -> None:
     console.print(_headline(report), soft_wrap=True)
     largest = max((row.last_index or 0 for row in report.nodes), default=0)
     number = format_number if largest < _GROUPED_MAX else _plain_number
-    table = _table(
-        *("node", "role", "term", "commit", "applied", "last", "snapshot", "lag"),
-        left=("node", "role"),
-        narrow=largest >= _GROUPED_MAX,
-    )
+    columns = ("term", "commit", "applied", "last", "snapshot", "lag")
+    table = new_table("node", "role", *columns, right=columns, wraps="node", gap=2 if largest < _GROUPED_MAX else 1)
     for row in report.nodes:
         if not row.answers:
             table.add_row(
@@ -53,7 +49,9 @@ def print_status(console: Console, report: ClusterReport) -> None:
 def print_members(console: Console, report: ClusterReport) -> None:
     """Print each member's kind, address, incarnation and lag."""
     console.print(_headline(report), soft_wrap=True)
-    table = _table("node", "member", "address", "incarnation", "lag", "now", left=("node", "member", "address", "now"))
+    table = new_table(
+        "node", "member", "address", "incarnation", "lag", "now", right=("incarnation", "lag"), wraps="node"
+    )
     for row in report.nodes:
         now = row.role or "no answer"
         kind = "read replica" if row.stays_learner else row.member
@@ -95,14 +93,6 @@ def _print_versions(console: Console, report: ClusterReport) -> None:
 def _print_notes(console: Console, report: ClusterReport) -> None:
     for note in report.notes:
         console.print(styled(f"! {note}", "yellow"))
-
-
-def _table(*names: str, left: tuple[str, ...], narrow: bool = False) -> Table:
-    """A table in which only the node column wraps, since IDs can be long."""
-    table = Table(box=None, pad_edge=False, padding=(0, 1 if narrow else 2, 0, 0), header_style="bold")
-    for name in names:
-        table.add_column(name, justify="left" if name in left else "right", no_wrap=name != "node", overflow="fold")
-    return table
 
 
 def _plain_number(value: int | None) -> str:

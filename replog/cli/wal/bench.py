@@ -13,12 +13,11 @@ from typing import Final
 import typer
 from rich.box import SIMPLE_HEAD
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
-from rich.table import Table
 from rich.text import Text
 
 from replog.cli import values as parsers
 from replog.cli.output import Form, FormOptions, Json, console, emit
-from replog.cli.rendering import print_table
+from replog.cli.rendering import new_table, print_table
 from replog.cli.wal import measure as wal_measure
 from replog.cli.wal.measure import MIB, Bench, Values
 from replog.wal import ChecksumType
@@ -187,10 +186,9 @@ def _figure(row: BenchRow, found: list[Values]) -> Figure:
 def print_figures(figures: list[Figure], rounds: int, directory: str) -> None:
     """The table, and what it was measured with."""
     out = console()
-    table = Table(box=SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
-    table.add_column("work", no_wrap=True)
-    for name in ("here", "ratio", "target", "", "Go"):
-        table.add_column(name, justify="right" if name else "left", no_wrap=True)
+    table = new_table(
+        "work", "here", "ratio", "target", "", "Go", right=("here", "ratio", "target", "Go"), gap=1, box=SIMPLE_HEAD
+    )
     for figure in figures:
         value = f"{figure.value:,.2f}" if figure.value < 100 else f"{figure.value:,.0f}"
         verdict = {True: Text("met", style="green"), False: Text("missed", style="bold red"), None: Text("")}[

@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from replog.cli.output import console, format_number, format_size
-from replog.cli.rendering import print_table, styled
+from replog.cli.rendering import new_table, print_table, styled
 from replog.cli.wal.entries import Batch
 from replog.cli.wal.report import CLEAN, CORRUPT, NOT_READ, LogReport, SegmentReport
 from replog.cli.wal.rewrite import Rewritten
@@ -53,11 +53,8 @@ def print_report(report: LogReport) -> None:
 
 
 def _segment_table(segments: Iterable[SegmentReport]) -> Table:
-    table = Table(box=SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
-    table.add_column("segment", no_wrap=True)
-    for name in ("first", "last", "entries", "used", "file"):
-        table.add_column(name, justify="right", no_wrap=True)
-    table.add_column("state", no_wrap=True)
+    numbers = ("first", "last", "entries", "used", "file")
+    table = new_table("segment", *numbers, "state", right=numbers, gap=1, box=SIMPLE_HEAD)
     for segment in segments:
         last = None if segment.next_sequence is None else segment.next_sequence - 1
         empty = segment.entries == 0
