@@ -8,7 +8,7 @@ from pathlib import Path
 
 from replog.config import CertificateFiles
 from replog.security import authority
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.security.pem import read_certificates
 from replog.security.trust import add_revoked, key_mark
 
@@ -28,7 +28,7 @@ class Authority:
         """The certificate of a node and a key, new ones each time."""
         return self._authority.certify_node(self._emptied(f"node-{node_id}"), node_id, days=days)
 
-    def client(self, user: str, role: Role = Role.ADMIN, *, days: float = 30) -> CertificateFiles:
+    def client(self, user: str, role: ClientRole = ClientRole.ADMIN, *, days: float = 30) -> CertificateFiles:
         """The certificate of a client and a key, new ones each time."""
         return self._authority.certify_client(self._emptied(f"{role.value}-{user}"), user, role, days=days)
 

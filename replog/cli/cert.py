@@ -27,7 +27,7 @@ from replog.errors import ConfigError
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
 from replog.security.discovery import DIRECTORY_DEFAULT, directories_with
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.security.revocation import revoke as revoke_certificates
 from replog.server.local_files import certify
 from replog.system.ownership import keeping_owner
@@ -114,14 +114,14 @@ def node(
 def client(
     user: Annotated[str, typer.Argument(metavar="USER", parser=values.word, help="User name.")],
     role: Annotated[
-        Role,
+        ClientRole,
         typer.Option(
             "--role",
-            parser=values.member_of(Role),
+            parser=values.member_of(ClientRole),
             help="reader: queries and watches; writer: also commands; admin: also membership changes, snapshots and "
             "leadership transfer.",
         ),
-    ] = Role.READER,
+    ] = ClientRole.READER,
     host: Annotated[
         list[str] | None,
         typer.Option(

@@ -27,7 +27,7 @@ from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.tls import TlsProtocol, TlsTransport
 from replog.net.transports import switch_protocol
 from replog.security.audit import AuditLog
-from replog.security.callers import ANONYMOUS, TRUSTED, Caller
+from replog.security.callers import ANONYMOUS, TRUSTED, Principal
 from replog.security.trust import TrustStore, parse_peer_certificate
 from replog.system import platform
 from replog.text.loggers import named_logger
@@ -308,10 +308,10 @@ class ClientAuthenticator:
         trust = self._certificates.trust
         flaw = trust.flaw(credential, before, self._clock())
         if flaw:
-            self._audit.refused(slot.peer, Caller(identity), "connect", flaw)
-            slot.set_caller(Caller(flaw=flaw))
+            self._audit.refused(slot.peer, Principal(identity), "connect", flaw)
+            slot.set_caller(Principal(flaw=flaw))
             return
-        slot.set_caller(Caller(identity))
+        slot.set_caller(Principal(identity))
         if identity is None:
             self._audit.refused(
                 slot.peer, slot.caller, "connect", "the certificate identifies neither a node nor a client"

@@ -20,7 +20,7 @@ from replog.errors import Busy
 from replog.net.quotas import CONNECTION_PART, Quota, bytes_for
 from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
 from replog.security.audit import AuditLog
-from replog.security.callers import TRUSTED, Caller
+from replog.security.callers import TRUSTED, Principal
 from replog.security.trust import Credential, TrustStore
 from replog.system import platform
 
@@ -47,7 +47,7 @@ class ConnectionSlot:
     transport: asyncio.Transport
     peer: str
     """The remote address, for messages."""
-    caller: Caller
+    caller: Principal
     credential: tuple[Credential, TrustStore] | None = None
     """The verified certificate, and the CAs that were trusted when it was accepted."""
     carries_raft: bool = False
@@ -65,7 +65,7 @@ class ConnectionSlot:
     def __post_init__(self) -> None:
         self.set_caller(self.caller)
 
-    def set_caller(self, caller: Caller) -> None:
+    def set_caller(self, caller: Principal) -> None:
         """Record who the client is. This must precede its first request."""
         assert not self._is_held
         assert not self.unfinished_bytes
@@ -202,7 +202,7 @@ class ConnectionSlots:
         self._sweep()
         return iter(self._taken)
 
-    def take(self, transport: asyncio.Transport, peer: str, caller: Caller = TRUSTED) -> ConnectionSlot | None:
+    def take(self, transport: asyncio.Transport, peer: str, caller: Principal = TRUSTED) -> ConnectionSlot | None:
         """A slot for a new connection, evicting an idle one if needed. None if all are held."""
         if len(self._taken) >= min(self.held.limit, self._sweep_at):
             self._sweep()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
-from replog.security.callers import Caller
+from replog.security.callers import Principal
 
 OK: Final = 0
 CANCELLED: Final = 1
@@ -35,7 +35,7 @@ class Stream(Protocol):
         """The remote address, for messages."""
 
     @property
-    def caller(self) -> Caller: ...
+    def caller(self) -> Principal: ...
 
     @property
     def fields(self) -> Mapping[str, str]:

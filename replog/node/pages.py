@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.node.services.interfaces import MoreServices
 from replog.node.services.roles import Roles
 
@@ -41,7 +41,7 @@ class MonitoringPages:
         self._ready = ready
         self._roles = roles if roles is not None else Roles()
 
-    async def answer(self, request: Request) -> Response:
+    async def answer(self, request: HttpRequest) -> Response:
         refusal = self._roles.page_refusal(request)
         if refusal:
             return Response(403, refusal.encode() + b"\n")
@@ -68,7 +68,7 @@ class MonitoringPages:
         except Exception as error:  # noqa: BLE001 - an application's collector may raise anything
             return Response(500, f"a collector failed: {type(error).__name__}: {error}\n".encode())
 
-    def _health(self, request: Request, reason: str) -> Response:
+    def _health(self, request: HttpRequest, reason: str) -> Response:
         if not reason:
             return Response(200, b"ok\n")
         if not self._roles.may_read(request):

@@ -48,7 +48,7 @@ from replog.objects.encoding.conversion import result_upgrader
 from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Mismatch
 from replog.objects.encoding.records import Variables
 from replog.objects.encoding.shapes import Command
-from replog.objects.encoding.values import Codec, decode_extension, describe
+from replog.objects.encoding.values import ValueCodec, decode_extension, describe
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
 from replog.validation.arguments import WrongArgument
 
@@ -91,13 +91,13 @@ class ObjectMethod:
         parameters = list(self._signature.parameters.values())[1:]
         fields: list[tuple[str, Any]] = []
         command = Command(noted.since)
-        self.codecs: list[Codec] = []
+        self.codecs: list[ValueCodec] = []
         """One for each parameter."""
         for parameter in parameters:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise WrongClass(f"{where}: `*{parameter.name}` cannot be encoded; name each parameter, or take a list")
             hint = hints.get(parameter.name, Any)
-            self.codecs.append(codec := Codec(f"{where}: parameter `{parameter.name}`", hint))
+            self.codecs.append(codec := ValueCodec(f"{where}: parameter `{parameter.name}`", hint))
             if noted.kind == "command":
                 codec.model.check_keys()
             shape = codec.model.shape()
@@ -136,7 +136,7 @@ class ObjectMethod:
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
-        self._result = Codec(f"{where}: the result", result, "result" if noted.kind == "command" else "response")
+        self._result = ValueCodec(f"{where}: the result", result, "result" if noted.kind == "command" else "response")
         model = self._result.model
         self.result_shape = model.shape(with_declarations=True)
         self._upgrade_result = result_upgrader(self.result_shape)
@@ -183,7 +183,7 @@ class ObjectMethod:
         except TypeError as error:
             raise TypeError(f"{self.name}: {error}") from error
 
-    def _encode_values(self, tag: str, values: Sequence[Any], codecs: list[Codec]) -> bytes:
+    def _encode_values(self, tag: str, values: Sequence[Any], codecs: list[ValueCodec]) -> bytes:
         parts: list[Any] = [tag]
         try:
             for codec, value in zip(codecs, values, strict=True):
@@ -429,7 +429,7 @@ def is_of_result(error: BaseException) -> bool:
     Valid only in the frame that called both, where the traceback starts.
     """
     below = error.__traceback__.tb_next if error.__traceback__ is not None else None
-    encoders = (encode_in_order.__code__, encode_numbers.__code__, Codec.encode.__code__)
+    encoders = (encode_in_order.__code__, encode_numbers.__code__, ValueCodec.encode.__code__)
     is_encoder = below is None or below.tb_frame.f_code in encoders
     return is_encoder and isinstance(error, TypeError | ValueError | OverflowError)
 

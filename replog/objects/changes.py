@@ -16,7 +16,7 @@ from replog.objects.binding import name_in_cluster
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.schema import names_in, split
-from replog.objects.encoding.values import Codec
+from replog.objects.encoding.values import ValueCodec
 from replog.objects.evolution.compatibility import decode_call
 from replog.objects.evolution.lineage import CallReader, former_names
 from replog.objects.evolution.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
@@ -121,7 +121,7 @@ class Changes:
             self._is_waiting = False
 
 
-_ANY: Final = Codec("an argument", Any)
+_ANY: Final = ValueCodec("an argument", Any)
 _NO_ARGUMENTS: Final[Mapping[str, Any]] = MappingProxyType({})
 
 

@@ -27,7 +27,7 @@ from replog.objects.encoding import tags
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import current_name, differences, members
 from replog.objects.encoding.shapes import Shape
-from replog.objects.encoding.values import Codec
+from replog.objects.encoding.values import ValueCodec
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation, ObjectLineage
 from replog.objects.evolution.versions import RecordedState, Versions
@@ -45,7 +45,7 @@ _FEW_ITEMS: Final = 16
 """A container with at most this many items may hold large ones, which are digested in steps."""
 _STEP_DEPTH_MAX: Final = 3
 _STEP_BYTES_MIN: Final = 16 * 1024
-_ANY: Final = Codec("a digest", Any, "state")
+_ANY: Final = ValueCodec("a digest", Any, "state")
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -248,7 +248,7 @@ def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
     return found
 
 
-def _encode_leniently(codec: Codec, value: Any) -> msgspec.Raw:
+def _encode_leniently(codec: ValueCodec, value: Any) -> msgspec.Raw:
     """A value that does not fit its annotation gets the digest that a wider one would give it.
 
     `Any` provides that, except for times, and for unions that store the name of their member.

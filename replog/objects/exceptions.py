@@ -24,7 +24,7 @@ from msgspec import Raw
 
 from replog.errors import CommandFailed, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
 from replog.objects.encoding.records import cached_per_class, field_names
-from replog.objects.encoding.values import Codec
+from replog.objects.encoding.values import ValueCodec
 from replog.text.escaping import readable
 
 Scope = Mapping[str, Any]
@@ -35,7 +35,7 @@ _MESSAGE_CHARACTERS_MAX: Final = 1024
 _DETAILS_BYTES_MAX: Final = 690
 _NOT_RAISED: Final = (StopIteration, StopAsyncIteration, ReplogError)
 """Coroutines cannot raise the first two. replog's own errors describe a request's outcome."""
-_ANY: Final = Codec("an exception", Any, "result")
+_ANY: Final = ValueCodec("an exception", Any, "result")
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -136,8 +136,8 @@ def _pack(value: Any, scope: Scope) -> _Value | _List | _Exception:
 
 
 @cached_per_class
-def _codec(cls: Any) -> Codec:
-    return Codec("an exception", cls, "result")
+def _codec(cls: Any) -> ValueCodec:
+    return ValueCodec("an exception", cls, "result")
 
 
 # -- at the caller --------------------------------------------------------------------------------

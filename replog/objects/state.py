@@ -24,7 +24,7 @@ from replog.objects.encoding.canonical import comparable, round_trips, round_tri
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.encoding.survey import Survey, difference, survey
 from replog.objects.encoding.tags import is_extension
-from replog.objects.encoding.values import Codec, describe
+from replog.objects.encoding.values import ValueCodec, describe
 from replog.objects.replicated import Replicated
 
 Attributes = Mapping[str, msgspec.Raw]
@@ -51,7 +51,7 @@ class StateCodec:
         variables = type_variables(instance)
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
-        self.codecs = {name: Codec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
+        self.codecs = {name: ValueCodec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
         for codec in self.codecs.values():
             codec.model.check_no_cache()
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())

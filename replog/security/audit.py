@@ -22,7 +22,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final, Literal
 
-from replog.security.callers import ANONYMOUS, Caller
+from replog.security.callers import ANONYMOUS, Principal
 from replog.text.loggers import LineQuota
 
 LOGGER_NAME: Final = "replog.audit"
@@ -42,15 +42,15 @@ class AuditLog:
         self._node_id = node_id
         self._quota = LineQuota(clock)
 
-    def session(self, address: str, caller: Caller) -> None:
+    def session(self, address: str, caller: Principal) -> None:
         """Record an authenticated connection."""
         self._write("session", address, caller, "connect", "accepted")
 
-    def refused(self, address: str, caller: Caller, action: str, reason: str) -> None:
+    def refused(self, address: str, caller: Principal, action: str, reason: str) -> None:
         self.refusals += 1
         self._write("refusal", address, caller, action, reason)
 
-    def called(self, address: str, caller: Caller, action: str, result: str) -> None:
+    def called(self, address: str, caller: Principal, action: str, result: str) -> None:
         """Record a completed admin call."""
         self._write("admin", address, caller, action, result)
 
@@ -59,12 +59,12 @@ class AuditLog:
         for kind, count in self._quota.suppressed().items():
             self._log(kind, "", ANONYMOUS, "", f"{count} more were suppressed")
 
-    def _write(self, kind: Kind, address: str, caller: Caller, action: str, result: str) -> None:
+    def _write(self, kind: Kind, address: str, caller: Principal, action: str, result: str) -> None:
         self.report_suppressed()
         if kind == "admin" or self._quota.take(kind):
             self._log(kind, address, caller, action, result)
 
-    def _log(self, kind: str, address: str, caller: Caller, action: str, result: str) -> None:
+    def _log(self, kind: str, address: str, caller: Principal, action: str, result: str) -> None:
         if not logger.isEnabledFor(logging.INFO):
             return
         identity = caller.identity

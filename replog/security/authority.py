@@ -30,7 +30,7 @@ from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles, check_
 from replog.errors import ConfigError
 from replog.filesystem import private
 from replog.security.description import signer_of
-from replog.security.identity import CERTIFIED_NAME, Role, client_uri, identity_in, node_uri, serial_of
+from replog.security.identity import CERTIFIED_NAME, ClientRole, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
 from replog.security.trust import add_revoked, has_signed, key_mark, marks_of, read_revoked
 from replog.text.escaping import quote
@@ -105,7 +105,7 @@ class Authority:
         )
 
     def certify_client(
-        self, directory: str, user: str, role: Role, *, hosts: Iterable[str] = (), days: float = CERTIFICATE_DAYS
+        self, directory: str, user: str, role: ClientRole, *, hosts: Iterable[str] = (), days: float = CERTIFICATE_DAYS
     ) -> CertificateFiles:
         """Issue a client's key and certificate in `directory`.
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from replog.security.identity import Identity
+from replog.security.identity import Subject
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
-    identity: Identity | None = None
+class Principal:
+    identity: Subject | None = None
     """None if there is no certificate, or it has no replog identity."""
     is_trusted: bool = False
     """The node runs without TLS, so every caller has full access."""
@@ -31,5 +31,5 @@ class Caller:
         return address.rpartition(":")[0] if self.is_trusted else ""
 
 
-ANONYMOUS: Final = Caller()
-TRUSTED: Final = Caller(is_trusted=True)
+ANONYMOUS: Final = Principal()
+TRUSTED: Final = Principal(is_trusted=True)

@@ -11,7 +11,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.security.identity import CERTIFIED_NAME, Identity, identity_in
+from replog.security.identity import CERTIFIED_NAME, Subject, identity_in
 from replog.security.pem import fits, read_certificates, read_keys
 from replog.security.trust import has_signed, marks_of, read_revoked
 
@@ -23,7 +23,7 @@ WARNING_DAYS: Final = 14
 class Description:
     """The certificate of a node or a client."""
 
-    identity: Identity | None
+    identity: Subject | None
     """None if the certificate has no replog identity."""
     hosts: tuple[str, ...]
     """The DNS names and IP addresses that it is valid for."""

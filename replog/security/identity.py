@@ -34,7 +34,7 @@ CERTIFIED_NAME: Final = "replog"
 """The DNS name in the certificate of every node."""
 
 
-class Role(Enum):
+class ClientRole(Enum):
     """A client's permissions. Each role includes the preceding ones."""
 
     READER = "reader"
@@ -44,22 +44,22 @@ class Role(Enum):
     ADMIN = "admin"
     """Also membership, snapshots and the transfer of leadership."""
 
-    def allows(self, needed: Role) -> bool:
+    def allows(self, needed: ClientRole) -> bool:
         """Whether this role includes the permissions of `needed`."""
         return _RANKS[self] >= _RANKS[needed]
 
 
-_RANKS: Final = {role: rank for rank, role in enumerate(Role)}
+_RANKS: Final = {role: rank for rank, role in enumerate(ClientRole)}
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class Subject:
     """The node or client that a certificate identifies."""
 
     kind: Kind
     name: str
     """The node's id, or the client's user."""
-    role: Role | None
+    role: ClientRole | None
     """A client's; None for a node."""
     serial: str
     """The certificate's serial number in hexadecimal, as ``openssl x509 -serial`` prints it."""
@@ -70,7 +70,7 @@ def node_uri(node_id: str) -> str:
     return _uri(f"node/{node_id}", node_id)
 
 
-def client_uri(user: str, role: Role) -> str:
+def client_uri(user: str, role: ClientRole) -> str:
     """The identity URI of a client. Raises `ConfigError`."""
     return _uri(f"client/{user}/{role.value}", user)
 
@@ -82,7 +82,7 @@ def _uri(path: str, name: str) -> str:
     return uri
 
 
-def identity_in(certificate: x509.Certificate) -> Identity | None:
+def identity_in(certificate: x509.Certificate) -> Subject | None:
     """The certificate's identity, or None unless it names exactly one, and that is valid."""
     from cryptography import x509  # a tenth of a second, which nodes without TLS do not need
 
@@ -98,8 +98,8 @@ def identity_in(certificate: x509.Certificate) -> Identity | None:
     serial = serial_of(certificate)
     node, user, role = match.group("node", "user", "role")
     if node is not None:
-        return Identity("node", node, None, serial)
-    return Identity("client", user, Role(role), serial)
+        return Subject("node", node, None, serial)
+    return Subject("client", user, ClientRole(role), serial)
 
 
 def _as_uri(host: str) -> str:
@@ -113,6 +113,6 @@ def _as_uri(host: str) -> str:
 
 
 def serial_of(certificate: x509.Certificate) -> str:
-    """As `Identity.serial`."""
+    """As `Subject.serial`."""
     serial = f"{certificate.serial_number:02X}"
     return "0" * (len(serial) % 2) + serial

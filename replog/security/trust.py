@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.security.identity import Identity, identity_in, serial_of
+from replog.security.identity import Subject, identity_in, serial_of
 from replog.security.pem import read_certificates, write_file
 from replog.text.escaping import escape
 from replog.validation.parsing import decode
@@ -65,7 +65,7 @@ class Credential:
     """See `marks_of`."""
 
 
-def parse_peer_certificate(certificate: bytes) -> tuple[Identity | None, Credential]:
+def parse_peer_certificate(certificate: bytes) -> tuple[Subject | None, Credential]:
     """Parse a peer's DER certificate. Raises `ValueError` if it is malformed.
 
     Takes about 40 us, so call it once per connection.

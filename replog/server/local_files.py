@@ -31,7 +31,7 @@ from replog.errors import ConfigError
 from replog.filesystem import private
 from replog.security.authority import KEY_FILE, Authority
 from replog.security.discovery import CLUSTER_FILE
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.server.config_file import load, render
 from replog.server.state_machine import KEY_VALUE, SQL
 from replog.system import platform
@@ -247,7 +247,7 @@ def certify(root: str, nodes: Iterable[LocalNode]) -> None:
     where = f"{root}/certificates/authority"
     authority = (Authority.open if Path(where, AUTHORITY_FILE).exists() else Authority.create)(where)
     if client_files(root) is None:
-        authority.certify_client(f"{root}/certificates/client", "local", Role.ADMIN)
+        authority.certify_client(f"{root}/certificates/client", "local", ClientRole.ADMIN)
     for local in nodes:
         if not local.has_certificates:
             authority.certify_node(local.certificates, local.node_id)

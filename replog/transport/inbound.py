@@ -13,11 +13,11 @@ from typing import Final
 from replog.errors import MalformedMessage
 from replog.net import streams
 from replog.net.frames import FramedConnection
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
-from replog.security.callers import Caller
+from replog.security.callers import Principal
 from replog.text.loggers import named_logger
 from replog.transport.handshake import describe
 from replog.transport.interface import LocalEnd, Receive
@@ -74,7 +74,7 @@ class InboundConnections:
             elif self.identity.expected_incarnation(source) not in (None, 0, inbound.incarnation):
                 inbound.close(streams.PERMISSION_DENIED, "another data directory is now recorded for this member")
 
-    def upgrade(self, request: Request) -> asyncio.Protocol | Response:
+    def upgrade(self, request: HttpRequest) -> asyncio.Protocol | Response:
         """Take over a connection that requests the peer protocol."""
         if self.receive is None:
             return Response(503, b"this node is starting or stopping\n")
@@ -107,12 +107,12 @@ class InboundConnections:
             del self._newest[source]
             self._on_disconnected(source)
 
-    def report_malformed(self, where: str, caller: Caller, error: MalformedMessage) -> None:
+    def report_malformed(self, where: str, caller: Principal, error: MalformedMessage) -> None:
         self.counters.malformed += 1
         self.local.audit.refused(where, caller, PEER_PROTOCOL, str(error))
         logger.warning("%s: dropped the connection of %s: %s", self.identity.node_id, where, error)
 
-    def report_refused(self, source: NodeId, where: str, caller: Caller, reason: str) -> None:
+    def report_refused(self, source: NodeId, where: str, caller: Principal, reason: str) -> None:
         """Count a refusal. The node keeps reconnecting, so each reason is a warning only once."""
         self.counters.refused += 1
         self.local.audit.refused(where, caller, PEER_PROTOCOL, f"{source}: {reason}")
@@ -125,7 +125,7 @@ class InboundConnections:
 
 
 class _Inbound:
-    def __init__(self, inbounds: InboundConnections, request: Request) -> None:
+    def __init__(self, inbounds: InboundConnections, request: HttpRequest) -> None:
         self._all = inbounds
         self._where = request.peer
         self._caller = request.caller

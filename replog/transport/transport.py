@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from operator import attrgetter
 
 from replog.net.certificates import Certificates
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import Tasks
 from replog.replica.messages import Message
 from replog.security.audit import AuditLog
@@ -110,7 +110,7 @@ class PeerTransport:
 
     # -- for the listener and the status ----------------------------------------------------------
 
-    def upgrade(self, request: Request) -> asyncio.Protocol | Response:
+    def upgrade(self, request: HttpRequest) -> asyncio.Protocol | Response:
         """Take over a connection that requests the peer protocol."""
         return self._inbound.upgrade(request)
 

@@ -27,7 +27,7 @@ from replog.client.cluster_report import report_of
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
-from replog.net.http1 import Request
+from replog.net.http1 import HttpRequest
 from replog.node import endpoints
 from replog.node.metrics.collector import NodeCollector
 from replog.security.callers import TRUSTED
@@ -144,7 +144,7 @@ async def of_a_running_node():
             names = {f"grpc {path}" for path in (*grpc[0].unary, *grpc[0].streaming)}
             # Every route has an access rule or belongs to the status page.
             for path in {*pages[0]._roles._needs, *pages[0]._more}:
-                if (await pages[0].answer(Request(method="GET", path=path, caller=TRUSTED))).status != 404:
+                if (await pages[0].answer(HttpRequest(method="GET", path=path, caller=TRUSTED))).status != 404:
                     names.add(f"http {path}")
             status, counts = node._endpoints._read()
             names |= set(metrics(node.registry))

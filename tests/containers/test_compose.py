@@ -27,7 +27,7 @@ import asyncio, collections, http.client, json, ssl
 from replog.client import AdminClient
 from replog.errors import ReplogError
 from replog.security.authority import Authority
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 
 found = collections.defaultdict(set)
 for node in ("node1", "node2", "node3"):
@@ -47,7 +47,7 @@ async def ask(files):
             return str(error)
 
 own = Authority.create("/tmp/authority")
-files = own.certify_node("/tmp/node2", "node2", days=1), own.certify_client("/tmp/eve", "eve", Role.ADMIN, days=1)
+files = own.certify_node("/tmp/node2", "node2", days=1), own.certify_client("/tmp/eve", "eve", ClientRole.ADMIN, days=1)
 said = [asyncio.run(ask(each)) for each in files]
 print(json.dumps({{name: sorted(statuses) for name, statuses in found.items()}} | {{"own certificates": said}}))
 """

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from replog import __version__
 from replog.security.authority import Authority
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests import ROOT
 from tests.containers.guide import Load, commands, refusal
 from tests.containers.images import EARLIER, run
@@ -223,7 +223,7 @@ def disasters(directory):
 def rendered(directory):
     """A cluster that began with one pod loses that pod's volume."""
     authority = Authority.create(str(directory / "authority"))
-    authority.certify_client(str(directory / "writer"), "app", Role.WRITER)
+    authority.certify_client(str(directory / "writer"), "app", ClientRole.WRITER)
     for ordinal in range(3):
         authority.certify_node(files := str(directory / f"node{ordinal}"), f"replog-{ordinal}")
         kubectl("create", "secret", "generic", f"nodes-{ordinal}", f"--from-file={files}")

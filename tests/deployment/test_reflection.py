@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from replog.security.authority import Authority
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("grpcurl"), reason="grpcurl is not installed")]
 
@@ -20,7 +20,7 @@ async def test_grpcurl_lists_describes_and_calls_with_the_role_of_its_certificat
     await cluster.wait_serving()
     await cluster.disconnect()
     admin, reader = f"{cluster.directory}/certificates/client", str(tmp_path / "reader")
-    Authority.open(f"{cluster.directory}/certificates/authority").certify_client(reader, "viewer", Role.READER)
+    Authority.open(f"{cluster.directory}/certificates/authority").certify_client(reader, "viewer", ClientRole.READER)
 
     def grpcurl(user, *words, data=None):
         options = ["-cacert", f"{admin}/ca.crt", "-max-time", "60"]

@@ -10,7 +10,7 @@ from replog.net.certificates import Certificates
 from replog.net.dial import dial
 from replog.net.frames import FrameStream
 from replog.net.grpc import Answer, Converse, GrpcMethods
-from replog.net.http1 import Handle, Request, Response, Upgrade
+from replog.net.http1 import Handle, HttpRequest, Response, Upgrade
 from replog.net.http2.connection import Http2
 from replog.net.listener import Listener
 from replog.net.slots import ConnectionSlot
@@ -19,7 +19,7 @@ from replog.net.streams import Refused, StreamBroken
 MIB = 1024 * 1024
 
 
-async def no_pages(_request: Request) -> Response:
+async def no_pages(_request: HttpRequest) -> Response:
     return Response(404, b"nothing here\n")
 
 

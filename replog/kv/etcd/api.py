@@ -30,14 +30,14 @@ from replog.kv.etcd.services.maintenance import MaintenanceService, role_for_ala
 from replog.kv.etcd.services.members import MemberService
 from replog.kv.etcd.services.watches import WatchService
 from replog.net.grpc import Answer, Converse
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import cancel_and_wait
 from replog.node.node import Node
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import in_session
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import AuditLog
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 
 
 @attributes.of_etcd_api
@@ -53,7 +53,7 @@ class EtcdApi(Backend):
         methods = self._methods = methods_of(self)
         self.unary: dict[str, Answer] = {}
         self.streaming: dict[str, Converse] = {}
-        self.needs: dict[str, Role | str] = {}
+        self.needs: dict[str, ClientRole | str] = {}
         for method in methods:
             path = f"/{method.package}.{method.path}"
             self.needs[path] = method.role
@@ -67,7 +67,7 @@ class EtcdApi(Backend):
         self._pages = JsonPages(self, methods)
         self.needs.update(self._pages.needs)
         self.needs.update(dict.fromkeys(probes.CHECKS, "nothing"))
-        self.needs[in_session("follow")] = Role.ADMIN  # the log has passwords, and the secret behind all tokens
+        self.needs[in_session("follow")] = ClientRole.ADMIN  # the log has passwords, and the secret behind all tokens
         self.for_admins = for_admins
         self.missing_rights = self.guard.missing_rights
 
@@ -83,7 +83,7 @@ class EtcdApi(Backend):
             work.cancel()
         await cancel_and_wait(*self._tasks)
 
-    async def page(self, request: Request) -> Response | None:
+    async def page(self, request: HttpRequest) -> Response | None:
         """Serve an HTTP request, or return None if it is not for this API."""
         if request.path.startswith(("/livez", "/readyz")):
             return probes.answer(self, request)
@@ -139,7 +139,7 @@ def methods_of(api: Backend) -> list[Rpc]:
     """Every method, with its gRPC and JSON paths and the least role that may call it."""
     keys, watches, leases, members = KeyService(api), WatchService(api), LeaseService(api), MemberService(api)
     node, locks, elections, auth = MaintenanceService(api), LockService(api), ElectionService(api), AuthService(api)
-    reader, writer, admin = Role.READER, Role.WRITER, Role.ADMIN
+    reader, writer, admin = ClientRole.READER, ClientRole.WRITER, ClientRole.ADMIN
     return [
         Rpc("KV/Range", "kv/range", pb.RangeRequest, reader, keys.range),
         Rpc("KV/Put", "kv/put", pb.PutRequest, writer, keys.put),

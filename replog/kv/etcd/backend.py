@@ -37,7 +37,7 @@ from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 
@@ -355,7 +355,7 @@ class Backend:
         self._audit_call(method, call, "done")
         return response
 
-    def _authorized(self, method: Rpc, role: Role, call: CallContext) -> Rpc:
+    def _authorized(self, method: Rpc, role: ClientRole, call: CallContext) -> Rpc:
         """`method` with the role that this request needs. The listener checked the least one."""
         identity = call.caller.identity
         if identity is not None and identity.role is not None and (reason := missing_role(identity.role, role)):
@@ -365,7 +365,7 @@ class Backend:
 
     def _audit_call(self, method: Rpc, call: CallContext, result: str) -> None:
         """Record admin calls in the audit log."""
-        if method.role is Role.ADMIN:
+        if method.role is ClientRole.ADMIN:
             self._audit.called(call.address, call.caller, method.path, result)
 
     def audit_refusal(self, path: str, call: CallContext, refused: Refused) -> None:
@@ -382,7 +382,7 @@ class Backend:
             limit = self.request_seconds_max if seconds is None else min(seconds, self.request_seconds_max)
         try:
             async with asyncio.timeout(limit):
-                if method.role is not Role.READER and self.guard.is_early_for(call.caller):
+                if method.role is not ClientRole.READER and self.guard.is_early_for(call.caller):
                     await self._confirm_read()
                 await self.query_time.wait()  # thousands of calls may have arrived in one iteration
                 return await method.answer(request, call)

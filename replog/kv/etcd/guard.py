@@ -21,10 +21,10 @@ from replog.kv.store import KeyValueStore
 from replog.net.streams import Refused
 from replog.node.group import Group
 from replog.node.staleness import has_caught_up
-from replog.security.callers import Caller
-from replog.security.identity import Role
+from replog.security.callers import Principal
+from replog.security.identity import ClientRole
 
-_BOUND: Final = (Role.READER, Role.WRITER)
+_BOUND: Final = (ClientRole.READER, ClientRole.WRITER)
 _CHECKED_MAX: Final = 10_000
 """The size of each permission cache. A full cache is cleared."""
 
@@ -45,7 +45,7 @@ class Guard:
         self.knows_rights = False
         """False after a restart, when the state is the last snapshot's and auth may appear off."""
 
-    def is_early_for(self, caller: Caller) -> bool:
+    def is_early_for(self, caller: Principal) -> bool:
         """Whether the node must catch up before it authorizes `caller`.
 
         A client whose certificate binds it to a user is never checked against permissions from

@@ -13,8 +13,8 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.options import EtcdOptions
 from replog.net.streams import INVALID_ARGUMENT, Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.callers import ANONYMOUS, Caller
-from replog.security.identity import Role
+from replog.security.callers import ANONYMOUS, Principal
+from replog.security.identity import ClientRole
 
 _M = TypeVar("_M", bound=Message)
 NEEDS_LEADER: Final = "hasleader"
@@ -30,7 +30,7 @@ class CallContext:
     """The context of a call: its metadata and its caller."""
 
     metadata: Mapping[str, str] = field(default_factory=dict)
-    caller: Caller = ANONYMOUS
+    caller: Principal = ANONYMOUS
     address: str = ""
     """The peer's address."""
 
@@ -73,11 +73,11 @@ class Rpc:
     page: str
     """The JSON path below `/v3/`."""
     request: type[Message]
-    role: Role
+    role: ClientRole
     """The least role that the caller's certificate must name."""
     answer: Unary | None = None
     _: KW_ONLY
-    role_for: Callable[[Any], Role] | None = None
+    role_for: Callable[[Any], ClientRole] | None = None
     """The role for one request, where that depends on whether the request writes."""
     converse: Converse | None = None
     """The handler of a streaming method, set instead of `answer`."""

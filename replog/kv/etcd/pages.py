@@ -24,11 +24,11 @@ from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import TAKE_MANY, CallContext, Encoded, Rpc
 from replog.kv.etcd.options import VERSION
 from replog.net import streams
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.streams import Refused, StreamBroken
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.callers import Caller
-from replog.security.identity import Role
+from replog.security.callers import Principal
+from replog.security.identity import ClientRole
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
 _ALIASES: Final = {
@@ -70,12 +70,12 @@ class JsonPages:
         self._api = api
         self._methods = {method.page: method for method in methods}
         pages = {**{page: page for page in self._methods}, **_ALIASES}
-        self.needs: dict[str, Role] = {
+        self.needs: dict[str, ClientRole] = {
             prefix + name: self._methods[page].role for name, page in pages.items() for prefix in _PREFIXES
         }
-        self.needs |= {"/version": Role.READER, "/health": Role.READER}
+        self.needs |= {"/version": ClientRole.READER, "/health": ClientRole.READER}
 
-    async def answer(self, request: Request) -> Response | None:
+    async def answer(self, request: HttpRequest) -> Response | None:
         """Serve a request, or return None if it is not for this API."""
         if request.path == "/version":
             return _json(200, {"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"})
@@ -154,7 +154,7 @@ class JsonPages:
                 yield part
             await self._api.query_time.wait()
 
-    async def _health(self, request: Request) -> Response:
+    async def _health(self, request: HttpRequest) -> Response:
         """As in etcd, healthy means that a read succeeds and no alarm is raised."""
         reason, excluded = "", parse_qs(request.query).get("exclude", [])
         kinds = [kind for _, kind in self._api.alarms if pb.AlarmType.Name(kind) not in excluded]
@@ -204,9 +204,9 @@ class JsonPages:
 class _WholeRequests:
     """A `replog.net.streams.Stream` over a fully received body, which queues the responses."""
 
-    def __init__(self, request: Request, messages: list[Message]) -> None:
+    def __init__(self, request: HttpRequest, messages: list[Message]) -> None:
         self.peer = request.peer
-        self.caller: Caller = request.caller
+        self.caller: Principal = request.caller
         self.fields = request.headers
         self._messages = deque(message.SerializeToString() for message in messages)
         self._is_endless = request.path.endswith(("/watch", "/observe"))

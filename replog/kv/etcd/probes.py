@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qs
 
 from replog.kv.etcd.backend import Backend
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.rpc.etcd import api_pb2 as pb
 
 
@@ -34,7 +34,7 @@ CHECKS: Final[Mapping[str, _Check]] = {
 }
 
 
-def answer(api: Backend, request: Request) -> Response | None:
+def answer(api: Backend, request: HttpRequest) -> Response | None:
     """Serve a check. None leaves the request to the node's own probes, which give the reason."""
     query = parse_qs(request.query, keep_blank_values=True)
     paths = [path for path in CHECKS if request.path in (path, path.rpartition("/")[0])]

@@ -13,7 +13,7 @@ from replog.net.http2.fast_path import ResponseTemplate, SmallRequest
 from replog.net.http2.headers import RequestHead
 from replog.net.http2.streams import Http2Stream, Receiver
 from replog.net.streams import Refused
-from replog.security.callers import Caller
+from replog.security.callers import Principal
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
@@ -53,7 +53,7 @@ class UnaryCall(Protocol):
         """End the call without a reply."""
 
 
-Refusal = Callable[[Caller, str, str], str]
+Refusal = Callable[[Principal, str, str], str]
 """Takes the caller, its address and the path. Returns why it is refused; empty if it is not."""
 
 
@@ -109,7 +109,7 @@ def _send_parts(stream: Http2Stream, parts: Sequence[bytes]) -> None:
     stream.finish(DONE)
 
 
-def status_for(caller: Caller) -> int:
+def status_for(caller: Principal) -> int:
     """The status for a call that `caller` is not allowed to make."""
     return streams.UNAUTHENTICATED if caller.identity is None else streams.PERMISSION_DENIED
 

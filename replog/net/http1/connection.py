@@ -18,7 +18,7 @@ from typing import Final, cast
 import h11
 
 from replog.errors import Busy
-from replog.net.http1.messages import Handle, Request, Response, Upgrade, path_of, until_time_for
+from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, path_of, until_time_for
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import SendProgress, close_gracefully, switch_protocol, wake
 from replog.text.loggers import named_logger
@@ -201,7 +201,7 @@ class Http1(asyncio.Protocol):
         assert self._head is not None
         self._slot.hold()
         target, _, query = self._head.target.decode("ascii", "replace").partition("?")
-        request = Request(
+        request = HttpRequest(
             method=self._head.method.decode("ascii"),
             path=path_of(target),
             query=query,
@@ -221,7 +221,7 @@ class Http1(asyncio.Protocol):
         self._answering = asyncio.get_running_loop().create_task(self._make_answer(request))
         self._update_reading()
 
-    def _upgrade(self, name: str, upgrade: Upgrade, request: Request) -> None:
+    def _upgrade(self, name: str, upgrade: Upgrade, request: HttpRequest) -> None:
         try:
             answer = upgrade(request)
         except Exception:
@@ -232,7 +232,7 @@ class Http1(asyncio.Protocol):
         else:
             self._answer(answer)
 
-    async def _make_answer(self, request: Request) -> None:
+    async def _make_answer(self, request: HttpRequest) -> None:
         await until_time_for(request.path, self._slot)
         self._forget_body()
         try:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from replog.net.slots import ConnectionSlot
-from replog.security.callers import ANONYMOUS, Caller
+from replog.security.callers import ANONYMOUS, Principal
 
 FROM_WEB_PAGE: Final = "requests from web pages are not allowed: the request has an Origin header"
 _PROBES: Final = (
@@ -22,7 +22,7 @@ _PROBES: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class HttpRequest:
     method: str
     path: str
     """Without the query."""
@@ -32,7 +32,7 @@ class Request:
     body: bytes = b""
     peer: str = ""
     """The remote address, for messages."""
-    caller: Caller = ANONYMOUS
+    caller: Principal = ANONYMOUS
     slot: ConnectionSlot | None = None
 
 
@@ -55,8 +55,8 @@ class Response:
         return [("content-type", self.content_type), *length, ("cache-control", "no-store"), *self.headers]
 
 
-Handle = Callable[[Request], Awaitable[Response]]
-Upgrade = Callable[[Request], "asyncio.Protocol | Response"]
+Handle = Callable[[HttpRequest], Awaitable[Response]]
+Upgrade = Callable[[HttpRequest], "asyncio.Protocol | Response"]
 """Returns the protocol that takes over the connection, or a refusal."""
 
 

@@ -14,7 +14,7 @@ from msgspec import Struct
 from replog.net.http2 import wire
 from replog.net.http2.headers import RequestHead
 from replog.net.http2.streams import Http2Stream, StreamHost
-from replog.security.callers import Caller
+from replog.security.callers import Principal
 
 _SIZES_MAX = 4096
 
@@ -87,7 +87,7 @@ class SmallRequest(Struct, eq=False):
         return self.connection.slot.peer
 
     @property
-    def caller(self) -> Caller:
+    def caller(self) -> Principal:
         return self.connection.slot.caller
 
     def take(self, data: bytes, begin: int, end: int) -> bool:

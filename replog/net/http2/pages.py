@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from replog.errors import Busy
-from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, Request, Response
+from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, HttpRequest, Response
 from replog.net.http1.messages import until_time_for
 from replog.net.http2.headers import write_headers
 from replog.net.http2.streams import Http2Stream, Receiver
@@ -60,7 +60,7 @@ class PageRequest(Receiver):
         stream = self._stream
         path, _, query = stream.head.path.partition("?")
         await until_time_for(path, stream.slot)
-        request = Request(
+        request = HttpRequest(
             method=stream.head.method,
             path=path,
             query=query,

@@ -13,7 +13,7 @@ from replog.net.http2.headers import RequestHead
 from replog.net.http2.limits import FloodBudget
 from replog.net.http2.wire import ConnectionFault, ErrorCode, StreamFault, frame
 from replog.net.slots import ConnectionSlot
-from replog.security.callers import Caller
+from replog.security.callers import Principal
 
 STREAM_WINDOW: Final = 1024 * 1024
 """The receive window: body bytes that may arrive before they are consumed."""
@@ -111,7 +111,7 @@ class Http2Stream:
         return self._connection.slot.peer
 
     @property
-    def caller(self) -> Caller:
+    def caller(self) -> Principal:
         return self._connection.slot.caller
 
     # -- input, called by the connection ----------------------------------------------------------

@@ -11,7 +11,7 @@ from prometheus_client.metrics_core import Metric
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.node.services.request_metrics import RequestCounts
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
@@ -189,7 +189,7 @@ class MoreServices(Protocol):
         """The descriptors for server reflection, each after its dependencies."""
         ...
 
-    async def page(self, request: Request) -> Response | None:
+    async def page(self, request: HttpRequest) -> Response | None:
         """Answer an HTTP request, or return None if it is not for these services."""
         ...
 

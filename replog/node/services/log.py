@@ -17,7 +17,7 @@ from typing import Final
 from replog.errors import MalformedMessage
 from replog.net import streams
 from replog.net.frames import FrameStream
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import Tasks
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import Refused, Stream, StreamBroken
@@ -73,7 +73,7 @@ class ClientService:
         for session in self._sessions:
             session.announce_leader()
 
-    def upgrade(self, request: Request) -> asyncio.Protocol | Response:
+    def upgrade(self, request: HttpRequest) -> asyncio.Protocol | Response:
         """Take over a connection that requests the client protocol."""
         if self._closing:
             return Response(503, b"this node is stopping\n")
@@ -86,7 +86,7 @@ class ClientService:
         self._tasks.start(self._converse_in_frames(stream, request.slot))
         return stream.frames
 
-    def upgrade_for_node(self, request: Request) -> asyncio.Protocol | Response:
+    def upgrade_for_node(self, request: HttpRequest) -> asyncio.Protocol | Response:
         """Like `upgrade`, at the peer address, which is all that a forwarding node knows."""
         if FORWARDING_HEADER not in request.headers:
             return Response(421, b"this address serves only peers; use the node's bind_address\n")

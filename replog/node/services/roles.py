@@ -12,15 +12,15 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Final, Literal
 
 from replog.config import is_loopback
-from replog.net.http1 import Request, Response, Upgrade
+from replog.net.http1 import HttpRequest, Response, Upgrade
 from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.services.health import CHECK, WATCH
 from replog.node.services.reflection import REFLECTION
 from replog.rpc import methods
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION, admin_method
 from replog.security.audit import AuditLog
-from replog.security.callers import Caller
-from replog.security.identity import Role
+from replog.security.callers import Principal
+from replog.security.identity import ClientRole
 from replog.types import NodeId
 
 STATUS_PAGE: Final = "/"
@@ -31,38 +31,38 @@ def in_session(request: str) -> str:
     return f"{SESSION}: {request}"
 
 
-Need = Role | Literal["nothing", "to be here", "to be a node"]
+Need = ClientRole | Literal["nothing", "to be here", "to be a node"]
 """What a caller needs. "to be here" means a connection from this machine, or the reader role."""
 
 NEEDS: Final[Mapping[str, Need]] = {
     # HTTP pages, all read-only. An unlisted one needs the same as the status page.
     "/livez": "nothing",
     "/readyz": "nothing",
-    "/metrics": Role.READER,
+    "/metrics": ClientRole.READER,
     STATUS_PAGE: "to be here",
     # Protocol upgrades
     PEER_PROTOCOL: "to be a node",
-    CLIENT_PROTOCOL: Role.READER,
+    CLIENT_PROTOCOL: ClientRole.READER,
     # Calls
-    SESSION: Role.READER,
-    in_session("hello"): Role.READER,
-    in_session("query"): Role.READER,
-    in_session("barrier"): Role.READER,
-    in_session("follow"): Role.READER,
-    in_session("propose"): Role.WRITER,
-    CHECK: Role.READER,
-    WATCH: Role.READER,
-    **dict.fromkeys(REFLECTION, Role.READER),
-    admin_method(methods.STATUS): Role.READER,
-    admin_method(methods.HEALTH): Role.READER,
-    admin_method(methods.CHANGE_MEMBERSHIP): Role.ADMIN,
-    admin_method(methods.REPLACE_MEMBER): Role.ADMIN,
-    admin_method(methods.TRANSFER_LEADERSHIP): Role.ADMIN,
-    admin_method(methods.SNAPSHOT_TAKE): Role.ADMIN,
-    admin_method(methods.SCRUB): Role.ADMIN,
-    admin_method(methods.BACKUP_BEGIN): Role.ADMIN,
-    admin_method(methods.BACKUP_READ): Role.ADMIN,
-    admin_method(methods.BACKUP_END): Role.ADMIN,
+    SESSION: ClientRole.READER,
+    in_session("hello"): ClientRole.READER,
+    in_session("query"): ClientRole.READER,
+    in_session("barrier"): ClientRole.READER,
+    in_session("follow"): ClientRole.READER,
+    in_session("propose"): ClientRole.WRITER,
+    CHECK: ClientRole.READER,
+    WATCH: ClientRole.READER,
+    **dict.fromkeys(REFLECTION, ClientRole.READER),
+    admin_method(methods.STATUS): ClientRole.READER,
+    admin_method(methods.HEALTH): ClientRole.READER,
+    admin_method(methods.CHANGE_MEMBERSHIP): ClientRole.ADMIN,
+    admin_method(methods.REPLACE_MEMBER): ClientRole.ADMIN,
+    admin_method(methods.TRANSFER_LEADERSHIP): ClientRole.ADMIN,
+    admin_method(methods.SNAPSHOT_TAKE): ClientRole.ADMIN,
+    admin_method(methods.SCRUB): ClientRole.ADMIN,
+    admin_method(methods.BACKUP_BEGIN): ClientRole.ADMIN,
+    admin_method(methods.BACKUP_READ): ClientRole.ADMIN,
+    admin_method(methods.BACKUP_END): ClientRole.ADMIN,
     # `replog.node.joining.service` also checks that a node speaks for its own id.
     admin_method(methods.DISCOVER): "to be a node",
     admin_method(methods.PLEDGE): "to be a node",
@@ -103,16 +103,16 @@ class Roles:
         self._served -= gone
         return gone
 
-    def refusal(self, caller: Caller, address: str, method: str, *, is_here: bool = False) -> str:
+    def refusal(self, caller: Principal, address: str, method: str, *, is_here: bool = False) -> str:
         """Why `caller` may not use `method`; empty if it may. A refusal is audited."""
         if caller.is_trusted:
             return ""
-        reason = self._reason(caller, self._needs.get(method, Role.ADMIN), is_here=is_here)
+        reason = self._reason(caller, self._needs.get(method, ClientRole.ADMIN), is_here=is_here)
         if reason:
             self.audit.refused(address, caller, method, reason)
         return reason
 
-    def always_allowed(self, caller: Caller) -> Container[str]:
+    def always_allowed(self, caller: Principal) -> Container[str]:
         """The request types that need no check per request for `caller`.
 
         A role never changes, but permissions in the state do, and a node may be removed.
@@ -124,12 +124,12 @@ class Roles:
             return ()
         return [each for each in requests if not self._reason(caller, self._needs[in_session(each)], is_here=False)]
 
-    def is_bound(self, caller: Caller) -> bool:
+    def is_bound(self, caller: Principal) -> bool:
         """Whether `caller` is subject to permissions stored in the state, besides its role."""
         role = caller.identity.role if caller.identity is not None else None
-        return self._missing_rights is not None and role not in (None, Role.ADMIN)
+        return self._missing_rights is not None and role not in (None, ClientRole.ADMIN)
 
-    def refusal_by_state(self, caller: Caller, address: str, request: Literal["query", "propose"]) -> str:
+    def refusal_by_state(self, caller: Principal, address: str, request: Literal["query", "propose"]) -> str:
         """Like `refusal`, using the stored permissions of a caller that `is_bound`."""
         assert self._missing_rights is not None
         assert caller.identity is not None
@@ -138,13 +138,13 @@ class Roles:
             self.audit.refused(address, caller, in_session(request), reason)
         return reason
 
-    def may_read(self, request: Request) -> bool:
+    def may_read(self, request: HttpRequest) -> bool:
         """Whether the caller may see this node's status."""
         return request.caller.is_trusted or not self._reason(
             request.caller, NEEDS[STATUS_PAGE], is_here=is_here(request)
         )
 
-    def page_refusal(self, request: Request) -> str:
+    def page_refusal(self, request: HttpRequest) -> str:
         """As `refusal`, for a page."""
         # CSRF protection: any web page can make a browser send a POST, with the user's certificate
         # and from the user's machine. Browsers then send Origin. Our own page never posts.
@@ -159,13 +159,13 @@ class Roles:
         return {name: self._guarded(name, upgrade) for name, upgrade in upgrades.items()}
 
     def _guarded(self, name: str, upgrade: Upgrade) -> Upgrade:
-        def authorized(request: Request) -> asyncio.Protocol | Response:
+        def authorized(request: HttpRequest) -> asyncio.Protocol | Response:
             refusal = self.refusal(request.caller, request.peer, name)
             return Response(403, refusal.encode() + b"\n") if refusal else upgrade(request)
 
         return authorized
 
-    def _reason(self, caller: Caller, need: Need, *, is_here: bool) -> str:
+    def _reason(self, caller: Principal, need: Need, *, is_here: bool) -> str:
         if need == "nothing" or (need == "to be here" and is_here):
             return ""
         identity = caller.identity
@@ -178,17 +178,17 @@ class Roles:
                 return "the certificate of a member or of a client is required"
             self._served.add(identity.name)
             return ""
-        return missing_role(identity.role, need if isinstance(need, Role) else Role.READER)
+        return missing_role(identity.role, need if isinstance(need, ClientRole) else ClientRole.READER)
 
 
-def missing_role(role: Role, needed: Role) -> str:
+def missing_role(role: ClientRole, needed: ClientRole) -> str:
     """Why a client with `role` is refused; empty if its role suffices."""
     if role.allows(needed):
         return ""
     return f"this needs the role {needed.value}, and the certificate has the role {role.value}"
 
 
-def is_here(request: Request) -> bool:
+def is_here(request: HttpRequest) -> bool:
     """Whether the request comes from this machine.
 
     The Host header must be local too, to prevent DNS rebinding. Proxied requests do not count.

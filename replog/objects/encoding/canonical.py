@@ -42,7 +42,7 @@ def with_sorted_sets(value: Any) -> Any:
 
 
 def _stand_in(value: Any) -> Any:
-    """A value that msgspec can encode, for one that only a `Codec` can."""
+    """A value that msgspec can encode, for one that only a `ValueCodec` can."""
     cls = type(value)
     if cls in scalars.REGISTERED:
         return _rebuilt(scalars.REGISTERED[cls].encode(value), _sorted)
@@ -116,7 +116,7 @@ def round_trips(again: bytes, encoded: bytes) -> bool:
 
 
 def round_trips_tagged(again: bytes, encoded: bytes) -> bool:
-    """Like `round_trips`, for the output of a `Codec`."""
+    """Like `round_trips`, for the output of a `ValueCodec`."""
     return again == encoded or round_trips(tags.untagged(again), tags.untagged(encoded))
 
 

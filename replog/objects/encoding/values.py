@@ -1,4 +1,4 @@
-"""`Codec`: encodes a value so that it arrives equal and of the same type, or refuses it.
+"""`ValueCodec`: encodes a value so that it arrives equal and of the same type, or refuses it.
 
 msgspec does the work for values that it encodes without loss, which is the common case. Other
 values are converted in Python (`replog.objects.encoding.converters`) and tagged
@@ -30,7 +30,7 @@ Convert = Callable[[Any, Mismatch], bytes | None]
 """Encodes a value that was refused for the given reason, or returns None to let that stand."""
 
 
-class Codec:
+class ValueCodec:
     """Encodes and decodes the values of one annotation."""
 
     def __init__(self, where: str, hint: Any, role: Role = "argument") -> None:
@@ -50,7 +50,7 @@ class Codec:
         self._convert: Convert | None = None
         self._on_misfit: Callable[[str], None] | None = None
 
-    def converting(self, convert: Convert, on_misfit: Callable[[str], None] | None = None) -> Codec:
+    def converting(self, convert: Convert, on_misfit: Callable[[str], None] | None = None) -> ValueCodec:
         """A copy that falls back on `convert` for the values that it would refuse.
 
         With `on_misfit`, each `tags.Misfit` arrives as its declared type, and is reported by name.
@@ -84,7 +84,7 @@ class Codec:
 
     def encode_sorted(self, value: Any) -> bytes:
         """Like `encode`, but equal sets have equal encodings. It is slow: it compiles the type."""
-        codec = Codec(self._where, self._hint, self.options.role)
+        codec = ValueCodec(self._where, self._hint, self.options.role)
         codec.options.sorts_sets = True
         return codec.encode(value)
 
@@ -120,6 +120,6 @@ _ANYTHING: Final = Anything(Options("argument", sorts_sets=False))
 
 
 def describe(error: BaseException, where: str = "$") -> str:
-    """The message of an error from `Codec`, with the path to the offending part of the value."""
+    """The message of an error from `ValueCodec`, with the path to the offending part."""
     path = getattr(error, "path", "")
     return f"{error} - in `{where}{path}`" if path or where != "$" else str(error)

@@ -18,7 +18,7 @@ from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.conversion import downgrader, upgrader
 from replog.objects.encoding.schema import bare
 from replog.objects.encoding.shapes import Shape
-from replog.objects.encoding.values import Codec
+from replog.objects.encoding.values import ValueCodec
 
 _DIGEST_BYTES: Final = 8
 _VALUE_BYTES_MAX: Final = 1_000
@@ -29,7 +29,7 @@ _WITH_BEHAVIOR: Final = ("deque", "defaultdict", "Counter", "OrderedDict")
 class InitialValue:
     """The value of one attribute after `__init__`."""
 
-    def __init__(self, codec: Codec, value: Any) -> None:
+    def __init__(self, codec: ValueCodec, value: Any) -> None:
         self._codec = codec
         self.record = b""
         """Empty if the value cannot be compared."""

@@ -11,7 +11,7 @@ import pytest
 
 from cluster import browser
 from cluster.browser import Browser
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.node.status_page.view import PAGE
 from replog.server.local import LocalCluster
 from tests.integration.door import Door
@@ -89,7 +89,7 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
     report = {"cluster_id": evil, "leader": evil, "term": 1, "nodes": [row], "notes": [evil]}
     sample = {"page": "", "node": "n1", "report": report, "commands_per_second": None, "bytes_per_second": 1.5}
 
-    async def answer(request: Request) -> Response:
+    async def answer(request: HttpRequest) -> Response:
         if request.path == "/":
             return PAGE
         return Response(200, f"data: {json.dumps(sample)}\n\n".encode(), "text/event-stream")

@@ -17,7 +17,7 @@ from replog.config import MIB
 from replog.errors import BackupStoreFailed, Busy, ConfigError, NodeStopped, PermissionDenied, Unavailable
 from replog.node.backup import exporter
 from replog.node.services import backups
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.backup.support import COMPACTING, Writer, commands_at, corrupt_snapshot, real_node
 from tests.integration.cluster_of_nodes import nodes, until
@@ -159,7 +159,7 @@ async def test_it_needs_the_admin_role_and_is_audited(tmp_path, caplog):
     authority = Authority(tmp_path)
     async with nodes(1, authority=authority) as cluster:
         address = (await cluster.leader()).bound_address
-        async with AdminClient(address, tls=authority.client("bob", Role.WRITER)) as admin:
+        async with AdminClient(address, tls=authority.client("bob", ClientRole.WRITER)) as admin:
             with pytest.raises(PermissionDenied, match="needs the role admin"):
                 await admin.create_backup(tmp_path / "bob.rbk")
         async with AdminClient(address, tls=authority.client("anna")) as admin:

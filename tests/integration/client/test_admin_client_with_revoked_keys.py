@@ -12,13 +12,13 @@ from replog.client.admin import Unreachable, add_voter
 from replog.config import CertificateFiles
 from replog.errors import OutcomeUnknown, PeerRefused, PermissionDenied
 from replog.net.certificates import Certificates
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import EXPIRED, Authority, revoke
 from tests.integration.cluster_of_nodes import nodes, until
 from tests.unit.net.served_site import serving
 
 
-def wary(authority: Authority, role: Role = Role.ADMIN, days: float = 30) -> CertificateFiles:
+def wary(authority: Authority, role: ClientRole = ClientRole.ADMIN, days: float = 30) -> CertificateFiles:
     files = authority.client("anna", role, days=days)
     revoke(authority.client("eve"), known_to=files)
     return files
@@ -46,7 +46,7 @@ async def test_answers_and_refusals_are_as_ever(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     async with nodes(1, authority=authority) as cluster:
         address = cluster.nodes["n1"].bound_address
-        async with AdminClient(address, tls=wary(authority, Role.READER)) as reader:
+        async with AdminClient(address, tls=wary(authority, ClientRole.READER)) as reader:
             assert await reader.status()
             with pytest.raises(PermissionDenied, match="needs the role admin"):
                 await reader.transfer_leadership("n" * 20_000)

@@ -18,7 +18,7 @@ from replog.client.connection import NodeConnection, TooLate
 from replog.errors import PeerRefused, ReplogError, Unavailable
 from replog.net import scheduling
 from replog.net.frames import FramedConnection
-from replog.net.http1 import Request
+from replog.net.http1 import HttpRequest
 from replog.rpc.methods import CLIENT_PROTOCOL
 from tests.integration.door import Door
 from tests.integration.served_node import ServedNode, listening, served, silent, until
@@ -257,7 +257,7 @@ async def test_where_no_node_answers_at_all_callers_are_told_by_their_deadline(
 async def test_a_server_of_something_else_keeps_no_client_from_the_nodes(words: bytes) -> None:
     """It has the same protocol's name, and answers a hello with `words`."""
 
-    def babble(_request: Request) -> asyncio.Protocol:
+    def babble(_request: HttpRequest) -> asyncio.Protocol:
         def answer(_payloads: list[bytes]) -> None:
             frames.write((words,))
 

@@ -16,7 +16,7 @@ from replog.kv import commands
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Adopt, Alarm, Compact, Keep, decode_command, encode_command, encode_put
 from replog.kv.commands.auth import AddUser, SetAuth
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import etcd_nodes
 
@@ -42,7 +42,7 @@ async def test_a_writer_changes_keys_and_leases_alone(tmp_path: Path, caplog: py
     assert set(map(decode_command, disguised)) == {Compact(1)}
     async with (
         etcd_nodes(authority=authority) as (cluster, _),
-        ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("eve", Role.WRITER)) as client,
+        ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("eve", ClientRole.WRITER)) as client,
     ):
         for command in (*map(encode_command, FOR_ADMINS), *disguised):
             for batch in ([command], [b"", encode_put(b"k", b""), command, encode_put(b"k" * 300, b"")]):

@@ -11,7 +11,7 @@ from replog import ReplogClient
 from replog.errors import CommandFailed, PermissionDenied, QueryFailed
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Changes, Compare, Delete, Field, Put, Range, Relation, Transaction, encode_command
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import etcd_nodes
 
@@ -22,7 +22,7 @@ async def test_a_reader_may_run_a_transaction_unless_a_branch_writes(tmp_path):
     authority = Authority(tmp_path)
     async with (
         etcd_nodes(authority=authority) as (cluster, caller),
-        ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("eve", Role.READER)) as client,
+        ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("eve", ClientRole.READER)) as client,
     ):
         await caller(0).api.execute(Put(b"k", b"v"))
         store = KeyValueClient(client)

@@ -29,7 +29,7 @@ from replog.kv.mirror.etcd_client import EtcdRefused
 from replog.node.group import Group
 from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.client.test_commands_for_admins import traces
 from tests.integration.etcd.etcd_caller import etcd_nodes
@@ -52,7 +52,9 @@ async def test_a_user_needs_the_rights_to_all_keys(tmp_path: Path, caplog: pytes
     authority = Authority(tmp_path)
     async with etcd_nodes(authority=authority) as (cluster, _):
         node = cluster.nodes["n1"]
-        async with KeyValueClient(ReplogClient([node.bound_address], tls=authority.client("eve", Role.WRITER))) as eve:
+        async with KeyValueClient(
+            ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.WRITER))
+        ) as eve:
             watch = eve.watch(b"k", since=await eve.put(b"k", b"v"))
             await anext(watch)
             await give(node, *ON, *EVE)
@@ -84,7 +86,9 @@ async def test_a_query_is_judged_by_the_state_that_answers_it(tmp_path: Path, mo
     async with etcd_nodes(authority=authority) as (cluster, _):
         node = cluster.nodes["n1"]
         monkeypatch.setattr(node._group, "read_barrier", lambda **_: give(node, *ON))  # as a node that catches up
-        async with KeyValueClient(ReplogClient([node.bound_address], tls=authority.client("eve", Role.READER))) as eve:
+        async with KeyValueClient(
+            ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.READER))
+        ) as eve:
             with pytest.raises(PermissionDenied, match="use etcd's API"):
                 await eve.get(b"k")
 
@@ -103,7 +107,7 @@ async def test_admins_and_followers_are_served(tmp_path: Path) -> None:
 async def test_a_node_that_starts_learns_the_rights_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Group, "staleness_seconds", lambda _: math.inf)
     authority = Authority(tmp_path)
-    files = authority.client("eve", Role.WRITER)
+    files = authority.client("eve", ClientRole.WRITER)
     async with etcd_nodes(authority=authority) as (cluster, _):
         node = cluster.nodes["n1"]
         async with KeyValueClient(ReplogClient([node.bound_address], tls=files)) as eve:

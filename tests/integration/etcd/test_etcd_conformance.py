@@ -12,11 +12,11 @@ import pytest
 from replog.kv.commands import Put, Transaction, encode_put
 from replog.kv.etcd.api import methods_of
 from replog.kv.etcd.methods import CallContext
-from replog.net.http1 import Request
+from replog.net.http1 import HttpRequest
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.callers import TRUSTED, Caller
-from replog.security.identity import Identity, Role
+from replog.security.callers import TRUSTED, Principal
+from replog.security.identity import ClientRole, Subject
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import Refusal, etcd_nodes
 from tests.integration.etcd.test_etcd_rights import become, turn_on
@@ -133,31 +133,35 @@ READS = {
 
 
 async def test_a_reader_reaches_exactly_the_methods_that_can_read(etcd):
-    assert {method.path for method in methods_of(etcd.api) if method.role is Role.READER} == READS
+    assert {method.path for method in methods_of(etcd.api) if method.role is ClientRole.READER} == READS
 
 
 @pytest.mark.parametrize(
     ("path", "fields", "needed"),
     [
-        ("KV/Txn", {"compare": [{"key": b"k"}], "success": [READ], "failure": [{"request_txn": {}}]}, Role.READER),
-        ("KV/Txn", {"success": [READ], "failure": [PUT]}, Role.WRITER),
-        ("KV/Txn", {"success": [{"request_txn": {"failure": [READ, DELETE]}}]}, Role.WRITER),
-        ("Maintenance/Alarm", {"action": "GET"}, Role.READER),
-        ("Maintenance/Alarm", {"action": "ACTIVATE"}, Role.ADMIN),
-        ("Maintenance/Alarm", {"action": "DEACTIVATE"}, Role.ADMIN),
+        (
+            "KV/Txn",
+            {"compare": [{"key": b"k"}], "success": [READ], "failure": [{"request_txn": {}}]},
+            ClientRole.READER,
+        ),
+        ("KV/Txn", {"success": [READ], "failure": [PUT]}, ClientRole.WRITER),
+        ("KV/Txn", {"success": [{"request_txn": {"failure": [READ, DELETE]}}]}, ClientRole.WRITER),
+        ("Maintenance/Alarm", {"action": "GET"}, ClientRole.READER),
+        ("Maintenance/Alarm", {"action": "ACTIVATE"}, ClientRole.ADMIN),
+        ("Maintenance/Alarm", {"action": "DEACTIVATE"}, ClientRole.ADMIN),
     ],
 )
 async def test_the_role_follows_what_the_request_does(etcd, caplog, path, fields, needed):
     caplog.set_level(logging.INFO, "replog.audit")
     (method,) = [each for each in methods_of(etcd.api) if each.path == path]
-    for role in Role:
+    for role in ClientRole:
         caplog.clear()
         work = etcd.api.run(
-            method, method.request(**fields), CallContext({}, Caller(Identity("client", "ann", role, "01")))
+            method, method.request(**fields), CallContext({}, Principal(Subject("client", "ann", role, "01")))
         )
         if role.allows(needed):
             await work
-            assert (path in caplog.text) == (needed is Role.ADMIN)
+            assert (path in caplog.text) == (needed is ClientRole.ADMIN)
         else:
             with pytest.raises(Refused, match=f"needs the role {needed.value}"):
                 await work
@@ -292,7 +296,7 @@ async def test_a_corrupt_alarm_stops_writes_and_an_unknown_action_does_not_end_i
 
 async def post(etcd, path, body):
     response = await etcd.api.page(
-        Request(
+        HttpRequest(
             method="POST",
             path=f"/v3/{path}",
             query="",
@@ -328,7 +332,7 @@ async def test_json_integers_follow_the_grammar_of_json_and_are_exact(etcd):
 
 
 async def test_a_wrong_http_method_is_told_the_allowed_one(etcd):
-    response = await etcd.api.page(Request(method="GET", path="/v3/kv/put", caller=TRUSTED))
+    response = await etcd.api.page(HttpRequest(method="GET", path="/v3/kv/put", caller=TRUSTED))
 
     assert (response.status, response.headers) == (405, (("allow", "POST"),))
 

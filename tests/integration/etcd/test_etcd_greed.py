@@ -22,7 +22,7 @@ from replog.net.quotas import PARTS, Quota, RequestQuota
 from replog.node.services.health import CHECK
 from replog.rpc import methods
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
 
@@ -150,7 +150,7 @@ async def test_the_log_with_its_passwords_is_for_admins_alone(tmp_path: Path) ->
     async with etcd_nodes(authority=authority) as (cluster, _):
         address = cluster.nodes["n1"].bound_address
         await cluster.nodes["n1"].propose(encode_put(b"a", b"1"))
-        for role in (Role.READER, Role.WRITER):
+        for role in (ClientRole.READER, ClientRole.WRITER):
             async with ReplogClient([address], tls=authority.client("eve", role)) as client:
                 with pytest.raises(PermissionDenied, match="needs the role admin"):
                     await client.follow(0)

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from replog.net.http1 import Request
+from replog.net.http1 import HttpRequest
 from replog.rpc.etcd import api_pb2 as pb
 from tests import ROOT
 from tests.deployment.support import eventually
@@ -51,7 +51,7 @@ async def test_the_documented_metrics_count_calls_errors_and_open_streams():
 async def test_the_checks_respond_as_those_of_etcd(etcd):
     async def get(target):
         path, _, query = target.partition("?")
-        request = Request(method="GET", path=path, query=query)
+        request = HttpRequest(method="GET", path=path, query=query)
         assert not etcd.api.node._endpoints._roles.page_refusal(request)  # without a certificate
         response = await etcd.api.page(request)
         return response and (response.status, response.body.decode())

@@ -20,7 +20,7 @@ from replog.config import CertificateFiles
 from replog.kv.commands import Alarm
 from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
@@ -323,7 +323,7 @@ async def test_the_role_of_a_certificate_counts_for_every_method(
     authority = Authority(tmp_path)
     async with etcd_nodes(authority=authority) as (cluster, caller):
         address, api = f"127.0.0.1:{cluster.ports[0]}", caller(0).api
-        for role, allowed in ((Role.READER, 1), (Role.WRITER, 2), (Role.ADMIN, 3)):
+        for role, allowed in ((ClientRole.READER, 1), (ClientRole.WRITER, 2), (ClientRole.ADMIN, 3)):
             files = authority.client(f"a {role.value}".replace(" ", "-"), role)
             async with secure_channel(address, files) as channel:
                 etcd = EtcdCaller(channel, api)

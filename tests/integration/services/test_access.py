@@ -23,7 +23,7 @@ from replog.net.streams import StreamBroken
 from replog.node.node import Node
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import EXPIRED, Authority
 from tests.integration.cluster_of_nodes import nodes
 from tests.integration.door import frames_to
@@ -95,8 +95,8 @@ async def test_only_operators_change_the_cluster(authority: Authority, tmp_path:
         ("no certificate", "", PeerRefused),
         ("another authority's", Authority(tmp_path, "other").client("eve"), PeerRefused),
         ("an expired one", authority.client("anna", days=EXPIRED), PeerRefused),
-        ("a reader's", authority.client("eve", Role.READER), PermissionDenied),
-        ("a writer's", authority.client("eve", Role.WRITER), PermissionDenied),
+        ("a reader's", authority.client("eve", ClientRole.READER), PermissionDenied),
+        ("a writer's", authority.client("eve", ClientRole.WRITER), PermissionDenied),
         ("that of a node that is no member", authority.node("n9"), PermissionDenied),
     )
     async with unharmed(authority) as node:
@@ -158,15 +158,15 @@ async def test_only_clients_and_members_get_a_session(authority: Authority, tmp_
 
 async def test_a_reader_reads_and_a_writer_writes(authority: Authority) -> None:
     async with unharmed(authority) as node:
-        async with ReplogClient([node.bound_address], tls=authority.client("eve", Role.READER)) as reader:
+        async with ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.READER)) as reader:
             assert await reader.query(b"last") == b"before"
             with pytest.raises(
                 PermissionDenied, match="needs the role writer, and the certificate has the role reader"
             ):
                 await reader.propose(b"by a reader")
-        async with AdminClient(node.bound_address, tls=authority.client("eve", Role.READER)) as admin:
+        async with AdminClient(node.bound_address, tls=authority.client("eve", ClientRole.READER)) as admin:
             assert (await admin.status())["node_id"] == "n1"
-        async with ReplogClient([node.bound_address], tls=authority.client("bob", Role.WRITER)) as writer:
+        async with ReplogClient([node.bound_address], tls=authority.client("bob", ClientRole.WRITER)) as writer:
             assert (await writer.propose(b"before")).endswith(b":before")
 
 
@@ -185,7 +185,7 @@ async def test_each_admin_call_refusal_and_session_leaves_a_line(
     async with unharmed(authority) as node:
         async with AdminClient(node.bound_address, tls=files) as admin:
             await admin.take_snapshot()
-        async with AdminClient(node.bound_address, tls=authority.client("eve", Role.READER)) as admin:
+        async with AdminClient(node.bound_address, tls=authority.client("eve", ClientRole.READER)) as admin:
             with pytest.raises(PermissionDenied):
                 await admin.take_snapshot()
         for rubbish in (b"GET / HTTP/1.1\r\nno header\r\n\r\n", b"\x16\x03\x01\x00\x05rubbish"):

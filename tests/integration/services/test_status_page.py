@@ -16,7 +16,7 @@ import pytest
 from replog.net.listener import Listener
 from replog.node.node import Node
 from replog.node.status_page import feed
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import nodes
 
@@ -115,7 +115,7 @@ async def test_a_node_that_stops_tells_its_page_and_does_not_wait_for_it(monkeyp
 
 async def test_over_tls_members_ask_each_other_with_their_certificates(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    files = authority.client("anna", Role.READER)
+    files = authority.client("anna", ClientRole.READER)
     context = ssl.create_default_context(cafile=files.authority)
     context.load_cert_chain(files.certificate, files.key)
     async with nodes(2, authority=authority) as cluster, opened(cluster.nodes["n1"], context) as page:

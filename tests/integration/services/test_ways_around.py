@@ -24,7 +24,7 @@ from replog.net.slots import ConnectionSlot
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
 from replog.security import authority as signing
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from tests.certificates import Authority, revoke
 from tests.integration.cluster_of_nodes import nodes, until
 from tests.integration.door import frames_to
@@ -74,7 +74,7 @@ async def test_a_web_page_cannot_have_the_browser_write(authority: Authority, ha
 
 async def test_version_and_health_need_a_certificate_on_this_machine_too(authority: Authority) -> None:
     async with etcd_nodes(authority=authority) as (cluster, _):
-        for files, expected in ((None, 403), (authority.client("anna", Role.READER), 200)):
+        for files, expected in ((None, 403), (authority.client("anna", ClientRole.READER), 200)):
             for page in ("/version", "/health"):
                 async with asked(cluster.ports[0], f"GET {page}", files=files) as (status, _):
                     assert status == expected
@@ -139,7 +139,7 @@ async def test_only_a_stolen_key_gets_no_time_for_what_is_under_way(authority: A
 async def test_a_client_with_the_name_of_nodes_passes_for_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(signing, "CERTIFIED_NAME", "other")  # as an authority that is not replog's
     made = signing.Authority.create(str(tmp_path / "authority"))
-    files = made.certify_client(str(tmp_path / "db"), "db", Role.READER, hosts=["replog"])
+    files = made.certify_client(str(tmp_path / "db"), "db", ClientRole.READER, hosts=["replog"])
 
     async with serving(Certificates(files)) as site:
         with pytest.raises(CertificateRejected, match="that of the client db"):

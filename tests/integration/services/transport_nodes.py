@@ -15,7 +15,7 @@ from replog.compat.identity import Identity
 from replog.config import ClusterConfig
 from replog.net.certificates import Certificates
 from replog.net.frames import LENGTH
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.listener import Listener
 from replog.raft.messages import AppendEntries, EntryRange, HeartbeatReply
 from replog.replica.messages import Message
@@ -76,7 +76,7 @@ class Endpoint:
         await self.listener.stop(0.0)
 
 
-async def _no_pages(_request: Request) -> Response:
+async def _no_pages(_request: HttpRequest) -> Response:
     return Response(404, b"nothing here\n")
 
 

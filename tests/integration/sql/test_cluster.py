@@ -10,7 +10,7 @@ import pytest
 from replog import ClusterConfig, NodeConfig
 from replog.blocking import Node
 from replog.restore import plan_restore, restore_node
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLService, dbapi
 from replog.transport.transport import PeerTransport
@@ -86,7 +86,7 @@ def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_
     ca, backup = Authority(tmp_path), tmp_path / "sql.rbk"
     with (
         sql_node(tmp_path / "n1", certificates=str(Path(ca.node("n1").certificate).parent)) as node,
-        closing(dbapi.connect(node.bound_address, tls=ca.client("ann", Role.WRITER))) as db,
+        closing(dbapi.connect(node.bound_address, tls=ca.client("ann", ClientRole.WRITER))) as db,
     ):
         db.executescript(
             "CREATE TABLE t (id, v DEFAULT (random() || CURRENT_TIMESTAMP)); INSERT INTO t (id) VALUES (1)"

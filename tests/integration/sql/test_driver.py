@@ -16,7 +16,7 @@ import pytest
 
 from replog.errors import CommandFailed, OutcomeUnknown
 from replog.kv import KeyValueStore
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.sqlite import RefusedSQL, dbapi, protocol
 from replog.sqlite.dbapi import SerializationError, transaction
 from replog.sqlite.dbapi.channel import statement_of
@@ -342,7 +342,7 @@ def test_a_reader_can_neither_write_nor_take_the_lock(tmp_path):
     with sql_node(tmp_path / "n1", certificates=str(Path(authority.node("n1").certificate).parent)) as node:
         writer, reader = (
             dbapi.connect(node.bound_address, isolation_level=None, tls=authority.client("ann", role))
-            for role in (Role.WRITER, Role.READER)
+            for role in (ClientRole.WRITER, ClientRole.READER)
         )
         writer.execute("CREATE TABLE t (id, v)")
         for script in ("DROP TABLE t", "BEGIN IMMEDIATE", "BEGIN; DROP TABLE t"):

@@ -16,7 +16,7 @@ from replog.cli.options import find_cluster
 from replog.config import is_loopback
 from replog.errors import ConfigError
 from replog.security.discovery import chosen
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
 from replog.validation import parsing
@@ -145,7 +145,7 @@ def test_every_source_names_the_cause_of_a_refusal(kind, text, cause):
 @pytest.mark.parametrize(
     ("program", "command", "parameter", "text", "meaning"),
     [
-        ("replog", "cert client", "role", "Admin", Role.ADMIN),
+        ("replog", "cert client", "role", "Admin", ClientRole.ADMIN),
         ("replog", "cert node", "days", "12h", 0.5),
         ("replog", "cert node", "days", "90", 90),
         ("replog", "kv lock", "ttl", "2m", 120),

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from replog.net import http1
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from tests.unit.net.served_site import serving
 from tests.unit.net.wire import MIB, Site, Wire
 
@@ -27,13 +27,13 @@ class Client:
         self.wire = Wire()
         slot = site.slots.take(self.wire, "client:1")
         assert slot is not None
-        self.requests: list[Request] = []
+        self.requests: list[HttpRequest] = []
         self.site = site
         self.http1 = http1.Http1(self._page, upgrades or {}, slot)
         self.wire.set_protocol(self.http1)
         self.http1.connection_made(self.wire)
 
-    async def _page(self, request: Request) -> Response:
+    async def _page(self, request: HttpRequest) -> Response:
         self.requests.append(request)
         return await self.site.page(request)
 
@@ -197,7 +197,7 @@ async def test_an_upgrade_hands_over_the_bytes_behind_it() -> None:
         def data_received(self, data: bytes) -> None:
             self.received += data
 
-    def fail(_request: Request) -> asyncio.Protocol:
+    def fail(_request: HttpRequest) -> asyncio.Protocol:
         raise ValueError("no")
 
     other = Other()

@@ -10,13 +10,13 @@ from contextlib import suppress
 
 import pytest
 
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.listener import Listener
 
 
 @pytest.mark.parametrize("steps", range(5))
 def test_a_client_that_connects_while_a_listener_stops_is_disconnected(steps: int) -> None:
-    async def answer(_request: Request) -> Response:
+    async def answer(_request: HttpRequest) -> Response:
         return Response(200, b"")
 
     async def connect_and_stop() -> socket.socket:

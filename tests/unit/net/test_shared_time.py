@@ -9,7 +9,7 @@ import pytest
 
 from replog.net.frames import FrameStream
 from replog.net.grpc import UnaryCall
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.http2.wire import ErrorCode
 from replog.net.scheduling import DecodeBudget, TaskBudget
 from replog.net.streams import Stream
@@ -40,7 +40,7 @@ class SlowSite(Site):
         self.now += self.work_seconds
         self.done.append(what)
 
-    async def page(self, request: Request) -> Response:
+    async def page(self, request: HttpRequest) -> Response:
         self.work(request.path)
         return Response(200, b"")
 
@@ -88,7 +88,7 @@ async def test_a_probe_overtakes_bodies_of_tiny_chunks(site: SlowSite) -> None:
 
 
 async def test_refused_upgrades_of_all_connections_share_one_slice(site: SlowSite) -> None:
-    def refuse(request: Request) -> Response:
+    def refuse(request: HttpRequest) -> Response:
         site.work("upgrade")
         return Response(403, b"")
 

@@ -8,20 +8,20 @@ import pytest
 
 from replog.errors import Busy
 from replog.net.slots import ANONYMOUS_BYTES_MAX, ANONYMOUS_MAX, ConnectionSlot, ConnectionSlots
-from replog.security.callers import ANONYMOUS, TRUSTED, Caller
-from replog.security.identity import Identity, Role
+from replog.security.callers import ANONYMOUS, TRUSTED, Principal
+from replog.security.identity import ClientRole, Subject
 from tests.unit.net.wire import MIB, Wire
 
 pytestmark = pytest.mark.usefixtures("own_clock")
 
 ANNA, BOB, NODE = (
-    Caller(Identity("client", "anna", Role.READER, "01")),
-    Caller(Identity("client", "bob", Role.READER, "02")),
-    Caller(Identity("node", "n2", None, "03")),
+    Principal(Subject("client", "anna", ClientRole.READER, "01")),
+    Principal(Subject("client", "bob", ClientRole.READER, "02")),
+    Principal(Subject("node", "n2", None, "03")),
 )
 
 
-def taken(slots: ConnectionSlots, caller: Caller, *, holds: bool = False) -> ConnectionSlot:
+def taken(slots: ConnectionSlots, caller: Principal, *, holds: bool = False) -> ConnectionSlot:
     wire = Wire()
     wire.set_protocol(asyncio.Protocol())
     slot = slots.take(wire, "10.0.0.1:1", caller)

@@ -9,11 +9,11 @@ from typing import Any
 from hyperframe.frame import Frame
 
 from replog.net.grpc import GrpcMethods, UnaryCall
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.net.http2.connection import Http2
 from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.streams import Stream
-from replog.security.callers import TRUSTED, Caller
+from replog.security.callers import TRUSTED, Principal
 
 MIB = 1024 * 1024
 
@@ -128,7 +128,7 @@ class Site:
         """Open now."""
         self.slots = ConnectionSlots(100)
 
-    async def page(self, request: Request) -> Response:
+    async def page(self, request: HttpRequest) -> Response:
         if request.path == "/slow":
             await self.go.wait()
         if request.path in ("/stream", "/broken"):
@@ -186,7 +186,7 @@ class Site:
 class RawClient:
     """Sends bytes, and reads frames."""
 
-    def __init__(self, site: Site, first: bytes = b"", *, machine: str = "client", caller: Caller = TRUSTED) -> None:
+    def __init__(self, site: Site, first: bytes = b"", *, machine: str = "client", caller: Principal = TRUSTED) -> None:
         self.site = site
         self.wire = Wire()
         slot = site.slots.take(self.wire, f"{machine}:1", caller)

@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Mapping
 
 from replog.node.services.health import HealthService
-from replog.security.callers import TRUSTED, Caller
+from replog.security.callers import TRUSTED, Principal
 
 
 class Watcher:
     """A stream that counts what it is told."""
 
     peer = "watcher:1"
-    caller: Caller = TRUSTED
+    caller: Principal = TRUSTED
     fields: Mapping[str, str] = {}
 
     def __init__(self) -> None:

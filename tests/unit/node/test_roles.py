@@ -8,22 +8,22 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
-from replog.net.http1 import Request
+from replog.net.http1 import HttpRequest
 from replog.node.pages import MonitoringPages
 from replog.node.services.admin import AdminService
 from replog.node.services.reflection import REFLECTION
 from replog.node.services.roles import NEEDS, Roles, in_session, is_here
 from replog.rpc.methods import ADMIN_SERVICE
-from replog.security.callers import ANONYMOUS, TRUSTED, Caller
-from replog.security.identity import Identity, Role
+from replog.security.callers import ANONYMOUS, TRUSTED, Principal
+from replog.security.identity import ClientRole, Subject
 from tests.integration.served_node import ServedNode
 
 CALLERS = {
     "trusted": TRUSTED,
     "stranger": ANONYMOUS,
-    **{role.value: Caller(Identity("client", "anna", role, "01")) for role in Role},
-    "member": Caller(Identity("node", "n1", None, "02")),
-    "node": Caller(Identity("node", "n9", None, "03")),
+    **{role.value: Principal(Subject("client", "anna", role, "01")) for role in ClientRole},
+    "member": Principal(Subject("node", "n1", None, "02")),
+    "node": Principal(Subject("node", "n9", None, "03")),
 }
 ALLOWED = """
 /livez                                      trusted stranger reader writer admin member node
@@ -60,7 +60,7 @@ replog-client                               trusted          reader writer admin
 
 def test_only_what_cannot_change_is_judged_once_for_a_session() -> None:
     """A member may be removed, and a writer may lose its rights in the state."""
-    follow_needs = {in_session("follow"): Role.ADMIN}
+    follow_needs = {in_session("follow"): ClientRole.ADMIN}
     roles = Roles(is_member=lambda node: node == "n1", needs=follow_needs, missing_rights=lambda *_: "")
     requests = ("propose", "query", "follow", "hello")
 
@@ -106,13 +106,13 @@ def test_each_caller_may_do_what_the_table_says() -> None:
     ],
 )
 def test_who_is_on_this_machine(peer: str, headers: dict[str, str], here: bool) -> None:
-    assert is_here(Request(method="GET", path="/", headers=headers, peer=peer)) is here
+    assert is_here(HttpRequest(method="GET", path="/", headers=headers, peer=peer)) is here
 
 
 @pytest.mark.parametrize(("caller", "said"), [("stranger", b"no\n"), ("reader", b"no word from n2\n")])
 def test_why_a_node_is_not_ready_is_not_for_strangers(caller: str, said: bytes) -> None:
     pages = MonitoringPages(CollectorRegistry(), alive=lambda: "", ready=lambda: "no word from n2")
-    request = Request(method="GET", path="/readyz", peer="10.0.0.1:5000", caller=CALLERS[caller])
+    request = HttpRequest(method="GET", path="/readyz", peer="10.0.0.1:5000", caller=CALLERS[caller])
 
     answer = asyncio.run(pages.answer(request))
 

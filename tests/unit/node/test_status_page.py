@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from replog.errors import Busy
-from replog.net.http1 import Request, Response
+from replog.net.http1 import HttpRequest, Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
 from replog.node.status_page import StatusPage, feed, view
@@ -146,7 +146,7 @@ def counts(**changed: int) -> Counts:
 async def answering(body: bytes | None) -> AsyncIterator[str]:
     """The address of what says `body` when it is asked for its status; None: nothing at all."""
 
-    async def page(_request: Request) -> Response:
+    async def page(_request: HttpRequest) -> Response:
         if body is None:
             await asyncio.Event().wait()
         return Response(200, body or b"", "application/json")

@@ -22,7 +22,7 @@ from replog.objects import Counter
 from replog.objects.encoding.conversion import UnknownField, downgrader, upgrade_large
 from replog.objects.encoding.schema import bare, differences
 from replog.objects.encoding.shapes import shape_of
-from replog.objects.encoding.values import Codec
+from replog.objects.encoding.values import ValueCodec
 from replog.objects.machine import ObjectMachine
 
 
@@ -159,7 +159,7 @@ def test_each_change_of_a_type_is_classified(old, new, kinds):
 
 
 def state_shape(hint):
-    return Codec("value", hint, "state").model.shape(with_declarations=True)
+    return ValueCodec("value", hint, "state").model.shape(with_declarations=True)
 
 
 Empty = attrs.make_class("Empty", {})

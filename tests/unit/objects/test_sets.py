@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import replog
-from replog.objects.encoding.values import Codec
+from replog.objects.encoding.values import ValueCodec
 from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.rollback.copying import Copier
 from replog.statemachine import CommandError
@@ -172,7 +172,7 @@ DESCRIBED = msgspec.Meta(description="Who may enter.")
 )
 def test_nodes_agree_on_an_initial_value_that_has_a_set(hint, make):
     """Otherwise the attribute is left out of the comparison of their states."""
-    codec = Codec("Teams.members", hint, "state")
+    codec = ValueCodec("Teams.members", hint, "state")
     one, same, other = (InitialValue(codec, make(order)).record for order in ((7, 15), (15, 7), (7, 8)))
 
     assert one == same != other
@@ -181,7 +181,7 @@ def test_nodes_agree_on_an_initial_value_that_has_a_set(hint, make):
 @pytest.mark.parametrize("hint", [set[int], set[int] | None], ids=["same type", "wider type"])
 def test_an_initial_set_that_was_recorded_unsorted_is_still_compared(hint):
     record = bytes.fromhex("3e1fdb0acc2550b5920801")  # {8, 1}, written by 0.8.0
-    old, new = (Codec("Teams.members", Annotated[each, DESCRIBED], "state") for each in (set[int], hint))
+    old, new = (ValueCodec("Teams.members", Annotated[each, DESCRIBED], "state") for each in (set[int], hint))
     shapes = old.model.shape(), new.model.shape()
 
     assert not InitialValue(new, {1, 8}).differs(record, *shapes)

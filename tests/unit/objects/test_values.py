@@ -23,7 +23,7 @@ from replog.errors import WrongClass
 from replog.objects.encoding import tags
 from replog.objects.encoding.scalars import register_type
 from replog.objects.encoding.shapes import shape_of, type_of
-from replog.objects.encoding.values import Codec, describe
+from replog.objects.encoding.values import ValueCodec, describe
 from tests.unit.objects.value_samples import (
     LEAVES,
     Access,
@@ -41,7 +41,7 @@ from tests.unit.objects.value_samples import (
 
 def check(hint, value):
     for role in ("argument", "result", "state"):
-        codec = Codec("x", hint, role)
+        codec = ValueCodec("x", hint, role)
         data = codec.encode(value)
         assert exact(codec.decode(data)) == exact(value)
     if hint is not Access:  # its shape lists the single flags only
@@ -60,10 +60,10 @@ def test_every_supported_type_arrives_unchanged(hint, data):
 @given(data=st.data())
 def test_every_combination_of_types_arrives_unchanged(data):
     hint, values = data.draw(annotated)
-    codec, value = Codec("x", hint), data.draw(values)
+    codec, value = ValueCodec("x", hint), data.draw(values)
 
     assert exact(codec.decode(codec.encode(value))) == exact(value)
-    many = Codec("x", list[hint])  # checked column by column
+    many = ValueCodec("x", list[hint])  # checked column by column
     assert exact(many.decode(many.encode([value] * 16))) == exact([value] * 16)
 
 
@@ -72,7 +72,7 @@ def test_every_combination_of_types_arrives_unchanged(data):
 def test_a_value_of_any_other_type_arrives_unchanged_or_is_refused(data):
     hint, value = data.draw(annotated)[0], data.draw(anything | st.one_of(*LEAVES.values()))
     # In a call, an int or str parameter takes the value of an enum. The state does not.
-    codec = Codec("x", hint, "state") if isinstance(value, Enum) else Codec("x", hint)
+    codec = ValueCodec("x", hint, "state") if isinstance(value, Enum) else ValueCodec("x", hint)
     try:
         arrived = codec.decode(codec.encode(value))
     except msgspec.ValidationError:
@@ -84,7 +84,7 @@ def test_a_value_of_any_other_type_arrives_unchanged_or_is_refused(data):
 @given(data=st.data())
 def test_malformed_data_raises_only_a_decode_error(data):
     hint, values = data.draw(annotated)
-    codec = Codec("x", hint)
+    codec = ValueCodec("x", hint)
     damaged = bytearray(codec.encode(data.draw(values)))
     damaged[data.draw(st.integers(0, len(damaged) - 1))] = data.draw(st.integers(0, 255))
     try:
@@ -96,11 +96,11 @@ def test_malformed_data_raises_only_a_decode_error(data):
 def test_a_value_that_needs_no_tag_has_the_encoding_of_earlier_releases():
     value = {"a": [Box((1, "x"))]}
 
-    assert Codec("x", dict[str, list[Box[tuple[int, str]]]]).encode(value) == msgspec.msgpack.encode(value)
+    assert ValueCodec("x", dict[str, list[Box[tuple[int, str]]]]).encode(value) == msgspec.msgpack.encode(value)
 
 
 def test_equal_results_have_equal_encodings():
-    codec = Codec("x", Any, "result")
+    codec = ValueCodec("x", Any, "result")
     one, other = {0, 8}, {8, 0}
 
     assert list(one) != list(other)
@@ -112,11 +112,11 @@ class Word(StrEnum):
 
 
 def test_an_enum_member_that_equals_its_value_is_sent_as_that_value_but_not_stored():
-    codec = Codec("x", dict[str, int | None])
+    codec = ValueCodec("x", dict[str, int | None])
 
     assert repr(codec.decode(codec.encode({Word.YES: HTTPStatus.OK}))) == "{'yes': 200}"
     with pytest.raises(ValueError, match="Expected `str`, got `Word`"):
-        Codec("x", str, "state").encode(Word.YES)
+        ValueCodec("x", str, "state").encode(Word.YES)
 
 
 class Seasonal(tzinfo):
@@ -171,7 +171,7 @@ def _cycle():
     ],
 )
 def test_a_value_that_would_change_is_refused_with_the_reason(hint, value, message):
-    codec = Codec("x", hint)
+    codec = ValueCodec("x", hint)
 
     with pytest.raises(msgspec.ValidationError) as raised:
         codec.decode(codec.encode(value))
@@ -182,7 +182,7 @@ def test_a_value_that_would_change_is_refused_with_the_reason(hint, value, messa
 
 def test_an_unsupported_type_names_the_hook():
     with pytest.raises(WrongClass, match=r"x: the type list\[complex\] .* because of complex.*replog.register_type"):
-        Codec("x", list[complex])
+        ValueCodec("x", list[complex])
 
 
 def test_record_keys_survive_next_to_tagged_values():
@@ -192,7 +192,7 @@ def test_record_keys_survive_next_to_tagged_values():
 
 
 def test_a_generic_class_inside_itself_is_not_taken_for_recursion():
-    assert "Same" not in repr(Codec("x", Box[Box[Path]]).model.shape())
+    assert "Same" not in repr(ValueCodec("x", Box[Box[Path]]).model.shape())
 
 
 class Cat(pydantic.BaseModel, frozen=True):
@@ -226,19 +226,19 @@ class Owner(pydantic.BaseModel, use_enum_values=True):
     ],
 )
 def test_common_pydantic_idioms_arrive_unchanged(given):
-    codec, owner = Codec("x", Owner), Owner(**given)
+    codec, owner = ValueCodec("x", Owner), Owner(**given)
 
     assert repr(codec.decode(codec.encode(owner))) == repr(owner)
 
 
 def test_pydantic_validators_do_not_run_again():
-    codec = Codec("x", Order)
+    codec = ValueCodec("x", Order)
 
     assert codec.decode(codec.encode(Order(Number=2))).number == 4
 
 
 def test_a_zone_that_this_host_lacks_keeps_its_key_and_offset_and_imports_nothing():
-    codec = Codec("x", datetime)
+    codec = ValueCodec("x", datetime)
     known = datetime(2026, 3, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"))
     data = codec.encode(known).replace(b"Asia/Tokyo", b"Etc/Nohere")
     modules = set(sys.modules)
@@ -261,4 +261,4 @@ def test_the_order_of_fields_in_a_shape_is_frozen_because_command_tags_hash_it(o
     record = make_dataclass("record", [("b", int, 0), ("a", other)], kw_only=True)
 
     for hint in (keyed, record):
-        assert [field[0] for field in Codec("x", hint).model.shape()[2:]] == order
+        assert [field[0] for field in ValueCodec("x", hint).model.shape()[2:]] == order

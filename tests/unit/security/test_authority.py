@@ -13,7 +13,7 @@ import pytest
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.authority import Authority
-from replog.security.identity import Identity, Role
+from replog.security.identity import ClientRole, Subject
 from replog.security.trust import parse_peer_certificate
 
 
@@ -54,13 +54,15 @@ def shaken_hands(server: CertificateFiles, client: CertificateFiles, name: str =
 @pytest.mark.long
 def test_nodes_and_clients_know_each_other_by_their_certificates(authority: Authority, tmp_path: Path) -> None:
     node = authority.certify_node(str(tmp_path / "n1"), "n1", ["10.0.0.1", "n1.example.org", "localhost"])
-    client = authority.certify_client(str(tmp_path / "anna"), "anna", Role.WRITER)
+    client = authority.certify_client(str(tmp_path / "anna"), "anna", ClientRole.WRITER)
 
     for name in ("replog", "localhost", "127.0.0.1", "::1", "10.0.0.1", "n1.example.org"):
         seen_by_client, seen_by_node = shaken_hands(node, client, name)
 
-        assert parse_peer_certificate(seen_by_client)[0] == Identity("node", "n1", None, serial_of(node))
-        assert parse_peer_certificate(seen_by_node)[0] == Identity("client", "anna", Role.WRITER, serial_of(client))
+        assert parse_peer_certificate(seen_by_client)[0] == Subject("node", "n1", None, serial_of(node))
+        assert parse_peer_certificate(seen_by_node)[0] == Subject(
+            "client", "anna", ClientRole.WRITER, serial_of(client)
+        )
     with pytest.raises(ssl.SSLError, match="mismatch"):
         shaken_hands(node, client, "other.example.org")
     with pytest.raises(ssl.SSLError, match="purpose"):  # a client cannot pretend to be a node
@@ -95,7 +97,7 @@ def test_an_authority_is_replaced_step_by_step_and_nobody_meets_a_stranger(
     authority: Authority, tmp_path: Path
 ) -> None:
     node = authority.certify_node(str(tmp_path / "n1"), "n1", ["10.0.0.1"])
-    client = authority.certify_client(str(tmp_path / "anna"), "anna", Role.READER)
+    client = authority.certify_client(str(tmp_path / "anna"), "anna", ClientRole.READER)
     old = ssl.PEM_cert_to_DER_cert(Path(authority.directory, "ca.crt").read_text())
 
     for _ in range(3):
@@ -116,15 +118,15 @@ def test_a_name_that_cannot_be_one_is_refused_and_nothing_is_made(
     with pytest.raises(ConfigError, match="1 to 64 characters"):
         authority.certify_node(str(tmp_path / "made"), name)
     with pytest.raises(ConfigError, match="1 to 64 characters"):
-        authority.certify_client(str(tmp_path / "made"), name, Role.ADMIN)
+        authority.certify_client(str(tmp_path / "made"), name, ClientRole.ADMIN)
     with pytest.raises(ConfigError, match="without a port"):
         authority.certify_node(str(tmp_path / "made"), "n1", ["10.0.0.1:7000"])
     assert not (tmp_path / "made").exists()
 
 
 def test_files_that_do_not_fit_are_named(authority: Authority, tmp_path: Path) -> None:
-    files = authority.certify_client(str(tmp_path / "anna"), "anna", Role.READER)
-    other = authority.certify_client(str(tmp_path / "eve"), "eve", Role.READER)
+    files = authority.certify_client(str(tmp_path / "anna"), "anna", ClientRole.READER)
+    other = authority.certify_client(str(tmp_path / "eve"), "eve", ClientRole.READER)
     Path(files.key).write_bytes(Path(other.key).read_bytes())
     with pytest.raises(ConfigError, match="one that matches the key"):
         authority.renew(str(tmp_path / "anna"))
@@ -136,8 +138,8 @@ def test_files_that_do_not_fit_are_named(authority: Authority, tmp_path: Path) -
 
 
 def test_what_another_authority_has_signed_is_not_renewed(authority: Authority, tmp_path: Path) -> None:
-    real = authority.certify_client(str(tmp_path / "anna"), "anna", Role.READER)
-    forged = Authority.create(str(tmp_path / "evil")).certify_client(str(tmp_path / "eve"), "root", Role.ADMIN)
+    real = authority.certify_client(str(tmp_path / "anna"), "anna", ClientRole.READER)
+    forged = Authority.create(str(tmp_path / "evil")).certify_client(str(tmp_path / "eve"), "root", ClientRole.ADMIN)
     with open(forged.certificate, "a") as chain:
         chain.write(Path(real.certificate).read_text())
 

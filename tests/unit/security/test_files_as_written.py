@@ -21,7 +21,7 @@ from replog.errors import ConfigError
 from replog.net.certificates import Certificates, read_pem
 from replog.security import authority as own
 from replog.security.description import describe
-from replog.security.identity import Role, serial_of
+from replog.security.identity import ClientRole, serial_of
 from replog.security.pem import read_certificates, write_certificates, write_keys
 from replog.security.revocation import revoke
 from replog.security.trust import TrustStore, add_revoked, parse_peer_certificate, read_revoked
@@ -276,7 +276,7 @@ def test_a_certificate_of_an_outside_ca_is_revoked_without_its_key(tmp_path, mon
 def test_a_name_revokes_all_keys_of_its_holder_wherever_they_are(tmp_path):
     home = tmp_path / "data/certificates/authority"
     ca = own.Authority.create(str(home))
-    laptop, phone = (ca.certify_client(str(tmp_path / each), "anna", Role.ADMIN) for each in ("laptop", "phone"))
+    laptop, phone = (ca.certify_client(str(tmp_path / each), "anna", ClientRole.ADMIN) for each in ("laptop", "phone"))
     node = ca.certify_node(str(tmp_path / "node"), "anna")
 
     with pytest.raises(ConfigError, match="node/anna or client/anna"):

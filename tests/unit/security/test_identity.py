@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from replog.security.identity import Identity, Role, client_uri
+from replog.security.identity import ClientRole, Subject, client_uri
 from replog.security.trust import parse_peer_certificate
 
 _KEY = ec.generate_private_key(ec.SECP256R1())
@@ -32,15 +32,15 @@ def certificate(*uris: str, serial: int = 0xABC, hosts=()) -> bytes:
     return builder.sign(_KEY, hashes.SHA256()).public_bytes(Encoding.DER)
 
 
-def identity_of(certificate: bytes) -> Identity | None:
+def identity_of(certificate: bytes) -> Subject | None:
     return parse_peer_certificate(certificate)[0]
 
 
 def test_a_certificate_says_which_node_or_user_it_is_for() -> None:
-    assert identity_of(certificate("replog:node/n-1.a")) == Identity("node", "n-1.a", None, "0ABC")
+    assert identity_of(certificate("replog:node/n-1.a")) == Subject("node", "n-1.a", None, "0ABC")
     anna = identity_of(certificate("https://example.org", "replog:client/anna@example.org/writer"))
-    assert anna == Identity("client", "anna@example.org", Role.WRITER, "0ABC")
-    assert client_uri("anna@example.org", Role.WRITER) == "replog:client/anna@example.org/writer"
+    assert anna == Subject("client", "anna@example.org", ClientRole.WRITER, "0ABC")
+    assert client_uri("anna@example.org", ClientRole.WRITER) == "replog:client/anna@example.org/writer"
 
 
 @pytest.mark.parametrize(
@@ -48,8 +48,8 @@ def test_a_certificate_says_which_node_or_user_it_is_for() -> None:
     [
         ((), ["replog", "n1.db.default.svc", "n1.node.replog"], ("node", "n1", None)),
         ((), ["N1.a.Node.Replog", "N1.a.Node.Replog"], ("node", "N1.a", None)),
-        (["spiffe://example.org/anna"], ["anna.Writer.client.replog"], ("client", "anna", Role.WRITER)),
-        ((), ["anna.admin.reader.client.replog"], ("client", "anna.admin", Role.READER)),
+        (["spiffe://example.org/anna"], ["anna.Writer.client.replog"], ("client", "anna", ClientRole.WRITER)),
+        ((), ["anna.admin.reader.client.replog"], ("client", "anna.admin", ClientRole.READER)),
         ((), ["replog", "n1"], None),
         ((), ["*.node.replog"], None),
         ((), ["n1.node.replog", "*.node.replog"], None),
@@ -57,12 +57,12 @@ def test_a_certificate_says_which_node_or_user_it_is_for() -> None:
         ((), ["anna.owner.client.replog"], None),
         ((), ["n1.node.replog", "n2.node.replog"], None),
         ((), ["n1.node.replog", "anna.reader.client.replog"], None),
-        (["replog:client/anna/reader"], ["anna.admin.client.replog"], ("client", "anna", Role.READER)),
+        (["replog:client/anna/reader"], ["anna.admin.client.replog"], ("client", "anna", ClientRole.READER)),
         (["replog:client/anna"], ["anna.admin.client.replog"], None),
     ],
 )
 def test_without_a_replog_uri_exactly_one_dns_name_gives_the_identity(uris, hosts, expected):
-    assert identity_of(certificate(*uris, hosts=hosts)) == (expected and Identity(*expected, "0ABC"))
+    assert identity_of(certificate(*uris, hosts=hosts)) == (expected and Subject(*expected, "0ABC"))
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_damaged_bytes_are_nobodys_or_somebodys_or_no_certificate() -> None:
 
 
 def test_a_role_may_do_what_the_ones_before_it_may() -> None:
-    roles = list(Role)
+    roles = list(ClientRole)
     assert [[role.allows(needed) for needed in roles] for role in roles] == [
         [True, False, False],
         [True, True, False],

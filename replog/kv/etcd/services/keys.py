@@ -15,7 +15,7 @@ from replog.kv.etcd.methods import CallContext, Encoded
 from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 
 
 class KeyService(Service):
@@ -96,19 +96,19 @@ def _delete_response(header: pb.ResponseHeader, deleted: Deleted) -> Generator[p
         yield pb.DeleteRangeResponse(prev_kvs=some)
 
 
-def role_for_transaction(request: pb.TxnRequest) -> Role:
+def role_for_transaction(request: pb.TxnRequest) -> ClientRole:
     """A transaction needs the writer role if any branch, taken or not, writes."""
     count, nested = 0, [request]
     for each in nested:
         for operation in chain(each.success, each.failure):
             kind, count = operation.WhichOneof("request"), count + 1
             if kind in ("request_put", "request_delete_range"):
-                return Role.WRITER
+                return ClientRole.WRITER
             if count > commands.OPERATIONS_MAX:
-                return Role.READER  # `_check_count` refuses it
+                return ClientRole.READER  # `_check_count` refuses it
             if kind == "request_txn":
                 nested.append(operation.request_txn)
-    return Role.READER
+    return ClientRole.READER
 
 
 def _may_be_stale(request: pb.TxnRequest) -> bool:

@@ -28,7 +28,7 @@ from replog.net import streams
 from replog.net.streams import Refused, Stream
 from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
-from replog.security.identity import Role
+from replog.security.identity import ClientRole
 from replog.types import Term
 from replog.wal.format.checksum import crc32
 
@@ -212,8 +212,8 @@ class MaintenanceService(Service):
                 self._copies[deadline] = math.inf
 
 
-def role_for_alarm(request: pb.AlarmRequest) -> Role:
-    return Role.READER if request.action == pb.AlarmRequest.GET else Role.ADMIN
+def role_for_alarm(request: pb.AlarmRequest) -> ClientRole:
+    return ClientRole.READER if request.action == pb.AlarmRequest.GET else ClientRole.ADMIN
 
 
 def _written(store: KeyValueStore, compacted: int, revision: int) -> Generator[list[Version] | None, None, None]:
