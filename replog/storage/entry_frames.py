@@ -77,6 +77,9 @@ _HEADS: Final = {
 """Length and entry head in one call, where the length has a fixed size. The origin stays bytes."""
 _VARINT_HEAD: Final = Struct("<QQB24s")
 _TERM_OFFSET, _INDEX_OFFSET, _KIND_OFFSET, _ORIGIN_OFFSET = 0, 8, 16, 17
+_TERM_AND_INDEX: Final = re.compile(rb"(?=(?!\0{5}).{5}\0{3}(?!\0{6}).{6}\0\0)", re.DOTALL)
+"""Matches where an entry's head may begin: at a plausible term, followed by a plausible index."""
+_VARINT_WIDTHS: Final = range(1, 5)
 
 
 class EntryFrameCodec:
@@ -432,6 +435,30 @@ def memberships_in(frames: EntryFrames) -> list[tuple[Index, Membership]]:
         for at, found in enumerate(frames.kinds)
         if found == kind
     ]
+
+
+def entry_end(data: bytes, position: int, codec: Codec, head_bytes: int = ENTRY_HEAD_BYTES) -> int | None:
+    """Where the frame at `position` ends according to its length; None if that is implausible."""
+    decoded = codec.decode_length(data, position, len(data))
+    if decoded is None or not head_bytes <= decoded[0] <= codec.data_bytes_max:
+        return None
+    return position + sum(decoded) + codec.check_bytes
+
+
+def find_entry(
+    data: bytes, start: int, stop: int, indexes: range, codec: Codec, head_bytes: int = ENTRY_HEAD_BYTES
+) -> tuple[int, int, Index] | None:
+    """The start, end and index of the first valid frame from `start` on with one of `indexes`."""
+    for match in _TERM_AND_INDEX.finditer(data, start, stop):
+        head = match.start()
+        if (index := int.from_bytes(data[head + 8 : head + 16], "little")) not in indexes:
+            continue
+        for width in (codec.head_bytes,) if codec.head_bytes else _VARINT_WIDTHS:
+            position = head - width
+            end = entry_end(data, position, codec, head_bytes) if position >= start else None
+            if end is not None and end <= len(data) and codec.crc(data[position:end]) == codec.residue:
+                return position, end, index
+    return None
 
 
 def _without_checksums(head: bytes, payloads: list[bytes], check_bytes: int, first_index: Index) -> bytearray:

@@ -22,8 +22,8 @@ from typing import Final
 
 from replog.codec import ENTRY_HEAD_BYTES
 from replog.filesystem import FileSystem, join
+from replog.storage.entry_frames import find_entry
 from replog.types import Index
-from replog.wal.format import Codec
 from replog.wal.options import WalOptions
 from replog.wal.recovery.torn_write import has_zero_share
 from replog.wal.segment import firsts_among, last_nonzero_end, scan_segment, segment_name
@@ -53,33 +53,12 @@ def possible_end(
         if end <= start:
             return 0
         rest = file.pread(min(end - start, _SEARCH_BYTES_MAX), start)
-        if not has_zero_share(rest, start):
-            return 0
-        unsearched = (end - start - len(rest)) // (_FRAMING_BYTES_MIN + entry_head_bytes)
-        return _last_index_in(segment.codec, rest, segment.next_sequence, entry_head_bytes) + unsearched
-
-
-def _last_index_in(codec: Codec, rest: bytes, first_index: Index, entry_head_bytes: int) -> Index:
-    """The highest index of a valid entry in `rest`; at least `first_index`, the invalid one's."""
-    found = first_index
-    highest = first_index + len(rest) // (_FRAMING_BYTES_MIN + entry_head_bytes)
-    position, size = 1, len(rest)
-    while position < size:
-        if not rest[position]:
-            zeros = (
-                len(rest) - position - len(rest[position:].lstrip(b"\0"))
-                if not any(rest[position : position + 64])
-                else 0
-            )
-            position += max(1, zeros - 8)
-            continue
-        decoded = codec.decode_length(rest, position, size)
-        if decoded is not None and entry_head_bytes <= decoded[0] <= size:
-            data_start = position + decoded[1]
-            end = data_start + decoded[0] + codec.check_bytes
-            index = int.from_bytes(rest[data_start + 8 : data_start + 16], "little")
-            if found < index <= highest and end <= size and codec.crc(rest[position:end]) == codec.residue:
-                found, position = index, end
-                continue
-        position += 1
-    return found
+    if not has_zero_share(rest, start):
+        return 0
+    frame_bytes_min, codec = _FRAMING_BYTES_MIN + entry_head_bytes, segment.codec
+    data = rest + bytes(codec.check_bytes)  # a checksum may end in zeros
+    position, last = 1, segment.next_sequence  # the invalid entry
+    highest = last + len(data) // frame_bytes_min
+    while found := find_entry(data, position, len(data), range(last + 1, highest + 1), codec, entry_head_bytes):
+        _, position, last = found
+    return last + (end - start - len(rest)) // frame_bytes_min

@@ -7,8 +7,6 @@ searching for the next frame that verifies.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
@@ -16,7 +14,7 @@ from replog.codec import ENTRY_HEAD_BYTES
 from replog.errors import MalformedMessage
 from replog.filesystem import File, FileSystem
 from replog.storage.corruption.lineage import ends_of
-from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, memberships_in
+from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, entry_end, find_entry, memberships_in
 from replog.storage.files import is_medium_error
 from replog.types import EntryFrames, EntryId, Index, Membership
 from replog.wal.format import Codec, Stop, codec_of
@@ -28,9 +26,6 @@ FRAME_BYTES_MIN: Final = 1 + ENTRY_HEAD_BYTES + 4
 _BLOCK_BYTES: Final = 256 * 1024
 _PAGE_BYTES: Final = 4096
 _PLAUSIBLE_VERSION_MAX: Final = 127
-_TERM_AND_INDEX: Final = re.compile(rb"(?=(?!\0{5}).{5}\0{3}(?!\0{6}).{6}\0\0)", re.DOTALL)
-"""Matches where an entry's head may begin: at a plausible term, followed by a plausible index."""
-_VARINT_WIDTHS: Final = range(1, 5)
 
 
 class Block(NamedTuple):
@@ -134,15 +129,15 @@ def find_blocks(data: bytes, position: int, first: Index, codec: Codec, entries:
         block = _block_at(data, position, expected, codec, entries)
         if block is None:
             floor = blocks[certain - 1].last + 1 if certain else first
-            following = _after_frame(data, position, codec)
+            following = entry_end(data, position, codec)
             if following is not None and _index_at(data, following, codec) == expected + 1:
                 position, expected = following, expected + 1
                 continue
             indexes = range(floor, expected + 1 + (written - position) // FRAME_BYTES_MIN + 1)
-            found = _search(data, position + 1, written, indexes, codec)
+            found = find_entry(data, position + 1, written, indexes, codec)
             if found is None:
                 break
-            position, expected = found
+            position, _, expected = found
             is_searched = True
             # A command may contain log frames. Those that a later entry contradicts were such.
             while len(blocks) > certain and blocks[-1].last >= expected:
@@ -166,7 +161,7 @@ def frames_upto_end(data: bytes, codec: Codec) -> int | None:
     """The number of frames in `data` if their lengths lead to its last nonzero byte; else None."""
     position, count, written = 0, 0, len(data.rstrip(b"\0"))
     while position < written:
-        following = _after_frame(data, position, codec)
+        following = entry_end(data, position, codec)
         if following is None:
             return None
         position, count = following, count + 1
@@ -188,14 +183,6 @@ def _block_at(data: bytes, position: int, first: Index, codec: Codec, entries: E
     return None
 
 
-def _after_frame(data: bytes, position: int, codec: Codec) -> int | None:
-    """Where the frame at `position` ends according to its length; None if that is implausible."""
-    decoded = codec.decode_length(data, position, len(data))
-    if decoded is None or not ENTRY_HEAD_BYTES <= decoded[0] <= codec.data_bytes_max:
-        return None
-    return position + sum(decoded) + codec.check_bytes
-
-
 def _index_at(data: bytes, position: int, codec: Codec) -> Index | None:
     """The index that the frame at `position` claims."""
     decoded = codec.decode_length(data, position, len(data)) if position < len(data) else None
@@ -203,20 +190,3 @@ def _index_at(data: bytes, position: int, codec: Codec) -> Index | None:
         return None
     head = position + decoded[1]
     return int.from_bytes(data[head + 8 : head + 16], "little")
-
-
-def _search(data: bytes, start: int, stop: int, indexes: range, codec: Codec) -> tuple[int, Index] | None:
-    """The offset and index of the first valid frame from `start` on with one of `indexes`."""
-    for position, index in _candidates(data, start, stop, codec):
-        end = _after_frame(data, position, codec) if index in indexes else None
-        if end is not None and end <= len(data) and codec.crc(data[position:end]) == codec.residue:
-            return position, index
-    return None
-
-
-def _candidates(data: bytes, start: int, stop: int, codec: Codec) -> Iterator[tuple[int, Index]]:
-    for match in _TERM_AND_INDEX.finditer(data, start, stop):
-        head = match.start()
-        for width in (codec.head_bytes,) if codec.head_bytes else _VARINT_WIDTHS:
-            if head - width >= start:
-                yield head - width, int.from_bytes(data[head + 8 : head + 16], "little")
