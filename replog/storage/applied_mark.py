@@ -15,36 +15,27 @@ a valid one waits for a leader. A log that ends before the mark has lost committ
 
 from __future__ import annotations
 
-import struct
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final
 
-from replog.filesystem import FileSystem, join, write_all
+from replog.filesystem import FileSystem, join
 from replog.storage.changes import AppliedMark
 from replog.storage.files import (
-    CHECKSUM_BYTES,
-    has_checksum,
-    open_or_create,
-    read_file,
+    RecordFile,
     remove_file,
     storage_errors,
-    with_checksum,
 )
 from replog.storage.hard_state import StoredHardState
 from replog.types import EntryId
 
 FILE_NAME: Final = "applied"
-MAGIC: Final = b"RPAM"
-VERSION: Final = 1
-
-_FIELDS: Final = struct.Struct("<4sHHQQQQ")
+_FILE: Final = RecordFile(FILE_NAME, b"RPAM", "HQQQQ")
 
 
 def store(fs: FileSystem, directory: str, owner: StoredHardState, mark: AppliedMark) -> None:
     """Write the mark for the current run of `owner`. Failures are ignored: it is only a hint."""
-    fields = _FIELDS.pack(MAGIC, VERSION, mark.is_final, owner.incarnation, owner.run.number, *mark.entry)
-    with suppress(OSError), closing(open_or_create(fs, join(directory, FILE_NAME))) as file:
-        write_all(file, with_checksum(fields), 0)
+    with suppress(OSError):
+        _FILE.store(fs, directory, mark.is_final, owner.incarnation, owner.run.number, *mark.entry, syncs=False)
 
 
 def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark | None:
@@ -53,14 +44,12 @@ def load(fs: FileSystem, directory: str, owner: StoredHardState) -> AppliedMark 
     Raises `StorageFailed` if an outdated mark cannot be removed.
     """
     try:
-        data = read_file(fs, join(directory, FILE_NAME), _FIELDS.size + CHECKSUM_BYTES)
+        fields = _FILE.load(fs, directory)
     except OSError:
         return None
-    if not has_checksum(data, _FIELDS.size):
+    if fields is None or fields[1] != owner.incarnation:
         return None
-    magic, version, is_final, incarnation, run, term, index = _FIELDS.unpack_from(data)
-    if (magic, version, incarnation) != (MAGIC, VERSION, owner.incarnation):
-        return None
+    is_final, _, run, term, index = fields
     if is_final and run == owner.run.number:
         # The disk was too full to record this run, so the next would think that we wrote the mark.
         remove(fs, directory)

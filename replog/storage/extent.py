@@ -19,22 +19,18 @@ the file counts only for the run that wrote it.
 
 from __future__ import annotations
 
-import struct
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from replog import wal
 from replog.errors import DiskFull
-from replog.filesystem import FileSystem, join, list_if_present, write_all
+from replog.filesystem import FileSystem, join, list_if_present
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import (
-    CHECKSUM_BYTES,
-    has_checksum,
+    RecordFile,
     is_medium_error,
-    read_file,
     remove_file,
     storage_error,
-    with_checksum,
 )
 from replog.storage.process_runs import Run
 from replog.types import Index
@@ -43,10 +39,7 @@ from replog.wal.format.header import HEADER_BYTES
 from replog.wal.segment import firsts_among, is_zero, scan_segment, segment_name
 
 FILE_NAME: Final = "extent"
-MAGIC: Final = b"RPEX"
-VERSION: Final = 1
-
-_FIELDS: Final = struct.Struct("<4sHxxQIQQ")
+_FILE: Final = RecordFile(FILE_NAME, b"RPEX", "xxQIQQ")
 
 
 class Extent(NamedTuple):
@@ -60,16 +53,8 @@ class Extent(NamedTuple):
 
 def load(fs: FileSystem, directory: str) -> Extent | None:
     """None if the file is missing, corrupt or of another version. Raises `OSError`."""
-    try:
-        data = read_file(fs, join(directory, FILE_NAME), _FIELDS.size + CHECKSUM_BYTES)
-    except OSError as error:
-        if isinstance(error, FileNotFoundError) or is_medium_error(error):
-            return None
-        raise
-    if not has_checksum(data, _FIELDS.size):
-        return None
-    magic, version, number, key, segment, size_bytes = _FIELDS.unpack_from(data)
-    return Extent((number, key), segment, size_bytes) if (magic, version) == (MAGIC, VERSION) else None
+    fields = _FILE.load(fs, directory)
+    return Extent((fields[0], fields[1]), *fields[2:]) if fields is not None else None
 
 
 def remove(fs: FileSystem, directory: str) -> None:
@@ -134,11 +119,8 @@ class ExtentFile:
         try:
             with suppress(FileNotFoundError):
                 size_bytes = min(fs.size(last.path), log.options.segment_bytes_max)  # a rollover trims the rest
-            fields = _FIELDS.pack(MAGIC, VERSION, *_identify(run), last.first_sequence, size_bytes)
             is_new = not fs.exists(path)
-            with closing(fs.create(path) if is_new else fs.open(path, writable=True)) as file:
-                write_all(file, with_checksum(fields), 0)
-                file.sync()
+            _FILE.store(fs, self._directory, *_identify(run), last.first_sequence, size_bytes, syncs=True)
             if is_new:
                 fs.sync_dir(self._directory)
         except OSError as error:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import errno
 import json
+import struct
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
-from typing import Final
+from contextlib import closing, contextmanager, suppress
+from typing import Any, Final
 
-from replog.errors import DiskFull, StorageError, StorageFailed
+from replog.errors import DiskFull, FormatUnknown, StorageError, StorageFailed
 from replog.filesystem import File, FileSystem, is_disk_full, join, remove_if_present, write_all
 
 _MEDIUM_ERRORS: Final = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
@@ -18,6 +19,7 @@ _MEDIUM_ERRORS: Final = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", err
 macOS has no EUCLEAN.
 """
 CHECKSUM_BYTES: Final = 4
+_JSON_BYTES_MAX: Final = 1 << 20
 
 
 def storage_error(error: OSError, doing: str) -> StorageError:
@@ -77,10 +79,57 @@ def with_checksum(fields: bytes) -> bytes:
     return fields + zlib.crc32(fields).to_bytes(CHECKSUM_BYTES, "little")
 
 
-def has_checksum(data: bytes, size_bytes: int) -> bool:
-    """Whether `data` begins with that many bytes and their checksum."""
-    return data.startswith(with_checksum(data[:size_bytes]))
+def is_intact(data: bytes) -> bool:
+    """Whether `data` ends with the checksum of the rest."""
+    return data == with_checksum(data[:-CHECKSUM_BYTES])
 
 
-def json_checksum(value: object) -> int:
+class RecordFile:
+    """A few numbers that are overwritten in place: magic, version u16 = 1, `fields`, CRC-32.
+
+    The methods raise `OSError`.
+    """
+
+    def __init__(self, name: str, magic: bytes, fields: str) -> None:
+        self._name = name
+        self._head = magic + b"\1\0"
+        self._fields = struct.Struct(f"<{fields}")
+
+    def store(self, fs: FileSystem, directory: str, *values: int, syncs: bool) -> None:
+        with closing(open_or_create(fs, join(directory, self._name))) as file:
+            write_all(file, with_checksum(self._head + self._fields.pack(*values)), 0)
+            if syncs:
+                file.sync()
+
+    def load(self, fs: FileSystem, directory: str) -> tuple[int, ...] | None:
+        """None if the file is missing, corrupt or of another version."""
+        size_bytes = len(self._head) + self._fields.size + CHECKSUM_BYTES
+        try:
+            data = read_file(fs, join(directory, self._name), size_bytes)
+        except OSError as error:
+            if isinstance(error, FileNotFoundError) or is_medium_error(error):
+                return None
+            raise
+        is_valid = len(data) == size_bytes and data.startswith(self._head) and is_intact(data)
+        return self._fields.unpack_from(data, len(self._head)) if is_valid else None
+
+
+def store_json(fs: FileSystem, directory: str, name: str, key: str, value: object) -> None:
+    """Replace a file by `{"version": 1, key: value, "crc32": ...}`. Raises `StorageError`."""
+    content = {"version": 1, key: value, "crc32": _json_checksum(value)}
+    replace_file(fs, directory, name, lambda _: json.dumps(content).encode() + b"\n")
+
+
+def load_json(fs: FileSystem, path: str, key: str, format_name: str) -> Any:
+    """The value of `store_json`; None if it is corrupt. Raises `FormatUnknown` or `OSError`."""
+    with suppress(ValueError, LookupError, TypeError):
+        content = json.loads(read_file(fs, path, _JSON_BYTES_MAX))
+        if content["version"] > 1:
+            raise FormatUnknown(path, content["version"], 1, format_name)
+        if content["crc32"] == _json_checksum(content[key]):
+            return content[key]
+    return None
+
+
+def _json_checksum(value: object) -> int:
     return zlib.crc32(json.dumps(value, sort_keys=True).encode())

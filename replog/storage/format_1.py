@@ -22,7 +22,7 @@ from typing import Final
 from replog.errors import HardStateCorrupt, MalformedMessage
 from replog.filesystem import File, FileSystem, join
 from replog.storage import hard_state as hard_state_file
-from replog.storage.files import is_medium_error, read_file, storage_error, with_checksum
+from replog.storage.files import with_checksum
 from replog.storage.hard_state import StoredHardState
 from replog.storage.snapshots.files import checksum_of
 from replog.storage.snapshots.format import SnapshotHeader
@@ -58,7 +58,7 @@ NO_SESSIONS: Final = Struct("<4sHHQQQQI").pack(b"RSES", 1, 0, 0, 0, 0, 0, 0)
 def hard_state_version(fs: FileSystem, directory: str) -> int | None:
     """The version that the hard state claims, unverified. None if it is lost or has no magic."""
     try:
-        data = _read_hard_state(fs, directory) if hard_state_file.exists(fs, directory) else b""
+        data = hard_state_file.read(fs, directory)[0] if hard_state_file.exists(fs, directory) else b""
     except HardStateCorrupt:
         return None
     if len(data) < _BEGINNING.size or not data.startswith(hard_state_file.MAGIC):
@@ -67,19 +67,9 @@ def hard_state_version(fs: FileSystem, directory: str) -> int | None:
     return version
 
 
-def _read_hard_state(fs: FileSystem, directory: str) -> bytes:
-    path = join(directory, hard_state_file.FILE_NAME)
-    try:
-        return read_file(fs, path, _HARD_STATE_BYTES_MAX + 1)
-    except OSError as error:
-        if is_medium_error(error):
-            raise HardStateCorrupt(f"{path}: {error.strerror}") from error
-        raise storage_error(error, f"{path}: reading") from error
-
-
 def load_hard_state(fs: FileSystem, directory: str) -> StoredHardState:
     """Read and verify a hard state of format 1. Raises `HardStateCorrupt`, `StorageFailed`."""
-    data, path = _read_hard_state(fs, directory), join(directory, hard_state_file.FILE_NAME)
+    data, path = hard_state_file.read(fs, directory)[0], join(directory, hard_state_file.FILE_NAME)
     if not _HARD_STATE.size + 3 + _CHECK.size <= len(data) <= _HARD_STATE_BYTES_MAX:
         raise HardStateCorrupt(f"{path}: corrupt hard state of format 1: wrong file size")
     content = data[: -_CHECK.size]

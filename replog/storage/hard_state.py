@@ -49,7 +49,7 @@ from replog.errors import DiskFull, FormatUnknown, HardStateCorrupt, MalformedMe
 from replog.filesystem import SECTOR_BYTES, FileSystem, file_number, join
 from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.changes import LogWrite, Notes, Reclaimed
-from replog.storage.files import is_medium_error, replace_file, storage_error, with_checksum
+from replog.storage.files import is_intact, is_medium_error, replace_file, storage_error, with_checksum
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.types import INDEX_MAX, TERM_MAX, HardState, Index, NodeId, Term
 
@@ -147,10 +147,6 @@ def encode(state: StoredHardState, number: int = 0) -> bytes:
     return with_checksum(2 * with_checksum(head + bytes(-(len(head) + _CHECK.size) % SECTOR_BYTES)))
 
 
-def _is_intact(data: bytes) -> bool:
-    return data == with_checksum(data[: -_CHECK.size])
-
-
 def _text(text: str) -> bytes:
     encoded = text.encode()
     return bytes((len(encoded),)) + encoded
@@ -181,25 +177,17 @@ class _Fields:
         return self._data[self.position - length : self.position]
 
 
-def _other_version(data: bytes) -> int | None:
-    """The version of an intact file of another release. Magic and checksum never move."""
-    if len(data) <= _BEGINNING.size + _CHECK.size:
-        return None
-    magic, version = _BEGINNING.unpack_from(data)
-    is_whole = _is_intact(data)
-    return version if magic == MAGIC and version not in (_WITHOUT_CLUSTER_VERSION, VERSION) and is_whole else None
-
-
 def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
     """Decode the file whose file number is `number`. Raises `HardStateCorrupt`, `FormatUnknown`."""
-    other = _other_version(data)
-    if other is not None:
-        raise FormatUnknown(path, other, VERSION)
-    if len(data) > _FIXED.size and _is_intact(data) and _BEGINNING.unpack_from(data) == (MAGIC, VERSION):
-        check_supported(_FIXED.unpack_from(data)[2], path)  # a newer one may have another layout
+    if len(data) > _BEGINNING.size + _CHECK.size and data.startswith(MAGIC) and is_intact(data):
+        version = _BEGINNING.unpack_from(data)[1]  # magic, version and checksum never move
+        if version not in (_WITHOUT_CLUSTER_VERSION, VERSION):
+            raise FormatUnknown(path, version, VERSION)
+        if version == VERSION and len(data) > _FIXED.size:
+            check_supported(_FIXED.unpack_from(data)[2], path)  # a newer one may have another layout
     for size in range(SECTOR_BYTES, min(len(data), _RECORD_BYTES_MAX) + 1, SECTOR_BYTES):  # it may be truncated
         for record in (data[:size], data[size : 2 * size]):
-            if len(record) == size and _is_intact(record):
+            if len(record) == size and is_intact(record):
                 state = _decode_record(record, path, number)
                 if state.cluster_version >= VERSION_4:
                     is_whole = data == with_checksum(2 * record)
@@ -283,10 +271,16 @@ def load(fs: FileSystem, directory: str) -> StoredHardState:
 
     Raises `HardStateCorrupt` (also if missing or unreadable), `FormatUnknown` or `StorageFailed`.
     """
+    data, number = read(fs, directory)
+    return decode(data, join(directory, FILE_NAME), number)
+
+
+def read(fs: FileSystem, directory: str) -> tuple[bytes, int]:
+    """The bytes in any format, and the file number. Raises `HardStateCorrupt`, `StorageFailed`."""
     path = join(directory, FILE_NAME)
     try:
         with closing(fs.open(path)) as file:
-            return decode(file.pread(min(file.size(), _READ_BYTES_MAX), 0), path, file_number(file))
+            return file.pread(min(file.size(), _READ_BYTES_MAX), 0), file_number(file)
     except FileNotFoundError:
         raise HardStateCorrupt(f"{path}: missing") from None
     except OSError as error:

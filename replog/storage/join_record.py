@@ -9,19 +9,19 @@ See `replog.node.joining`. Releases that do not know the file ignore it.
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from replog.errors import FormatUnknown
 from replog.filesystem import FileSystem, join
-from replog.storage.files import json_checksum, read_file, replace_file, storage_errors
+from replog.storage.files import (
+    load_json,
+    storage_errors,
+    store_json,
+)
 from replog.types import NodeId
 
 FILE_NAME: Final = "joining"
-VERSION: Final = 1
-_FILE_BYTES_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,8 +53,7 @@ class JoinRecordFile:
     def store(self, record: JoinRecord) -> None:
         """Replace the file atomically and durably, or remove it. Raises `StorageError`."""
         if record != NO_RECORD:
-            content = {"version": VERSION, "record": asdict(record), "crc32": json_checksum(asdict(record))}
-            replace_file(self._fs, self._directory, FILE_NAME, lambda _: json.dumps(content).encode() + b"\n")
+            store_json(self._fs, self._directory, FILE_NAME, "record", asdict(record))
             return
         with storage_errors(f"{self._path}: writing"):
             for path in filter(self._fs.exists, (f"{self._path}.tmp", self._path)):
@@ -66,13 +65,8 @@ class JoinRecordFile:
         with storage_errors(f"{self._path}: reading"):
             if not self._fs.exists(self._path):
                 return NO_RECORD
-            data = read_file(self._fs, self._path, _FILE_BYTES_MAX)
-        with suppress(ValueError, LookupError, TypeError):
-            content = json.loads(data)
-            record = content["record"]
-            if content["crc32"] == json_checksum(record):
-                if content["version"] > VERSION:
-                    raise FormatUnknown(self._path, content["version"], VERSION, "join record format")
-                pledge = Pledge(**record["pledge"]) if record["pledge"] is not None else None
-                return JoinRecord(cluster_seen_at=record["cluster_seen_at"], pledge=pledge)
+            record = load_json(self._fs, self._path, "record", "join record format")
+        with suppress(LookupError, TypeError):
+            pledge = Pledge(**record["pledge"]) if record["pledge"] is not None else None
+            return JoinRecord(cluster_seen_at=record["cluster_seen_at"], pledge=pledge)
         return JoinRecord(cluster_seen_at=f"the corrupt file {self._path}")

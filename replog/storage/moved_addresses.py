@@ -11,25 +11,25 @@ Nodes dial the addresses in this file instead, until a leader has committed them
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Final
 
-from replog.errors import FormatUnknown, StorageError
+from replog.errors import StorageError
 from replog.filesystem import FileSystem, join
-from replog.storage.files import json_checksum, read_file, remove_file, replace_file, storage_errors
+from replog.storage.files import (
+    load_json,
+    remove_file,
+    storage_errors,
+    store_json,
+)
 from replog.types import NodeId
 
 FILE_NAME: Final = "addresses"
-VERSION: Final = 1
-_FILE_BYTES_MAX: Final = 1 << 20
 
 
 def store(fs: FileSystem, directory: str, addresses: Mapping[NodeId, str]) -> None:
     """Replace the file atomically and durably. Raises `DiskFull` or `StorageFailed`."""
-    content = {"version": VERSION, "addresses": dict(addresses), "crc32": json_checksum(dict(addresses))}
-    replace_file(fs, directory, FILE_NAME, lambda _: json.dumps(content).encode() + b"\n")
+    store_json(fs, directory, FILE_NAME, "addresses", dict(addresses))
 
 
 def load(fs: FileSystem, directory: str) -> dict[NodeId, str]:
@@ -37,13 +37,8 @@ def load(fs: FileSystem, directory: str) -> dict[NodeId, str]:
     path = join(directory, FILE_NAME)
     if not fs.exists(path):
         return {}
-    data = read_file(fs, path, _FILE_BYTES_MAX)
-    with suppress(ValueError, LookupError, TypeError):
-        content = json.loads(data)
-        if content["version"] > VERSION:
-            raise FormatUnknown(path, content["version"], VERSION, "address file format")
-        if content["crc32"] == json_checksum(content["addresses"]):
-            return dict(content["addresses"])
+    if isinstance(addresses := load_json(fs, path, "addresses", "address file format"), dict):
+        return addresses
     raise StorageError(f"{path}: the file is corrupt; run `replog moved --addresses` again")
 
 

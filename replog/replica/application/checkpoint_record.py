@@ -12,19 +12,22 @@ beyond a checkpoint, so the newest snapshot file and the log give the membership
 from __future__ import annotations
 
 import struct
-import zlib
 from dataclasses import dataclass
 from io import BytesIO
 from typing import Final, NamedTuple
 
 from replog.cluster_version import check_supported
 from replog.errors import FormatUnknown, StateCorrupt
+from replog.storage.files import (
+    CHECKSUM_BYTES,
+    is_intact,
+    with_checksum,
+)
 from replog.types import Index, SnapshotWriter, Term
 
 MAGIC: Final = b"RPCK"
 VERSION: Final = 1
 _HEAD: Final = struct.Struct("<4sHHQQ")
-_CHECK: Final = struct.Struct("<I")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,8 +43,7 @@ class FrozenCheckpoint:
         sink = BytesIO()
         sink.write(_HEAD.pack(MAGIC, VERSION, self.cluster_version, self.index, self.term))
         self.sessions.write(sink)
-        data = sink.getvalue()
-        return data + _CHECK.pack(zlib.crc32(data))
+        return with_checksum(sink.getvalue())
 
 
 class StoredCheckpoint(NamedTuple):
@@ -53,8 +55,8 @@ class StoredCheckpoint(NamedTuple):
 
 def decode_record(record: bytes, directory: str) -> StoredCheckpoint:
     """Raises `StateCorrupt`, or `FormatUnknown` if a newer release wrote it."""
-    data, check = record[: -_CHECK.size], record[-_CHECK.size :]
-    if len(data) < _HEAD.size or not data.startswith(MAGIC) or check != _CHECK.pack(zlib.crc32(data)):
+    data = record[:-CHECKSUM_BYTES]
+    if len(data) < _HEAD.size or not data.startswith(MAGIC) or not is_intact(record):
         raise StateCorrupt(f"{directory}: the checkpoint record ({len(record)} bytes) fails its checksum")
     _, version, cluster_version, index, term = _HEAD.unpack_from(data)
     if version != VERSION:
