@@ -37,6 +37,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
@@ -64,7 +65,7 @@ from replog.storage.corruption import salvage
 from replog.storage.corruption.lost_hard_state import replace_hard_state
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in, memberships_in
-from replog.storage.files import storage_error, storage_errors
+from replog.storage.files import storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered, resumed
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
@@ -211,37 +212,28 @@ class DiskStorage:
                     raise DirectoryExposed(path, exposure)
         lock = lock_directory(fs, directory)
         try:
-            free_space_to_start(fs, directory)
-            node = fitted(fs, directory, node)
-            options = wal_options(cluster, node, prepare_next=prepare_segments)
-            arguments = (fs, directory, cluster, node, options, draw_incarnation)
-            open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot, repair=repair)
-            repairs: tuple[Repair, ...] = ()
-            try:
-                opened = open_parts()
-            except HardStateCorrupt as corruption:
-                repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, corruption),)
-                opened = open_parts()
-            try:
-                return cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
-            except BaseException:
-                opened.log.close()  # it holds a lock of its own
-                opened.snapshots.close()
-                raise
-        except (StorageError, OSError) as error:
-            lock.release()
-            named = (
-                storage_error(error, f"{directory}: opening the data directory")
-                if isinstance(error, OSError)
-                else error
-            )
-            advised = with_remedy(named, directory, node.node_id)
-            if advised is error:
+            with storage_errors(f"{directory}: opening the data directory"), ExitStack() as on_failure:
+                on_failure.callback(lock.release)
+                free_space_to_start(fs, directory)
+                node = fitted(fs, directory, node)
+                options = wal_options(cluster, node, prepare_next=prepare_segments)
+                arguments = (fs, directory, cluster, node, options, draw_incarnation)
+                open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot, repair=repair)
+                repairs: tuple[Repair, ...] = ()
+                try:
+                    opened = open_parts()
+                except HardStateCorrupt as corruption:
+                    repairs = (replace_hard_state(fs, directory, cluster, node, draw_incarnation, corruption),)
+                    opened = open_parts()
+                on_failure.callback(opened.snapshots.close)
+                on_failure.callback(opened.log.close)  # it holds a lock of its own
+                storage = cls(fs, directory, lock, opened, EntryFrameCodec.of(cluster), draw_incarnation, node, repairs)
+                on_failure.pop_all()
+                return storage
+        except StorageError as error:
+            if (advised := with_remedy(error, directory, node.node_id)) is error:
                 raise
             raise advised from error.__cause__ or error
-        except BaseException:
-            lock.release()
-            raise
 
     @classmethod
     def open_for(
@@ -514,22 +506,13 @@ class DiskStorage:
         if not self._is_open:
             return
         self._is_open = False
-        try:
+        with storage_errors(f"{self.directory}: closing"), ExitStack() as steps:
+            for step in (self._lock.release, self._log.close, self._snapshots.close, self._replog_outcomes.close):
+                steps.callback(step)  # in reverse order, even if one fails
             if self._failure is None and self._log.failure is None:
                 self._kept.note_durable(self.last_index)
                 if self._kept.state.durable_index == self.last_index:
                     self._extent.withdraw()
-        except OSError as error:
-            raise storage_error(error, f"{self.directory}: closing") from error
-        finally:
-            try:
-                self._replog_outcomes.close()
-                self._snapshots.close()
-                self._log.close()
-            except OSError as error:
-                raise storage_error(error, f"{self.directory}: closing") from error
-            finally:
-                self._lock.release()
 
     def _check(self) -> None:
         if self._failure is not None:

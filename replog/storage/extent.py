@@ -27,8 +27,8 @@ from replog.errors import DiskFull
 from replog.filesystem import FileSystem, join, list_if_present
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import (
+    IgnoreMediumErrors,
     RecordFile,
-    is_medium_error,
     remove_file,
     storage_error,
 )
@@ -81,15 +81,11 @@ def shortfall(fs: FileSystem, directory: str, log_directory: str, last_run: Run 
 
 def _ends_in_zeros(fs: FileSystem, path: str, first: Index) -> bool:
     """Whether unused space follows the last entry, which shows that no entry was cut off."""
-    with closing(fs.open(path)) as file:
-        try:
-            segment, size = scan_segment(file, path, first, DATA_BYTES_MAX).segment, file.size()
-            end = segment.end_offset if segment is not None else size
-            return size - end >= FRAME_OVERHEAD_BYTES_MAX and is_zero(file, end, size)
-        except OSError as error:
-            if not is_medium_error(error):
-                raise
-            return False
+    with closing(fs.open(path)) as file, IgnoreMediumErrors():
+        segment, size = scan_segment(file, path, first, DATA_BYTES_MAX).segment, file.size()
+        end = segment.end_offset if segment is not None else size
+        return size - end >= FRAME_OVERHEAD_BYTES_MAX and is_zero(file, end, size)
+    return False
 
 
 class ExtentFile:

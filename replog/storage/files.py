@@ -7,7 +7,7 @@ import json
 import struct
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Final
 
 from replog.errors import DiskFull, FormatUnknown, StorageError, StorageFailed
@@ -38,6 +38,11 @@ def storage_errors(doing: str) -> Iterator[None]:
 def is_medium_error(error: OSError) -> bool:
     """Whether the error comes from the storage medium, rather than from permissions or the like."""
     return error.errno in _MEDIUM_ERRORS
+
+
+class IgnoreMediumErrors(AbstractContextManager[object]):
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        return isinstance(error, OSError) and is_medium_error(error)
 
 
 def is_unreadable(error: StorageError) -> bool:
@@ -104,14 +109,11 @@ class RecordFile:
     def load(self, fs: FileSystem, directory: str) -> tuple[int, ...] | None:
         """None if the file is missing, corrupt or of another version."""
         size_bytes = len(self._head) + self._fields.size + CHECKSUM_BYTES
-        try:
+        with suppress(FileNotFoundError), IgnoreMediumErrors():
             data = read_file(fs, join(directory, self._name), size_bytes)
-        except OSError as error:
-            if isinstance(error, FileNotFoundError) or is_medium_error(error):
-                return None
-            raise
-        is_valid = len(data) == size_bytes and data.startswith(self._head) and is_intact(data)
-        return self._fields.unpack_from(data, len(self._head)) if is_valid else None
+            if len(data) == size_bytes and data.startswith(self._head) and is_intact(data):
+                return self._fields.unpack_from(data, len(self._head))
+        return None
 
 
 def store_json(fs: FileSystem, directory: str, name: str, key: str, value: object) -> None:

@@ -15,7 +15,7 @@ from replog.errors import MalformedMessage
 from replog.filesystem import File, FileSystem
 from replog.storage.corruption.lineage import ends_of
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, entry_end, find_entry, memberships_in
-from replog.storage.files import is_medium_error
+from replog.storage.files import IgnoreMediumErrors, is_medium_error
 from replog.types import EntryFrames, EntryId, Index, Membership
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, MAGIC, VERSION, Header, decode_header
@@ -85,11 +85,8 @@ def read_written(fs: FileSystem, path: str) -> bytes:
     """A segment without its preallocated zeros. Raises `OSError`."""
     with closing(fs.open(path)) as file:
         stop = file.size()
-        try:
+        with IgnoreMediumErrors():
             stop = min(stop, last_nonzero_end(file, 0, stop) + HEADER_BYTES)  # a checksum may end in zeros
-        except OSError as error:
-            if not is_medium_error(error):
-                raise
         return read_around_errors(file, 0, stop)
 
 

@@ -42,7 +42,7 @@ from replog.storage.corruption.evidence import EXCERPT_BYTES_MAX, Evidence
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
-from replog.storage.files import is_medium_error
+from replog.storage.files import IgnoreMediumErrors
 from replog.storage.hard_state import StoredHardState
 from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
@@ -189,20 +189,16 @@ class Survey:
 
     def _classify(self, file: SegmentContents, gap: Gap) -> Found | None:
         """What the log's own recovery would take `gap` for; None if it is unreadable."""
-        try:
-            with closing(self._fs.open(file.path)) as opened:
-                head = opened.pread(FRAME_OVERHEAD_BYTES_MAX, gap.start)
-                needed = min(file.codec.scan(head, 0, len(head), []).needed, file.size_bytes - gap.start)
-                rest = opened.pread(max(len(head), needed), gap.start)
-                ends: list[int] = []
-                stop = file.codec.scan(rest, 0, len(rest), ends).stop
-                if ends:
-                    return Found.BAD_ENTRY  # a valid frame of another entry
-                return classify_end(opened, file.codec, stop, gap.start, file.size_bytes, sole_writer=True)[0]
-        except OSError as error:
-            if not is_medium_error(error):
-                raise
-            return None
+        with IgnoreMediumErrors(), closing(self._fs.open(file.path)) as opened:
+            head = opened.pread(FRAME_OVERHEAD_BYTES_MAX, gap.start)
+            needed = min(file.codec.scan(head, 0, len(head), []).needed, file.size_bytes - gap.start)
+            rest = opened.pread(max(len(head), needed), gap.start)
+            ends: list[int] = []
+            stop = file.codec.scan(rest, 0, len(rest), ends).stop
+            if ends:
+                return Found.BAD_ENTRY  # a valid frame of another entry
+            return classify_end(opened, file.codec, stop, gap.start, file.size_bytes, sole_writer=True)[0]
+        return None
 
     def _at(self, index: Index) -> EntryId:
         """The id of the entry at `index`, or an upper bound."""

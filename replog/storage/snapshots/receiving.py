@@ -10,9 +10,11 @@ from the last sync point after rereading that prefix for its checksum.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
-from replog.storage.files import is_medium_error, storage_errors
+from replog.storage.files import IgnoreMediumErrors, storage_errors
 from replog.storage.snapshots.chunks import IncomingSnapshot
 from replog.storage.snapshots.files import SYNC_BYTES, checksum_of
 from replog.storage.snapshots.format import (
@@ -56,23 +58,17 @@ class SnapshotReceiver:
                 self._fs.remove(path)
 
     def _take_up(self, path: str) -> bool:
+        """False if the file is corrupt or unreadable. The sender can resend it."""
         file = self._fs.open(path, writable=True)
         try:
-            header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), path)
-            arrival = self._measure(file, header)
-        except (SnapshotCorrupt, FormatUnknown):  # a partial file is expendable
-            file.close()
-            return False
-        except OSError as error:
-            file.close()
-            if not is_medium_error(error):
-                raise
-            return False  # the sender can resend it
-        if join(self._directory, part_name(header.meta.index, header.meta.term)) != path:
-            file.close()
-            return False
-        self._arrival, self._file, self._body_offset = arrival, file, header.body_offset
-        return True
+            with suppress(SnapshotCorrupt, FormatUnknown), IgnoreMediumErrors():
+                header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), path)
+                if join(self._directory, part_name(header.meta.index, header.meta.term)) == path:
+                    self._arrival, self._file, self._body_offset = self._measure(file, header), file, header.body_offset
+        finally:
+            if self._file is not file:
+                file.close()
+        return self._file is file
 
     def _measure(self, file: File, header: SnapshotHeader) -> IncomingSnapshot:
         """The reliable prefix of an earlier run's partial file: all of it, or to the last sync."""

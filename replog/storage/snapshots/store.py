@@ -144,23 +144,18 @@ class SnapshotStore:
         key = (meta.index, meta.term)
         header = self._header(meta)
         path = self._path(key)
-        try:
-            file = self._fs.open(path)
-        except FileNotFoundError:
-            raise SnapshotCorrupt(f"{path}: not found") from None
-        except OSError as error:
-            raise storage_error(error, f"{path}: opening the snapshot") from error
-        try:
-            if key not in self._verified:
-                verify(file)
-                self._verified.add(key)
-        except OSError as error:
-            file.close()
-            raise storage_error(error, f"{path}: verifying the snapshot") from error
-        except SnapshotCorrupt as error:
-            file.close()
-            self.passed_over.append(error)
-            raise
+        with storage_errors(f"{path}: opening the snapshot"), ExitStack() as on_failure:
+            try:
+                file = on_failure.enter_context(closing(self._fs.open(path)))
+                if key not in self._verified:
+                    verify(file)
+                    self._verified.add(key)
+            except FileNotFoundError:
+                raise SnapshotCorrupt(f"{path}: not found") from None
+            except SnapshotCorrupt as error:
+                self.passed_over.append(error)
+                raise
+            on_failure.pop_all()
         return reader(file, header)
 
     # -- writing --
@@ -252,9 +247,7 @@ class SnapshotStore:
 
         Raises `SnapshotCorrupt`, or `MalformedMessage` if it is not newer than the latest snapshot.
         """
-        with storage_errors(f"{path}: opening the snapshot"):
-            file = self._fs.open(path)
-        try:
+        with storage_errors(f"{path}: importing the snapshot"), closing(self._fs.open(path)) as file:
             header = verify(file)
             meta, offset, complete = header.meta, 0, False
             while not complete:
@@ -268,10 +261,6 @@ class SnapshotStore:
                     body_checksum=header.body_checksum,
                     done=offset + length == meta.size_bytes,
                 )
-        except OSError as error:
-            raise storage_error(error, f"{path}: importing the snapshot") from error
-        finally:
-            file.close()
         return meta
 
     def export(self, meta: SnapshotMeta, path: str) -> None:

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from typing import BinaryIO
 
 from replog.cluster_version import VERSION_2, VERSION_5
-from replog.codec import decode_membership
 from replog.compat import storage as old_storage
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
@@ -25,7 +24,7 @@ from replog.errors import (
 from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.batches import join
 from replog.storage.changes import AppliedMark
-from replog.storage.entry_frames import cluster_version_in
+from replog.storage.entry_frames import cluster_version_in, memberships_in
 from replog.storage.hard_state import KEYS_MAX
 from replog.storage.interface import Recovered, Write
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
@@ -33,10 +32,8 @@ from replog.storage.repairs import Repair
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
 from replog.types import (
     EntryFrames,
-    EntryKind,
     HardState,
     Index,
-    Membership,
     NodeId,
     SnapshotMeta,
     SnapshotWriter,
@@ -116,13 +113,7 @@ class MemoryStorage:
     def _recover(self) -> Recovered:
         disk = self.disk
         whole = join(disk.batches) if disk.batches else None
-        memberships: list[tuple[Index, Membership]] = []
-        if whole is not None:
-            memberships = [
-                (whole.first_index + position, decode_membership(whole.payloads[position]))
-                for position, kind in enumerate(whole.kinds)
-                if kind == EntryKind.MEMBERSHIP
-            ]
+        memberships = memberships_in(whole) if whole is not None else []
         if disk.maybe_promised <= disk.last_index:
             disk.maybe_promised = 0
         applied = disk.applied
