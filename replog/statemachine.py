@@ -484,11 +484,11 @@ class BuiltInStateMachine(StateMachine):
         """Raise `FormatUnknown` if a newer release wrote this state. Changes nothing."""
 
 
-class _Defaults(BuiltInStateMachine):
-    """Only its internal hooks are called, and they do nothing."""
+class NullMachine(BuiltInStateMachine):
+    """It has no state, and its commands and internal hooks do nothing."""
 
-    def apply(self, entry: Entry) -> bytes:
-        raise NotImplementedError
+    def apply(self, entry: Entry) -> bytes:  # noqa: ARG002 - the interface
+        return b""
 
     def snapshot(self) -> SnapshotWriter:
         raise NotImplementedError
@@ -502,7 +502,7 @@ def internal_hooks(machine: object) -> BuiltInStateMachine:
 
     The hooks are not part of `StateMachine`, since applications may use their names.
     """
-    return machine if isinstance(machine, BuiltInStateMachine) else _Defaults()
+    return machine if isinstance(machine, BuiltInStateMachine) else NullMachine()
 
 
 class VersionedStateMachine(BuiltInStateMachine):

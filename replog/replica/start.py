@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import BinaryIO, Final
+from typing import Final
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import CommittedEntriesLost
@@ -15,9 +15,9 @@ from replog.replica.disk_state import StoredLog, load_disk_state
 from replog.replica.log.entries import EntrySource
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.sessions.tally import Tally
-from replog.statemachine import StateMachine, VersionedStateMachine
+from replog.statemachine import NullMachine, VersionedStateMachine
 from replog.storage.interface import Recovered, Storage
-from replog.types import Entry, EntryKind, Index, Member, Membership, SnapshotWriter
+from replog.types import EntryKind, Index, Member, Membership
 
 _PREVIEW_BYTES: Final = 1 << 20
 
@@ -89,25 +89,12 @@ def recall_sessions(log: EntrySource, application: Application, index: Index, ap
 
     Their results are lost. The state machine is then given the cluster version at that index.
     """
-    nothing = Application.quiet(_NullMachine())
+    nothing = Application.quiet(NullMachine())
     nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
     Applier(nothing, log, index, Membership()).replay(applied)
     application.sessions.forget_results()
     application.sessions.tally = Tally.after(applied)
     application.set_cluster_version(nothing.cluster_version, applied)
-
-
-class _NullMachine(StateMachine):
-    """A stand-in for a state machine that has already applied these commands."""
-
-    def apply(self, entry: Entry) -> bytes:  # noqa: ARG002 - the state machine's interface
-        return b""
-
-    def snapshot(self) -> SnapshotWriter:
-        raise NotImplementedError
-
-    def restore(self, source: BinaryIO) -> None:
-        raise NotImplementedError
 
 
 def base_membership(cluster: ClusterConfig, found: Recovered) -> Membership:

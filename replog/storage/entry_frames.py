@@ -9,7 +9,7 @@ This is the system's hottest path, so per-entry work is pushed into C:
 
 * With equal-length payloads, the buffer is one `gap.join(payloads)`, where the gap is a checksum
   and the next head. Indexes and checksums are then filled in by column (`replog.storage.columns`).
-* The heads' checksums are computed in bulk (`replog.storage.head_checksums`).
+* The heads' checksums are computed in bulk (`HeadChecksums`).
 * One CRC over a whole frame verifies it (`replog.wal.format`), and heads are compared by column.
 
 Small and mixed-length batches use a plain loop. Both paths produce the same bytes.
@@ -30,6 +30,8 @@ from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_clus
 from replog.config import MIB, ClusterConfig
 from replog.errors import MalformedMessage
 from replog.storage.columns import (
+    CHECK_TYPECODES,
+    HeadChecksums,
     are_equal,
     check_indexes,
     cut_out,
@@ -38,7 +40,6 @@ from replog.storage.columns import (
     origin_runs,
     term_runs,
 )
-from replog.storage.head_checksums import CHECK_TYPECODES, HeadChecksums
 from replog.types import (
     INDEX_MAX,
     NO_NUMBERS,

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import Final
 
 from replog.errors import MalformedMessage, MembershipRefused, ReplogError
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
 from replog.node.group import Group
-from replog.node.joining import admitting, seeds
+from replog.node.joining import seeds
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.profile import Profile
 from replog.node.services.unary_calls import UnaryCalls
@@ -21,9 +22,12 @@ from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.security.audit import AuditLog
 from replog.text.loggers import named_logger
-from replog.types import EntryId
+from replog.types import EntryId, Membership
 
 logger = named_logger("replog")
+
+MEMBERS_MAX: Final = 32
+"""Every member connects to every other, so joins must not grow a cluster without bound."""
 
 _Handler = Callable[[Profile, Callable[[str], None]], Awaitable[None]]
 """Takes the caller, and a function that audits a change. Raises a `ReplogError` to refuse."""
@@ -86,7 +90,7 @@ class JoinService:
     async def _join(self, joiner: Profile, audit: Callable[[str], None]) -> None:
         group = self._group
         core = group.running().replica.core
-        if admitting.is_member(joiner, core.membership_at(core.committed_index)):
+        if is_member(joiner, core.membership_at(core.committed_index)):
             return
         self._check(joiner)
         await self._check_reachable(joiner)
@@ -106,7 +110,7 @@ class JoinService:
         replica = self._group.running().replica
         if not replica.core.is_leader:
             raise replica.not_leader()
-        refusal = admitting.refusal(
+        refusal = join_refusal(
             joiner,
             self._joiner.profile(),
             replica.core.membership,
@@ -120,3 +124,42 @@ class JoinService:
         """An address that no member can reach must not enter the log."""
         if error := await self._joiner.seeds.why_unreachable(self._joiner.profile(), sender):
             raise MembershipRefused(error)
+
+
+def is_member(joiner: Profile, membership: Membership) -> bool:
+    member = membership.members.get(joiner.node_id)
+    return member is not None and (member.incarnation, member.address) == (joiner.incarnation, joiner.address)
+
+
+def join_refusal(
+    joiner: Profile, leader: Profile, membership: Membership, *, required_version: int, is_open: bool
+) -> str:
+    """Why `joiner` is not added to `membership`; empty if it is. No member is ever changed."""
+    node, address = joiner.node_id, joiner.address
+    if difference := leader.difference(joiner):
+        return difference
+    if joiner.cluster_version_max < required_version:
+        return f"the cluster version is {required_version}: upgrade replog on {node}, or raise its cluster_version_max"
+    member = membership.members.get(node)
+    if member is not None and member.address != address:
+        return (
+            f"{node} is a member at {member.address}; give this node another id, or if it replaces that one, run "
+            f"`replog member update {node} {address}`"
+        )
+    if member is not None and member.incarnation not in (0, joiner.incarnation):
+        return (
+            f"{node} is a member with another data directory, and must be readmitted; if auto_readmit is off, run "
+            f"`replog member readmit {node}`"
+        )
+    if member is not None:
+        return f"{node} is being added"
+    if not is_open:
+        return f"accept_joins is off on {leader.node_id}; run `replog member add-learner {node} {address}`"
+    for other, member in membership.members.items():
+        if member.address == address:
+            return (
+                f"{address} is the address of the member {other}; if that is gone, run `replog member remove {other}`"
+            )
+    if len(membership.members) >= MEMBERS_MAX:
+        return f"the cluster has {len(membership.members)} members, which is the limit for joining"
+    return ""

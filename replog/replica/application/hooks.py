@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
-from io import BufferedWriter, BytesIO, RawIOBase
+from io import SEEK_SET, BufferedIOBase, BufferedReader, BufferedWriter, BytesIO, RawIOBase
 from typing import Any, BinaryIO, Final, cast
 from zlib import crc32
 
@@ -19,7 +19,6 @@ from replog.errors import (
 )
 from replog.replica.application.checkpoint_record import FrozenCheckpoint, StoredCheckpoint, decode_record
 from replog.replica.application.failures import Failures, wrong_type
-from replog.replica.application.state_reader import state_reader
 from replog.replica.effects import Result
 from replog.replica.sessions.format import read_table
 from replog.replica.sessions.ranges import Ranges
@@ -48,6 +47,7 @@ _FULL_BATCH_SECONDS: Final = _CALL_SECONDS / APPLY_BATCH_MAX
 """Commands that take at most this long each allow the largest batch."""
 _SLOW_SECONDS: Final = 0.25
 """Slower calls are logged."""
+_READ_BUFFER_BYTES: Final = 1 << 16
 _ONLY_BYTES: Final = {bytes}
 _CHANGE_STATE: Final = frozenset({"advance", "begin_term", "set_cluster_version", "after_recovery"})
 """The hooks that apply a log entry, so that the node cannot continue after a `LocalFailure`."""
@@ -413,7 +413,7 @@ class Application:
             self.cluster_version = cluster_version
             return
         self.set_cluster_version(cluster_version, index)
-        state = state_reader(source, self._note_restored)
+        state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))
         self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
 
     def _note_restored(self, position: int) -> None:
@@ -494,3 +494,38 @@ class _WatchedSink(RawIOBase):
     def write(self, data: Any, /) -> int:
         self.is_empty &= not len(data)
         return self._sink.write(data)
+
+
+class _Remainder(RawIOBase):
+    """The rest of a snapshot body after the session table, as a file that begins at position 0.
+
+    `on_read` is given the position in `body` after each read. Closing it leaves `body` open.
+    """
+
+    def __init__(self, body: BinaryIO, on_read: Callable[[int], None]) -> None:
+        super().__init__()
+        self._body = cast("BufferedIOBase", body)
+        self._start = body.tell()
+        self._on_read = on_read
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any, /) -> int:
+        size_bytes = self._body.readinto(buffer)
+        self._on_read(self._body.tell())
+        return size_bytes
+
+    def readall(self) -> bytes:
+        return self._body.read()
+
+    def seek(self, offset: int, whence: int = SEEK_SET, /) -> int:
+        before = self._body.tell()
+        position = self._body.seek(offset + self._start if whence == SEEK_SET else offset, whence) - self._start
+        if position < 0:
+            self._body.seek(before)
+            raise ValueError(f"negative seek position {position}")
+        return position

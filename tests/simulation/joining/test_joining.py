@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from replog.node.joining import admitting
+from replog.node.joining import service
 from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
@@ -124,7 +124,7 @@ async def test_a_node_with_another_state_machine_is_not_added():
 
 @virtual
 async def test_joins_end_at_the_limit_on_members(monkeypatch):
-    monkeypatch.setattr(admitting, "MEMBERS_MAX", 3)
+    monkeypatch.setattr(service, "MEMBERS_MAX", 3)
     async with Running() as cluster:
         await cluster.refuses("n4", "the cluster has 3 members")
 
