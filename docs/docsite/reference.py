@@ -33,7 +33,6 @@ from replog.deprecated import settings as deprecated_settings
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.etcd.options import EtcdOptions
 from replog.node.metrics.collector import NodeCollector
-from replog.node.metrics.definitions import Counts
 from replog.server import config_file
 from replog.testing import command as testing_cli
 from replog.testing.shell import VirtualCluster, run
@@ -162,23 +161,21 @@ def _default(field: dataclasses.Field[Any]) -> str:
 
 
 def node_metrics() -> Iterator[str]:
-    with replog.testing.cluster(replog.objects.Counter, size=1) as cluster:
-        (node,) = cluster.nodes.values()
-        # Some metrics exist only with TLS, or on a leader with continuous backup.
-        backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0, verified_age_seconds=0)
-        status = dataclasses.replace(node.status(), certificate_seconds_left=1, backup=backup)
-    counts = Counts(**{field.name: 0 for field in dataclasses.fields(Counts)})
-    NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), lambda: run(_service_metrics(), seed=1))
-    yield metrics_of(registry)
+    yield run(_node_metrics(), seed=1)
 
 
-async def _service_metrics() -> list[Metric]:
+async def _node_metrics() -> str:
     options = EtcdOptions(etcd_metrics=True)
     async with VirtualCluster(KeyValueStore, count=1, services=lambda node: EtcdApi(node, options)) as cluster:
         node = cluster.nodes[await cluster.leader()]
         await node.read_barrier()
         assert node._endpoints is not None
-        return [*node._endpoints._service_metrics()]
+        status, counts = node._endpoints._read()
+        # Some metrics exist only with TLS, or on a leader with continuous backup.
+        backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0, verified_age_seconds=0)
+        status = dataclasses.replace(status, certificate_seconds_left=1, backup=backup)
+        NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), node._endpoints._service_metrics)
+        return metrics_of(registry)
 
 
 def wal_metrics() -> Iterator[str]:

@@ -293,7 +293,7 @@ class Endpoints:
             yield from services.metrics()
 
     def _read(self) -> tuple[NodeStatus, Counts]:
-        node, replica, counters, owner = self._node, self._replica, self.transport.counters, self._owner
+        node, owner = self._node, self._owner
         if owner is None:
             raise NodeStopped("the node has not been started")
         seen = self._group.observations
@@ -306,38 +306,18 @@ class Endpoints:
             + (self.services.refused_for_room if self.services is not None else 0)
         )
         return node.status(), Counts(
-            turns=owner.turns,
-            persists=owner.persister.persists,
-            inline_persists=owner.persister.inline_persists,
+            owner=owner,
+            transport=self.transport.counters,
+            events=seen,
             persisted_bytes=owner.persister.persisted_bytes,
-            pending_proposals=len(replica.state.applier.pending),
             refusals=self._audit.refusals,
-            rejected_messages=replica.rejected_messages + counters.malformed + counters.refused,
-            elections_started=seen.elections_started,
-            leader_changes=seen.leader_changes,
-            conflicts=seen.conflicts,
-            snapshots_taken=replica.state.snapshots.taken,
             snapshots_installed=seen.snapshots_installed,
-            snapshot_chunks_sent=replica.state.snapshots.streams.chunks_sent,
-            snapshot_chunks_received=replica.state.snapshots.streams.chunks_received,
-            messages_sent=counters.messages_sent,
-            messages_received=counters.messages_received,
-            messages_dropped=counters.messages_dropped,
-            bytes_sent=counters.bytes_sent,
-            bytes_received=counters.bytes_received,
-            connects=counters.connects,
             connections=sum(map(len, slots)),
             connections_shed=sum(each.refused for each in slots),
             unfinished_bytes=sum(each.unfinished.used for each in slots),
             requests_refused_for_quota=refused_for_room,
-            requests_refused_for_backlog=owner.inbox.refused,
             deadlines_missed=sum(each.deadlines_missed for each in slots) + self._client_service.deadlines_missed,
             status_pages=self._status_page.feed.watchers,
-            divergences=replica.state.repair.divergences,
-            peers_with_other_settings=len(replica.peers.settings.differing),
-            commands_refused_for_disk=replica.space.refused,
-            state_repairs=replica.state.repair.repaired,
-            scrubs=replica.corruption.scrubs,
             is_ready=not node.not_ready_reason(),
         )
 

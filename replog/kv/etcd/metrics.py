@@ -48,7 +48,7 @@ def etcd_metrics(api: Backend) -> Iterator[Metric]:
         ("server_is_learner", "1 on a learner", status.node_id in status.membership.learners),
         ("server_proposals_committed_total", "Last committed index", status.committed_index),
         ("server_proposals_applied_total", "Last applied index", status.applied_index),
-        ("server_proposals_pending", "Proposals in flight", counts.pending_proposals),
+        ("server_proposals_pending", "Proposals in flight", len(counts.owner.replica.state.applier.pending)),
         ("server_quota_backend_bytes", "The setting `quota_bytes`", api.options.quota_bytes),
     ]
     if api.gate.refusal() is None:
@@ -60,8 +60,8 @@ def etcd_metrics(api: Backend) -> Iterator[Metric]:
         yield GaugeMetricFamily(f"etcd_{name}", text, value=value)
     for name, text, value in (
         ("server_leader_changes_seen", "New leaders seen by this node", api.group.observations.leaders_seen),
-        ("network_peer_sent_bytes", "Bytes sent to all peers", counts.bytes_sent),
-        ("network_peer_received_bytes", "Bytes received from all peers", counts.bytes_received),
+        ("network_peer_sent_bytes", "Bytes sent to all peers", counts.transport.bytes_sent),
+        ("network_peer_received_bytes", "Bytes received from all peers", counts.transport.bytes_received),
     ):
         yield CounterMetricFamily(f"etcd_{name}", text, value=value)
     yield endpoints.collector.persist_durations("etcd_disk_wal_fsync_duration_seconds")

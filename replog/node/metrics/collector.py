@@ -86,8 +86,7 @@ class NodeCollector(Collector):
         yield self.persist_durations("replog_persist_duration_seconds")
         yield from self._more()
         for row in METRICS:
-            family = GaugeMetricFamily if row.kind == "gauge" else CounterMetricFamily
-            yield family(row.name, row.help, value=float(row.value(status, counts)))
+            yield row.family(row.name, row.help, value=float(row.value(status, counts)))
         if status.backup is not None:
             yield from backup_metrics(status.backup)
         if status.certificate_seconds_left is not None:
