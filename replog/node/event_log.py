@@ -39,7 +39,7 @@ class Observations:
         self.conflicts = 0
         self.snapshots_installed = 0
         self.has_led = False
-        self._waiters: list[asyncio.Future[None]] = []
+        self._changed = asyncio.Event()
         self._closed = False
 
     def observe(self, observed: Observe) -> None:
@@ -64,10 +64,8 @@ class Observations:
                     pass
 
     def _wake(self) -> None:
-        waiters, self._waiters = self._waiters, []
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        self._changed.set()
+        self._changed.clear()
 
     def close(self) -> None:
         """Fail all waiters with `NodeStopped`."""
@@ -77,9 +75,7 @@ class Observations:
     async def _next(self) -> None:
         """Wait for the next change of role or leader. Raises `NodeStopped`."""
         if not self._closed:
-            waiter = asyncio.get_running_loop().create_future()
-            self._waiters.append(waiter)
-            await waiter
+            await self._changed.wait()
         if self._closed:
             raise NodeStopped("the node has stopped")
 

@@ -26,15 +26,8 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
 from replog.errors import NodeStopped, ReplogError, Unavailable
-from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica
 from replog.types import Index
-
-
-class _Inbox(Protocol):
-    inputs: Inputs
-
-    def wake(self) -> None: ...
 
 
 class _Owner(Protocol):
@@ -45,8 +38,7 @@ class _Owner(Protocol):
     has_ended: bool
     failure: Exception | None
 
-    @property
-    def inbox(self) -> _Inbox: ...
+    def queue_read(self, waiter: asyncio.Future[Index]) -> None: ...
 
 
 class Gate:
@@ -68,8 +60,7 @@ class Gate:
         """At the last `poll` the node refused, and no grace period was running."""
         self._asking: asyncio.Future[Index] | None = None
         """The gate's own read, while one is in flight."""
-        self._polled: asyncio.Event | None = None
-        """Set by the next `poll`. Exists only while a caller waits."""
+        self._polled = asyncio.Event()
         self._guarded: dict[asyncio.Timeout, ReplogError | None] = {}
         """The blocks in `guard`, each with the error that ends it."""
 
@@ -126,7 +117,7 @@ class Gate:
         ends = asyncio.get_running_loop().time() + seconds
         self.poll()
         while self._is_behind() and not self._is_closed and asyncio.get_running_loop().time() < ends:
-            await self._next_poll()
+            await self._polled.wait()
         self.check()
 
     async def wait(self) -> None:
@@ -142,7 +133,7 @@ class Gate:
         while self._is_behind() and clock() < ends:
             if self._replica.core.leader is not None or self._replica.has_work or not self._owner.restored.is_set():
                 ends = clock() + self._election_seconds
-            await self._next_poll()
+            await self._polled.wait()
         self.check()
 
     async def repaired(self) -> bool:
@@ -151,7 +142,7 @@ class Gate:
         has_diverged = repair.wrong_since is not None
         ends = clock() + self._election_seconds
         while repair.wrong_since is not None and clock() < ends and not isinstance(self.refusal(), NodeStopped):
-            await self._next_poll()
+            await self._polled.wait()
         return has_diverged and repair.wrong_since is None
 
     @asynccontextmanager
@@ -179,9 +170,8 @@ class Gate:
 
     def poll(self) -> None:
         """Wake waiters, and end streams if the gate has closed. Called each tick and at the end."""
-        if self._polled is not None:
-            self._polled.set()
-            self._polled = None
+        self._polled.set()
+        self._polled.clear()
         if self.refusal() is None:
             self._grace_ends, self._is_closed = None, False
             return
@@ -203,8 +193,7 @@ class Gate:
         if self._asking is None and is_unconfirmed and self._is_behind():
             self._asking = asyncio.get_running_loop().create_future()
             self._asking.add_done_callback(self._answered)
-            self._owner.inbox.inputs.reads.append(self._asking)
-            self._owner.inbox.wake()
+            self._owner.queue_read(self._asking)
 
     def _answered(self, asking: asyncio.Future[Index]) -> None:
         self._asking = None
@@ -223,11 +212,6 @@ class Gate:
         """Whether the node refuses reads for a transient reason."""
         refusal = self.refusal()
         return refusal is not None and not isinstance(refusal, NodeStopped) and self._replica.refusal() is None
-
-    async def _next_poll(self) -> None:
-        if self._polled is None:
-            self._polled = asyncio.Event()
-        await self._polled.wait()
 
     def _stopped(self) -> NodeStopped:
         failure = self._owner.failure

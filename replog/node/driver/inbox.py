@@ -14,6 +14,7 @@ from typing import Final
 from replog.client.futures import make_ahead
 from replog.config import MIB
 from replog.errors import Busy
+from replog.node.driver.waiters import answer
 from replog.replica.effects import Waiter
 from replog.replica.inputs import Inputs
 from replog.transport.messages import size_of
@@ -138,13 +139,14 @@ class Inbox:
         self._callers += len(taken.waiters)
         if self._grouped:
             self._grouped = sum([len(payloads) for payloads, _, _ in rest.groups])
-        while self._blocked and not self.is_full:
-            # Wake all blocked callers. Those that find the inbox full again requeue.
-            waiters, self._blocked = self._blocked, deque()
-            for waiter in waiters:
-                if not waiter.done():
-                    waiter.set_result(None)
+        if self._blocked and not self.is_full:
+            self._unblock()
         return taken
+
+    def _unblock(self) -> None:
+        """Wake all blocked callers. Those that find the inbox full again requeue."""
+        answer(self._blocked, None)
+        self._blocked.clear()
 
     def drop_old_messages(self) -> None:
         """Keep only the newest messages after a long wait for the disk or a restore.
@@ -170,10 +172,7 @@ class Inbox:
         """
         taken, self.inputs = self.inputs, Inputs()
         self._grouped = 0
-        for waiter in self._blocked:
-            if not waiter.done():
-                waiter.set_result(None)
-        self._blocked.clear()
+        self._unblock()
         return taken
 
 

@@ -155,9 +155,12 @@ class Owner:
         is_alone = self._is_idle and self.inbox.waiter is not None
         if is_alone and self._step(self.replica.read_rounds.begin, waiter):
             return True
+        self.queue_read(waiter)
+        return False
+
+    def queue_read(self, waiter: Waiter) -> None:
         self.inbox.inputs.reads.append(waiter)
         self.inbox.wake()
-        return False
 
     def peer_lost(self, peer: NodeId) -> None:
         self.windows.lost(peer)
@@ -380,8 +383,7 @@ class Owner:
         if isinstance(self.failure, StateCorrupt):
             invalidate_state(self.replica.storage)
         for effect in self.replica.close(error):
-            if isinstance(effect, Fail):
-                fail(effect.waiters, effect.error)
+            fail(effect.waiters, effect.error)
         unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
         unknown.__cause__ = error
         if isinstance(self._effect, (Reply, ReplyGroup, Resolve)):

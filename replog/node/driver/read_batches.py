@@ -18,6 +18,7 @@ from replog.client.futures import set_results
 from replog.errors import ReplogError
 from replog.net.scheduling import TaskBudget
 from replog.node.driver.inbox import Inbox
+from replog.node.driver.waiters import fail
 from replog.node.services.interfaces import Queryable
 from replog.replica.application import Answer, Steps, first_answers_of, start_answers
 from replog.types import Index
@@ -53,7 +54,7 @@ class EmbeddedQueries:
         await self._time.wait()
         return await self._time.finish(steps)
 
-    def finish_for(self, future: asyncio.Future[bytes], steps: Steps) -> None:
+    def _finish_for(self, future: asyncio.Future[bytes], steps: Steps) -> None:
         """As `finish`, in the background. It stops if `future` is cancelled."""
 
         async def resolve() -> None:
@@ -61,12 +62,37 @@ class EmbeddedQueries:
                 answer: Answer = await self.finish(steps)
             except Exception as error:  # noqa: BLE001 - it belongs to the caller
                 answer = error
-            _resolve(self, [future], [answer])
+            self._resolve([future], [answer])
 
         task = self._spawn(resolve())
         future.add_done_callback(lambda _: task.cancel())
 
-    def answer_in_portions(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
+    def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
+        """The read is confirmed and its index applied: run the queries."""
+        if len(requests) > 1 and getattr(self._state_machine, "_queries_on_loop", False):
+            self._answer_in_portions(requests, futures)
+            return
+        answers = start_answers(self._state_machine, requests)
+        half = max(UNSPLIT_BATCH_MAX, (len(answers) + 1) // 2)
+        self._resolve(futures[:half], answers[:half])
+        if half < len(answers):  # after the first half has run
+            self._loop.call_soon(self._resolve, futures[half:], answers[half:])
+
+    def _resolve(self, futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer | Steps]) -> None:
+        if set(map(type, answers)) == {bytes}:
+            set_results(futures, answers)  # type: ignore[misc]  # none of them is an exception
+            return
+        for future, answer in zip(futures, answers, strict=True):
+            if future.done():
+                continue
+            if isinstance(answer, Exception):
+                future.set_exception(answer)
+            elif isinstance(answer, bytes):
+                future.set_result(answer)
+            else:
+                self._finish_for(future, answer)
+
+    def _answer_in_portions(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
         """Answer a confirmed batch within the time budget. The state only advances meanwhile."""
 
         async def resolve() -> None:
@@ -76,10 +102,10 @@ class EmbeddedQueries:
                     await self._time.wait()
                     await self._pass_gate()
                     answers = first_answers_of(self._state_machine, requests[done : done + _PORTION_MAX])
-                    _resolve(self, futures[done : done + len(answers)], answers)
+                    self._resolve(futures[done : done + len(answers)], answers)
                     done += len(answers)
             except ReplogError as error:
-                _resolve(self, futures[done:], [error] * (len(futures) - done))
+                self._resolve(futures[done:], [error] * (len(futures) - done))
 
         self._spawn(resolve())
 
@@ -97,10 +123,8 @@ class EmbeddedQueries:
         reads = self._inbox.inputs.reads
         if reads is not self._reads:
             self._reads = reads
-            requests: list[bytes] = []
-            futures: list[asyncio.Future[bytes]] = []
-            self._add_request, self._add_future = requests.append, futures.append
-            reads.append(QueryBatch(self, self._loop, self._state_machine, requests, futures))
+            reads.append(batch := QueryBatch(self))
+            self._add_request, self._add_future = batch.requests.append, batch.futures.append
             self._inbox.wake()
         joined = self.join(request)
         assert joined is not None
@@ -119,54 +143,16 @@ class EmbeddedQueries:
 class QueryBatch:
     """One batch. It acts as a future towards the owner."""
 
-    __slots__ = ("_futures", "_loop", "_queries", "_requests", "_state_machine")
-
-    def __init__(
-        self,
-        queries: EmbeddedQueries,
-        loop: asyncio.AbstractEventLoop,
-        state_machine: Queryable,
-        requests: list[bytes],
-        futures: list[asyncio.Future[bytes]],
-    ) -> None:
+    def __init__(self, queries: EmbeddedQueries) -> None:
         self._queries = queries
-        self._loop = loop
-        self._state_machine = state_machine
-        self._requests = requests
-        self._futures = futures
+        self.requests: list[bytes] = []
+        self.futures: list[asyncio.Future[bytes]] = []
 
     def done(self) -> bool:
         return False
 
     def set_result(self, _: Index) -> None:
-        """The read is confirmed and its index applied: run the queries."""
-        if len(self._requests) > 1 and getattr(self._state_machine, "_queries_on_loop", False):
-            self._queries.answer_in_portions(self._requests, self._futures)
-            return
-        answers = start_answers(self._state_machine, self._requests)
-        half = max(UNSPLIT_BATCH_MAX, (len(answers) + 1) // 2)
-        _resolve(self._queries, self._futures[:half], answers[:half])
-        if half < len(answers):  # after the first half has run
-            self._loop.call_soon(_resolve, self._queries, self._futures[half:], answers[half:])
+        self._queries.answer(self.requests, self.futures)
 
     def set_exception(self, error: Exception) -> None:
-        for future in self._futures:
-            if not future.done():
-                future.set_exception(error)
-
-
-def _resolve(
-    queries: EmbeddedQueries, futures: Sequence[asyncio.Future[bytes]], answers: Sequence[Answer | Steps]
-) -> None:
-    if set(map(type, answers)) == {bytes}:
-        set_results(futures, answers)  # type: ignore[misc]  # none of them is an exception
-        return
-    for future, answer in zip(futures, answers, strict=True):
-        if future.done():
-            continue
-        if isinstance(answer, Exception):
-            future.set_exception(answer)
-        elif isinstance(answer, bytes):
-            future.set_result(answer)
-        else:
-            queries.finish_for(future, answer)
+        fail(self.futures, error)
