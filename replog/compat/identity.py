@@ -14,7 +14,7 @@ from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.config import ClusterConfig, first_difference
 from replog.deprecated import attributes
 from replog.errors import PeerRefused
-from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN, Mismatch
+from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN, FieldMismatch
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION
 from replog.storage.process_runs import Run
@@ -278,7 +278,7 @@ class Identity:
         return self._refused(*broken) if broken is not None else None
 
     def _refused(self, field: str, found: object, expected: object) -> pb.Refused:
-        return encode_refusal(Mismatch(field, found, expected), self.incarnation)
+        return encode_refusal(FieldMismatch(field, found, expected), self.incarnation)
 
 
 def _encoded(promises: DurableHistory) -> pb.Promises:

@@ -12,7 +12,7 @@ from typing import Final
 from replog.errors import NodeStopped, StorageFailed
 from replog.net.scheduling import cancel_and_wait
 from replog.node.driver.owner import Owner
-from replog.storage.corruption.scrub import STEP_BYTES, Finding, Step
+from replog.storage.corruption.scrub import STEP_BYTES, ScrubFinding, Step
 from replog.storage.repairs import ScrubReport
 from replog.text.loggers import named_logger
 
@@ -100,7 +100,7 @@ class Scrubber:
         return total_bytes
 
 
-def _some(steps: Iterator[Step]) -> tuple[int, list[Finding], bool]:
+def _some(steps: Iterator[Step]) -> tuple[int, list[ScrubFinding], bool]:
     """Read about `STEP_BYTES`. Returns how much it was, the findings, and whether that was all."""
     size_bytes, findings = 0, []
     for step in steps:

@@ -168,7 +168,7 @@ def plan_lost_quorum_recovery(
     errors of `DiskStorage.open`.
     """
     with _locked(fs, directory), storage_errors(f"{directory}: reading the data directory"):
-        return _plan(directory, _Survey(fs, directory), address)
+        return _plan(directory, _StoppedDirectory(fs, directory), address)
 
 
 def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FILE_SYSTEM) -> LostQuorumRecovery:
@@ -177,7 +177,7 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
     Raises `CommittedEntriesLost` if the directory has changed since it was planned, and the errors
     of `DiskStorage.open` and `persist`.
     """
-    survey = _Survey(fs, plan.directory)
+    survey = _StoppedDirectory(fs, plan.directory)
     now = _plan(plan.directory, survey, plan.address)
     if now != plan:
         raise CommittedEntriesLost(
@@ -232,7 +232,7 @@ def record_move(
         check_address(f"addresses.{node}", address)
     with _locked(fs, directory):
         with storage_errors(f"{directory}: reading the data directory"):
-            survey = _Survey(fs, directory, with_moves=False)  # a corrupt file is replaced
+            survey = _StoppedDirectory(fs, directory, with_moves=False)  # a corrupt file is replaced
         members = survey.membership.members if survey.membership is not None else {}
         # This log may lack the entry that added or removed a node. Both at once suggest a typo.
         missing = ", ".join(sorted(members.keys() - addresses.keys()))
@@ -247,7 +247,7 @@ def record_move(
     return {node: (member.address, new[node]) for node, member in members.items()}
 
 
-def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _Survey) -> None:
+def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _StoppedDirectory) -> None:
     """Make hard state, snapshot and log agree, so that a log that lost entries can be opened."""
     if not (plan.snapshot_alone or plan.maybe_promised or plan.shortfall):
         return
@@ -277,7 +277,7 @@ def _locked(fs: FileSystem, directory: str) -> Iterator[None]:
         lock.release()
 
 
-def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPlan:
+def _plan(directory: str, survey: _StoppedDirectory, address: str | None) -> LostQuorumPlan:
     stored, former = survey.stored, survey.membership
     node_id = stored.node_id
     if former is None:
@@ -311,7 +311,7 @@ def _plan(directory: str, survey: _Survey, address: str | None) -> LostQuorumPla
     )
 
 
-class _Survey:
+class _StoppedDirectory:
     """What a stopped node's directory holds. It reads everything, and changes nothing."""
 
     def __init__(self, fs: FileSystem, directory: str, *, with_moves: bool = True) -> None:

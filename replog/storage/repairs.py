@@ -25,7 +25,7 @@ from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, NodeId
 from replog.wal import Recovery
-from replog.wal.recovery.decisions import Action, Found
+from replog.wal.recovery.decisions import Action, Symptom
 
 logger = named_logger("replog")
 
@@ -113,7 +113,7 @@ def log_repairs(recovery: Recovery, maybe_promised: Index) -> list[Repair]:
         )
         repairs.append(Repair(RepairKind.LOG_CUT.value, text))
     for finding in recovery.findings:
-        if finding.row.action is Action.REMOVE and finding.row.found is not Found.TEMPORARY:
+        if finding.row.action is Action.REMOVE and finding.row.found is not Symptom.TEMPORARY:
             text = f"{finding.path}: removed a segment that a crash had left without a header; no entry was in it."
             repairs.append(Repair(RepairKind.LOG_FILE_REMOVED.value, text))
     return repairs

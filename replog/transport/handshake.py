@@ -22,7 +22,7 @@ from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
-from replog.replica.admission.table import OF_ROLLBACK, ORIGIN, Mismatch
+from replog.replica.admission.table import OF_ROLLBACK, ORIGIN, FieldMismatch
 from replog.replica.claims import Claim
 from replog.replica.replica import Replica
 from replog.rpc import raft_pb2 as pb
@@ -119,7 +119,7 @@ class ReplicaHandshake:
 
     def validate_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
         if accepted.node != target:
-            raise _refusing(target, Mismatch("node", accepted.node, target))
+            raise _refusing(target, FieldMismatch("node", accepted.node, target))
         origin = self._replica.core.membership.origin  # an earlier release has compared it
         peer = self._claim(accepted.claim, target) or version_4_peers.claim_in(accepted, target, origin)
         if target in self._not_shown and not self._is_recorded(peer):
@@ -159,9 +159,9 @@ class ReplicaHandshake:
         peer = self._claim(hello.claim, source) or version_4_peers.claim_in(hello, source, origin[:200])
         own = admission.claim(source)  # before the verdict, which the peer must reach by itself
         if hello.target != self.node_id:
-            refusal = Mismatch("target", hello.target, self.node_id)
+            refusal = FieldMismatch("target", hello.target, self.node_id)
         elif source == self.node_id:
-            refusal = Mismatch("source", source, "an id other than this node's")
+            refusal = FieldMismatch("source", source, "an id other than this node's")
         elif (refusal := self._settings_conflict(hello, fingerprint, own, peer)) is not None:
             admission.overhear(peer, is_dialled=False)
         else:
@@ -183,7 +183,7 @@ class ReplicaHandshake:
         fields = version_4_peers.fields_of(own)
         return pb.Accepted(version=PROTOCOL_VERSION, node=self.node_id, claim=history.encode(own), **fields)
 
-    def _settings_conflict(self, hello: pb.Hello, fingerprint: str, own: Claim, peer: Claim) -> Mismatch | None:
+    def _settings_conflict(self, hello: pb.Hello, fingerprint: str, own: Claim, peer: Claim) -> FieldMismatch | None:
         # An older hard state does not record lease promises. A node without a log has made none.
         may_differ = min(peer.version_max, own.version_max) >= VERSION_4 and (
             self._replica.peers.announcer.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
@@ -193,7 +193,7 @@ class ReplicaHandshake:
         theirs, ours = hello.members_fingerprint, self._cluster.members_fingerprint()
         is_same_history = own.history is not None and own.history == peer.history
         if theirs and ours and theirs != ours and not (is_same_history or self._is_recorded(peer)):
-            return Mismatch(*first_difference("members_fingerprint", theirs, ours))
+            return FieldMismatch(*first_difference("members_fingerprint", theirs, ours))
         return None
 
     def _is_recorded(self, peer: Claim) -> bool:
@@ -209,45 +209,45 @@ class ReplicaHandshake:
         return peer
 
 
-def check_hello(hello: pb.Hello, certified: NodeId | None, cluster_id: str) -> Mismatch | None:
+def check_hello(hello: pb.Hello, certified: NodeId | None, cluster_id: str) -> FieldMismatch | None:
     """Why `hello` is not from a node of this cluster id that speaks this protocol, if it is not.
 
     Raises `MalformedMessage`.
     """
     check_peer_name("hello.source", hello.source)
     if certified is not None and hello.source != certified:
-        return Mismatch("source", hello.source, f"{certified}, as in the certificate")
+        return FieldMismatch("source", hello.source, f"{certified}, as in the certificate")
     if hello.address:
         try:
             check_address("hello.address", hello.address)
         except ConfigError as error:
             raise MalformedMessage(str(error)) from None
     if not is_understood(hello.version, hello.oldest_version):
-        return Mismatch("version", hello.version, describe_versions())
-    return Mismatch("cluster_id", hello.cluster_id, cluster_id) if hello.cluster_id != cluster_id else None
+        return FieldMismatch("version", hello.version, describe_versions())
+    return FieldMismatch("cluster_id", hello.cluster_id, cluster_id) if hello.cluster_id != cluster_id else None
 
 
-def settings_conflict(found: str, expected: str, *, may_differ: bool) -> Mismatch | None:
+def settings_conflict(found: str, expected: str, *, may_differ: bool) -> FieldMismatch | None:
     """A setting in which two fingerprints differ and must not. `may_differ`: the timers may."""
     if found == expected:
         return None
     theirs, ours = ClusterConfig.from_fingerprint(found), ClusterConfig.from_fingerprint(expected)
     if theirs is None or ours is None or not may_differ:
-        return Mismatch(*first_difference("fingerprint", found, expected))
+        return FieldMismatch(*first_difference("fingerprint", found, expected))
     for name in ("length_encoding", "checksum_type"):
         if getattr(theirs, name) != getattr(ours, name):
-            return Mismatch(name, getattr(theirs, name), getattr(ours, name))
+            return FieldMismatch(name, getattr(theirs, name), getattr(ours, name))
     if WireLimits.of(theirs) != WireLimits.of(ours):
-        return Mismatch("entry_bytes_max", theirs.entry_bytes_max, ours.entry_bytes_max)
+        return FieldMismatch("entry_bytes_max", theirs.entry_bytes_max, ours.entry_bytes_max)
     return None
 
 
-def encode_refusal(refusal: Mismatch, incarnation: int) -> pb.Refused:
+def encode_refusal(refusal: FieldMismatch, incarnation: int) -> pb.Refused:
     field, found, expected = refusal
     return pb.Refused(field=field, found=str(found)[:200], expected=str(expected)[:200], incarnation=incarnation)
 
 
-def _refusing(target: NodeId, refusal: Mismatch) -> PeerRefused:
+def _refusing(target: NodeId, refusal: FieldMismatch) -> PeerRefused:
     return PeerRefused(f"refused {target}: {describe(encode_refusal(refusal, 0))}")
 
 

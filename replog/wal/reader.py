@@ -26,7 +26,7 @@ from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import ENTRY_BYTES_MAX_DEFAULT, WalOptions
 from replog.wal.recovery import inspect
-from replog.wal.recovery.decisions import ROWS, Action, Found, Location
+from replog.wal.recovery.decisions import ROWS, Action, Location, Symptom
 from replog.wal.segment import BLOCK_BYTES, SparseIndex, firsts_among, is_zero, segment_name
 from replog.wal.segment_set import Frames
 
@@ -202,13 +202,13 @@ class Reader:
                 self._enter(self._sequence)
                 continue
             if not sealed and offset < size and is_zero(file, offset, min(size, offset + _ZEROS_BYTES)):
-                found = Found.ZEROS
+                found = Symptom.ZEROS
             else:
                 found, _ = inspect.classify_end(file, self._codec, stop, offset, size)
             row = ROWS[found, Location.SEALED if sealed else Location.LAST]
             if row.action is not Action.REFUSE:
                 self._idle = True
-                if sealed or found not in (Found.CLEAN_END, Found.ZEROS) or not self._is_passed():
+                if sealed or found not in (Symptom.CLEAN_END, Symptom.ZEROS) or not self._is_passed():
                     return None
             # Retry, since the segment may have been written or sealed during the read.
             self._idle = True

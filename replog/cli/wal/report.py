@@ -13,7 +13,7 @@ from replog.filesystem import File, FileSystem, join
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
-from replog.wal.recovery.decisions import Action, Found
+from replog.wal.recovery.decisions import Action, Symptom
 from replog.wal.recovery.inspect import Finding
 from replog.wal.segment import SegmentScan, is_zero, scan_segment, segment_firsts, segment_name
 
@@ -161,7 +161,7 @@ def _segment_report(
 
 def _finding_report(finding: Finding) -> FindingReport:
     row = finding.row
-    is_note = row.found is Found.TEMPORARY
+    is_note = row.found is Symptom.TEMPORARY
     detail = finding.detail if finding.detail.startswith(row.meaning) else f"{row.meaning}: {finding.detail}"
     return FindingReport(
         severity="note" if is_note else _SEVERITIES[row.action],

@@ -21,7 +21,7 @@ from replog.filesystem import LOCK_NAME, FileSystem, join
 from replog.wal.opening import lock_log
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
-from replog.wal.recovery.decisions import Action, Found
+from replog.wal.recovery.decisions import Action, Symptom
 
 _DIGEST_BYTES: Final = 16
 
@@ -82,7 +82,7 @@ def rewrite(
         inspection = inspect.inspect(fs, source, WalOptions(entry_bytes_max=read_limit))
         inspect.check(inspection, None)
         for finding in inspection.findings:
-            if finding.row.action is not Action.OPEN and finding.row.found is not Found.TEMPORARY:
+            if finding.row.action is not Action.OPEN and finding.row.found is not Symptom.TEMPORARY:
                 raise RewriteRefused(
                     f"{finding.path}: left by a crash ({finding.row.meaning}); "
                     "open the log once, or use `replog wal repair`, then try again"

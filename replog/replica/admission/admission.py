@@ -33,7 +33,7 @@ from replog.replica.admission import table
 from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.readmission import Readmission
-from replog.replica.admission.table import Contact, HistoryRelation, Mismatch, Rule
+from replog.replica.admission.table import Contact, FieldMismatch, HistoryRelation, Rule
 from replog.replica.claims import Claim, Sample
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable
@@ -252,7 +252,7 @@ class Admission:
         if len(self._samples) > _NODES_MAX:
             del self._samples[next(iter(self._samples))]
 
-    def decide(self, peer: Claim, *, is_dialled: bool) -> Mismatch | None:
+    def decide(self, peer: Claim, *, is_dialled: bool) -> FieldMismatch | None:
         """Why no connection with `peer` is allowed. `is_dialled`: it answers at its address."""
         contact = self._meet(peer, is_dialled=is_dialled)
         rule = self._compare(contact)

@@ -152,7 +152,7 @@ def _lacks_writes(one: Claim, other: Claim) -> bool:
     return one.timeline.find(other.written) is not Presence.HELD
 
 
-class Mismatch(NamedTuple):
+class FieldMismatch(NamedTuple):
     """The handshake's `field` is `found`, and must be `expected`."""
 
     field: str
@@ -163,7 +163,7 @@ class Mismatch(NamedTuple):
 class Rule(NamedTuple):
     name: str
     applies: Callable[[Contact], object]
-    refusal: Callable[[Contact], Mismatch]
+    refusal: Callable[[Contact], FieldMismatch]
     fence: Callable[[Contact], Fence | None] = lambda _meeting: None
 
 
@@ -224,23 +224,23 @@ def _usurper(m: Contact) -> Fence:
     return Fence(kind="usurper", reason=reason)
 
 
-def _difference(m: Contact) -> Mismatch:
+def _difference(m: Contact) -> FieldMismatch:
     own, peer = m.own, m.peer
     if peer.origin != own.origin:
-        return Mismatch(ORIGIN, peer.origin or NOT_RESTORED, own.origin or NOT_RESTORED)
+        return FieldMismatch(ORIGIN, peer.origin or NOT_RESTORED, own.origin or NOT_RESTORED)
     if peer.epoch != own.epoch:
-        return Mismatch("epoch", peer.epoch, own.epoch)
-    return Mismatch("history", _name(peer), _name(own))
+        return FieldMismatch("epoch", peer.epoch, own.epoch)
+    return FieldMismatch("history", _name(peer), _name(own))
 
 
 def _name(claim: Claim) -> str:
     return claim.history.id if claim.history is not None else "(without an id)"
 
 
-def _fenced(m: Contact) -> Mismatch:
+def _fenced(m: Contact) -> FieldMismatch:
     node, fence = (m.peer.node, m.peer.fence) if m.peer.fence else (m.own.node, m.own.fence)
     assert fence is not None
-    return Mismatch("fence", f"{node} is fenced ({fence.kind})", "none")
+    return FieldMismatch("fence", f"{node} is fenced ({fence.kind})", "none")
 
 
 def _is_fork(m: Contact) -> bool:
@@ -253,9 +253,9 @@ def _must_yield(m: Contact) -> bool:
     return _is_fork(m) and (m.lacks_writes or (is_shorter and not _lacks_writes(m.peer, m.own)))
 
 
-def _branches(m: Contact) -> Mismatch:
+def _branches(m: Contact) -> FieldMismatch:
     theirs, ours = m.peer.committed, m.own.committed
-    return Mismatch("log", f"index {theirs.index}, term {theirs.term}", f"index {ours.index}, term {ours.term}")
+    return FieldMismatch("log", f"index {theirs.index}, term {theirs.term}", f"index {ours.index}, term {ours.term}")
 
 
 def fork(one: str, other: str) -> Fence:
@@ -294,10 +294,10 @@ OF_HISTORY: Final = (
 # -- directories ---------------------------------------------------------------------------------
 
 
-def _version(m: Contact) -> Mismatch:
+def _version(m: Contact) -> FieldMismatch:
     # The remedy is in the value, because an older release prints nothing else.
     remedy = "upgrade replog on the node that lacks it, or raise its cluster_version_max"
-    return Mismatch("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
+    return FieldMismatch("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
 
 
 def _lacks_run(m: Contact) -> bool:
@@ -314,10 +314,10 @@ def _lacks_run(m: Contact) -> bool:
     return not (peer.is_leader and (is_learner or is_wiped))
 
 
-def _runs(m: Contact) -> Mismatch:
+def _runs(m: Contact) -> FieldMismatch:
     assert m.last_run is not None
     found, last = (f"{run.number}-{run.keys[0]:08x}" if run.keys else run.number for run in (m.peer.run, m.last_run))
-    return Mismatch("run", found, f"{last} or one that follows it")
+    return FieldMismatch("run", found, f"{last} or one that follows it")
 
 
 def _has_forgotten(m: Contact) -> bool:
@@ -336,17 +336,17 @@ def _differs_upto(m: Contact, index: Index) -> bool:
     return theirs.find(m.own.timeline.stamp(min(index, theirs.last_index))) is Presence.REPLACED
 
 
-def _acknowledgements(m: Contact) -> Mismatch:
+def _acknowledgements(m: Contact) -> FieldMismatch:
     found = f"index {m.peer.promised_index}, term {m.peer.term}"
-    return Mismatch("acknowledged", found, f"index {m.acknowledged}, term {m.own.term}")
+    return FieldMismatch("acknowledged", found, f"index {m.acknowledged}, term {m.own.term}")
 
 
 OF_DIRECTORY: Final = (
-    Rule("stranger", lambda m: m.expected is None, lambda m: Mismatch("source", m.peer.node, A_MEMBER)),
+    Rule("stranger", lambda m: m.expected is None, lambda m: FieldMismatch("source", m.peer.node, A_MEMBER)),
     Rule(
         "incarnation",
         lambda m: m.expected not in (0, m.peer.incarnation),
-        lambda m: Mismatch("incarnation", m.peer.incarnation, m.expected),
+        lambda m: FieldMismatch("incarnation", m.peer.incarnation, m.expected),
     ),
     Rule("version", lambda m: m.peer.version_max < m.required_version, _version),
     Rule("run", _lacks_run, _runs),

@@ -21,7 +21,7 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.rebuild import Rebuild
 from replog.replica.state import ReplicatedState
 from replog.storage.corruption.repairer import Repairer
-from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, Finding, SuspectEntries
+from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, ScrubFinding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
 from replog.storage.repairs import RepairJournal, RepairKind
 from replog.text.loggers import named_logger
@@ -112,7 +112,7 @@ class CorruptionRepair:
 
     # -- inputs --
 
-    def found(self, finding: Finding) -> None:
+    def found(self, finding: ScrubFinding) -> None:
         """Note corruption. Call it at any time on the replica's thread."""
         assert self.repairer is not None
         if isinstance(finding, SuspectEntries):

@@ -39,8 +39,8 @@ class CorruptHardState(NamedTuple):
     reason: str
 
 
-Finding = SuspectEntries | CorruptSnapshot | CorruptHardState
-Step = int | Finding
+ScrubFinding = SuspectEntries | CorruptSnapshot | CorruptHardState
+Step = int | ScrubFinding
 """The number of bytes that were just read, or a finding."""
 
 

@@ -47,7 +47,7 @@ from replog.storage.hard_state import StoredHardState
 from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES
-from replog.wal.recovery.decisions import ROWS, Action, Found, Location
+from replog.wal.recovery.decisions import ROWS, Action, Location, Symptom
 from replog.wal.recovery.inspect import classify_end
 from replog.wal.segment import parse_segment_name
 
@@ -174,7 +174,7 @@ class Survey:
             looks_torn = found is not None and ROWS[found, Location.LAST].action is Action.CUT
             if looks_torn and gap.first > durable:
                 # As in `replog.storage.truncation_bound`: a mere prefix was never synced.
-                is_prefix = is_tail and found is not Found.MISSING_SECTOR
+                is_prefix = is_tail and found is not Symptom.MISSING_SECTOR
                 return self._at(gap.first - 1), self._at(gap.first - 1 if is_prefix else max(seen, gap.first))
             if is_tail:
                 count = None if looks_torn else self._entries_at_most(last_file, gap)
@@ -187,7 +187,7 @@ class Survey:
         by_size = max(1, len(rest) // FRAME_BYTES_MIN) if tail.stop < file.size_bytes else None
         return frames_upto_end(rest, file.codec) or by_size
 
-    def _classify(self, file: SegmentContents, gap: Gap) -> Found | None:
+    def _classify(self, file: SegmentContents, gap: Gap) -> Symptom | None:
         """What the log's own recovery would take `gap` for; None if it is unreadable."""
         with IgnoreMediumErrors(), closing(self._fs.open(file.path)) as opened:
             head = opened.pread(FRAME_OVERHEAD_BYTES_MAX, gap.start)
@@ -196,7 +196,7 @@ class Survey:
             ends: list[int] = []
             stop = file.codec.scan(rest, 0, len(rest), ends).stop
             if ends:
-                return Found.BAD_ENTRY  # a valid frame of another entry
+                return Symptom.BAD_ENTRY  # a valid frame of another entry
             return classify_end(opened, file.codec, stop, gap.start, file.size_bytes, sole_writer=True)[0]
         return None
 

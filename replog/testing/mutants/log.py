@@ -309,7 +309,7 @@ LOG: tuple[Mutant, ...] = (
     Mutant(
         name="stops at the first bad entry in the middle",
         breaks="corruption in the last segment is treated as the end of the log",
-        edits=(edit(torn_write.classify_bad_entry, "return Found.BAD_ENTRY", "return Found.FILE_ENDS"),),
+        edits=(edit(torn_write.classify_bad_entry, "return Symptom.BAD_ENTRY", "return Symptom.FILE_ENDS"),),
         kills=(Scenario(bit_flips_in_the_middle_of_the_last_segment, ("S14",)),),
     ),
     Mutant(

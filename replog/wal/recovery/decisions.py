@@ -32,7 +32,7 @@ class Location(Enum):
     DIRECTORY = "directory"
 
 
-class Found(Enum):
+class Symptom(Enum):
     """What was found. The first ten describe the bytes after a segment's last valid entry."""
 
     CLEAN_END = "end of file"
@@ -72,7 +72,7 @@ class Action(Enum):
 class Row(NamedTuple):
     """One row of the table."""
 
-    found: Found
+    found: Symptom
     place: Location
     meaning: str
     action: Action
@@ -81,57 +81,57 @@ class Row(NamedTuple):
 
 _NO = Action.REFUSE
 RECOVERY_TABLE: Final[tuple[Row, ...]] = (
-    Row(Found.CLEAN_END, Location.LAST, "clean end", Action.OPEN),
-    Row(Found.ZEROS, Location.LAST, "clean end of a preallocated segment", Action.OPEN),
-    Row(Found.MISSING_SECTOR, Location.LAST, "torn write", Action.CUT),
-    Row(Found.FILE_ENDS, Location.LAST, "torn write", Action.CUT),
-    Row(Found.PREFIX, Location.LAST, "torn write", Action.CUT),
-    Row(Found.BAD_ENTRY, Location.LAST, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.BYTE_CHANGED, Location.LAST, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.BAD_LENGTH, Location.LAST, "damaged length", _NO, WalLengthCorrupt),
-    Row(Found.LENGTH_CHANGED, Location.LAST, "damaged length", _NO, WalLengthCorrupt),
+    Row(Symptom.CLEAN_END, Location.LAST, "clean end", Action.OPEN),
+    Row(Symptom.ZEROS, Location.LAST, "clean end of a preallocated segment", Action.OPEN),
+    Row(Symptom.MISSING_SECTOR, Location.LAST, "torn write", Action.CUT),
+    Row(Symptom.FILE_ENDS, Location.LAST, "torn write", Action.CUT),
+    Row(Symptom.PREFIX, Location.LAST, "torn write", Action.CUT),
+    Row(Symptom.BAD_ENTRY, Location.LAST, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.BYTE_CHANGED, Location.LAST, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.BAD_LENGTH, Location.LAST, "damaged length", _NO, WalLengthCorrupt),
+    Row(Symptom.LENGTH_CHANGED, Location.LAST, "damaged length", _NO, WalLengthCorrupt),
     Row(
-        Found.LEFT_OVER,
+        Symptom.LEFT_OVER,
         Location.LAST,
         "rest of a torn write that another program has written over",
         Action.KEEP_AND_CUT,
     ),
-    Row(Found.HEADER_MISSING, Location.LAST, "crash while it was created", Action.REMOVE),
-    Row(Found.CLEAN_END, Location.SEALED, "sealed", Action.OPEN),
-    Row(Found.ZEROS, Location.SEALED, "trailing zeros in a sealed segment", _NO, WalTrailingBytes),
-    Row(Found.TRAILING_BYTES, Location.SEALED, "trailing bytes in a sealed segment", _NO, WalTrailingBytes),
-    Row(Found.FILE_ENDS, Location.SEALED, "short sealed segment", _NO, WalSegmentShort),
-    Row(Found.MISSING_SECTOR, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.PREFIX, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.BAD_ENTRY, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.BYTE_CHANGED, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.BAD_LENGTH, Location.SEALED, "damaged length", _NO, WalLengthCorrupt),
-    Row(Found.LENGTH_CHANGED, Location.SEALED, "damaged length", _NO, WalLengthCorrupt),
-    Row(Found.LEFT_OVER, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
-    Row(Found.HEADER_MISSING, Location.SEALED, "header missing", _NO, WalHeaderCorrupt),
-    Row(Found.HEADER_MISSING, Location.ONLY, "header missing", _NO, WalHeaderCorrupt),
-    Row(Found.GAP, Location.BETWEEN, "missing entries", _NO, WalSegmentGap),
-    Row(Found.OVERLAP, Location.BETWEEN, "entries twice", _NO, WalSegmentOverlap),
+    Row(Symptom.HEADER_MISSING, Location.LAST, "crash while it was created", Action.REMOVE),
+    Row(Symptom.CLEAN_END, Location.SEALED, "sealed", Action.OPEN),
+    Row(Symptom.ZEROS, Location.SEALED, "trailing zeros in a sealed segment", _NO, WalTrailingBytes),
+    Row(Symptom.TRAILING_BYTES, Location.SEALED, "trailing bytes in a sealed segment", _NO, WalTrailingBytes),
+    Row(Symptom.FILE_ENDS, Location.SEALED, "short sealed segment", _NO, WalSegmentShort),
+    Row(Symptom.MISSING_SECTOR, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.PREFIX, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.BAD_ENTRY, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.BYTE_CHANGED, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.BAD_LENGTH, Location.SEALED, "damaged length", _NO, WalLengthCorrupt),
+    Row(Symptom.LENGTH_CHANGED, Location.SEALED, "damaged length", _NO, WalLengthCorrupt),
+    Row(Symptom.LEFT_OVER, Location.SEALED, "damaged entry", _NO, WalEntryCorrupt),
+    Row(Symptom.HEADER_MISSING, Location.SEALED, "header missing", _NO, WalHeaderCorrupt),
+    Row(Symptom.HEADER_MISSING, Location.ONLY, "header missing", _NO, WalHeaderCorrupt),
+    Row(Symptom.GAP, Location.BETWEEN, "missing entries", _NO, WalSegmentGap),
+    Row(Symptom.OVERLAP, Location.BETWEEN, "entries twice", _NO, WalSegmentOverlap),
     *(
         Row(found, place, meaning, _NO, error)
         for found, meaning, error in (
-            (Found.NAME_MISMATCH, "renamed segment", WalHeaderCorrupt),
-            (Found.MAGIC_UNKNOWN, "not a segment", WalHeaderCorrupt),
-            (Found.VERSION_UNKNOWN, "another version", WalFormatUnknown),
-            (Found.ENCODING_UNKNOWN, "another length encoding", WalFormatUnknown),
-            (Found.CHECKSUM_UNKNOWN, "another checksum type", WalFormatUnknown),
+            (Symptom.NAME_MISMATCH, "renamed segment", WalHeaderCorrupt),
+            (Symptom.MAGIC_UNKNOWN, "not a segment", WalHeaderCorrupt),
+            (Symptom.VERSION_UNKNOWN, "another version", WalFormatUnknown),
+            (Symptom.ENCODING_UNKNOWN, "another length encoding", WalFormatUnknown),
+            (Symptom.CHECKSUM_UNKNOWN, "another checksum type", WalFormatUnknown),
         )
         for place in (Location.LAST, Location.SEALED, Location.ONLY)
     ),
-    Row(Found.TEMPORARY, Location.DIRECTORY, "crash before rename", Action.REMOVE),
-    Row(Found.RESET, Location.DIRECTORY, "crash during a reset", Action.FINISH),
+    Row(Symptom.TEMPORARY, Location.DIRECTORY, "crash before rename", Action.REMOVE),
+    Row(Symptom.RESET, Location.DIRECTORY, "crash during a reset", Action.FINISH),
 )
 ROWS: Final = {(row.found, row.place): row for row in RECOVERY_TABLE}
 
 HEADER_FAULTS: Final = {
-    HeaderFault.MISSING: Found.HEADER_MISSING,
-    HeaderFault.MAGIC: Found.MAGIC_UNKNOWN,
-    HeaderFault.VERSION: Found.VERSION_UNKNOWN,
-    HeaderFault.LENGTH_ENCODING: Found.ENCODING_UNKNOWN,
-    HeaderFault.CHECKSUM_TYPE: Found.CHECKSUM_UNKNOWN,
+    HeaderFault.MISSING: Symptom.HEADER_MISSING,
+    HeaderFault.MAGIC: Symptom.MAGIC_UNKNOWN,
+    HeaderFault.VERSION: Symptom.VERSION_UNKNOWN,
+    HeaderFault.LENGTH_ENCODING: Symptom.ENCODING_UNKNOWN,
+    HeaderFault.CHECKSUM_TYPE: Symptom.CHECKSUM_UNKNOWN,
 }

@@ -17,7 +17,7 @@ from replog.filesystem import File, FileSystem, join
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop
 from replog.wal.format.header import HeaderFault
 from replog.wal.options import WalOptions
-from replog.wal.recovery.decisions import HEADER_FAULTS, ROWS, Action, Found, Location, Row
+from replog.wal.recovery.decisions import HEADER_FAULTS, ROWS, Action, Location, Row, Symptom
 from replog.wal.recovery.leftovers import hides_entries, is_left_over
 from replog.wal.recovery.torn_write import classify_bad_entry
 from replog.wal.segment import (
@@ -98,8 +98,8 @@ def inspect(
     firsts = firsts_among(names)
     if not firsts and not resets:
         raise WalMissing(directory)
-    findings = [_in_directory(Found.TEMPORARY, join(directory, name)) for name in temporary]
-    findings += [_in_directory(Found.RESET, join(directory, name)) for name in resets]
+    findings = [_in_directory(Symptom.TEMPORARY, join(directory, name)) for name in temporary]
+    findings += [_in_directory(Symptom.RESET, join(directory, name)) for name in resets]
     scans: list[SegmentScan] = []
     if not resets:  # a pending reset replaces all segments
         for first in firsts:
@@ -130,15 +130,15 @@ def check(inspection: Inspection, durable_sequence: int | None) -> None:
 
 def classify_end(
     file: File, codec: Codec, stop: Stop, offset: int, size: int, *, sole_writer: bool = False
-) -> tuple[Found, int]:
+) -> tuple[Symptom, int]:
     """Classify the bytes after the last valid entry, and count them up to the last nonzero one.
 
     The entry ends at `offset` in a file of `size` bytes, and `stop` is why the scan ended there.
     """
     if offset >= size:
-        return Found.CLEAN_END, 0
+        return Symptom.CLEAN_END, 0
     if is_zero(file, offset, size):
-        return Found.ZEROS, 0
+        return Symptom.ZEROS, 0
     behind = last_nonzero_end(file, offset, size) - offset
     frame_bytes = 0
     if stop is Stop.CHECKSUM:
@@ -150,21 +150,25 @@ def classify_end(
     found = classify_bad_entry(codec, stop, content, offset, frame_bytes)
     if len(content) >= behind:
         written = content[:behind]
-        if found in (Found.MISSING_SECTOR, Found.FILE_ENDS, Found.PREFIX):
+        if found in (Symptom.MISSING_SECTOR, Symptom.FILE_ENDS, Symptom.PREFIX):
             # A length with several corrupt bytes can point into the zeros, like a torn entry.
             if (stop is Stop.SHORT or frame_bytes > behind) and hides_entries(codec, written):
-                found = Found.LENGTH_CHANGED
-        elif found in (Found.BAD_ENTRY, Found.BAD_LENGTH) and not sole_writer and is_left_over(codec, written, offset):
-            found = Found.LEFT_OVER
+                found = Symptom.LENGTH_CHANGED
+        elif (
+            found in (Symptom.BAD_ENTRY, Symptom.BAD_LENGTH)
+            and not sole_writer
+            and is_left_over(codec, written, offset)
+        ):
+            found = Symptom.LEFT_OVER
     return found, behind
 
 
-def _in_directory(found: Found, path: str) -> Finding:
+def _in_directory(found: Symptom, path: str) -> Finding:
     return _finding(found, Location.DIRECTORY, path, 0, None, found.value)
 
 
 def _finding(
-    found: Found, place: Location, path: str, offset: int, sequence: int | None, detail: str, bytes_behind: int = 0
+    found: Symptom, place: Location, path: str, offset: int, sequence: int | None, detail: str, bytes_behind: int = 0
 ) -> Finding:
     return Finding(
         row=ROWS[found, place], path=path, offset=offset, sequence=sequence, detail=detail, bytes_behind=bytes_behind
@@ -194,7 +198,7 @@ def _classify_segments(
             continue
         if scan.header.first_sequence != first:
             detail = f"the header says first sequence {scan.header.first_sequence}, the name {first}"
-            findings.append(_finding(Found.NAME_MISMATCH, place, path, 8, first, detail))
+            findings.append(_finding(Symptom.NAME_MISMATCH, place, path, 8, first, detail))
         next_first = firsts[at + 1] if at < last else None
         may_be_last = at == last or (is_last_unborn and at == last - 1)
         with closing(fs.open(path)) as file:
@@ -209,10 +213,10 @@ def _check_boundary(previous: Segment, first: int, path: str, *, may_end_early: 
     """Check for a gap or an overlap between `previous` and the segment that starts at `first`."""
     if previous.next_sequence > first:
         detail = f"the previous segment, {previous.path}, continues to sequence {previous.next_sequence - 1}"
-        return [_finding(Found.OVERLAP, Location.BETWEEN, path, 0, first, detail)]
+        return [_finding(Symptom.OVERLAP, Location.BETWEEN, path, 0, first, detail)]
     if previous.next_sequence < first and not may_end_early:
         detail = f"the previous segment, {previous.path}, ends at sequence {previous.next_sequence - 1}"
-        return [_finding(Found.GAP, Location.BETWEEN, path, 0, previous.next_sequence, detail)]
+        return [_finding(Symptom.GAP, Location.BETWEEN, path, 0, previous.next_sequence, detail)]
     return []
 
 
@@ -228,8 +232,8 @@ def _classify_segment_end(
     place = Location.LAST if may_be_last else Location.SEALED
     if next_first is not None:
         is_complete = segment.next_sequence == next_first
-        if not may_be_last and is_complete and found not in (Found.CLEAN_END, Found.ZEROS):
-            found = Found.TRAILING_BYTES
+        if not may_be_last and is_complete and found not in (Symptom.CLEAN_END, Symptom.ZEROS):
+            found = Symptom.TRAILING_BYTES
         # This segment was sealed before its successor was created. Zeros may follow its entries,
         # but a torn write cannot.
         if may_be_last and ROWS[found, place].action is not Action.OPEN:

@@ -25,12 +25,12 @@ from typing import Final
 
 from replog.filesystem import SECTOR_BYTES
 from replog.wal.format import Codec, Stop
-from replog.wal.recovery.decisions import Found
+from replog.wal.recovery.decisions import Symptom
 
 _ONE_BYTE_SEARCH_BYTES_MAX: Final = 1 << 17
 
 
-def classify_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_bytes: int) -> Found:
+def classify_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame_bytes: int) -> Symptom:
     """Classify the invalid entry at the start of `rest` as torn or corrupt.
 
     `rest` starts at file offset `offset`, and extends to the last nonzero byte or to the end of the
@@ -38,26 +38,26 @@ def classify_bad_entry(codec: Codec, stop: Stop, rest: bytes, offset: int, frame
     `stop` is why the scan ended.
     """
     if stop is Stop.LENGTH:
-        return Found.BAD_LENGTH
+        return Symptom.BAD_LENGTH
     frame = rest[:frame_bytes]
     if stop is Stop.SHORT:
-        torn = Found.FILE_ENDS
+        torn = Symptom.FILE_ENDS
     elif has_zero_share(frame, offset):
-        torn = Found.MISSING_SECTOR
+        torn = Symptom.MISSING_SECTOR
     elif not any(rest[frame_bytes:]) and _is_prefix(codec, frame):
-        torn = Found.PREFIX
+        torn = Symptom.PREFIX
     else:
-        return Found.BAD_ENTRY
+        return Symptom.BAD_ENTRY
     # A length can straddle two sectors, so a single wrong byte may be all that a lost sector took
     # from this entry; the rest of that sector is then zero too. Any other wrong byte is corruption,
     # and the zeros next to it are part of the entry, such as a length's high bytes.
     changed = _length_changed(codec, rest)
     if changed >= 0 and not _may_be_lost(rest, offset, frame_bytes, changed):
-        return Found.LENGTH_CHANGED
-    if torn is Found.MISSING_SECTOR:
+        return Symptom.LENGTH_CHANGED
+    if torn is Symptom.MISSING_SECTOR:
         changed = _byte_changed(codec, frame)
         if changed >= 0 and not _may_be_lost(rest, offset, frame_bytes, changed):
-            return Found.BYTE_CHANGED
+            return Symptom.BYTE_CHANGED
     return torn
 
 

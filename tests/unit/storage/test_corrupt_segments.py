@@ -8,7 +8,7 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryId, EntryKind
 from replog.wal.format import Codec, Stop
 from replog.wal.options import ChecksumType, LengthEncoding
-from replog.wal.recovery.decisions import Found
+from replog.wal.recovery.decisions import Symptom
 from replog.wal.recovery.torn_write import classify_bad_entry
 
 
@@ -72,5 +72,5 @@ def test_a_flipped_high_bit_of_a_length_is_diagnosed_without_checksumming_the_wh
     crc = codec.crc
     codec.crc = lambda data, *seed: checked.append(len(data)) or crc(data, *seed)
 
-    assert classify_bad_entry(codec, Stop.CHECKSUM, bytes(rest), 16, (8 << 16) + 108) is Found.LENGTH_CHANGED
+    assert classify_bad_entry(codec, Stop.CHECKSUM, bytes(rest), 16, (8 << 16) + 108) is Symptom.LENGTH_CHANGED
     assert sum(checked) < len(rest)

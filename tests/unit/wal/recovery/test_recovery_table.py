@@ -10,7 +10,7 @@ from replog import wal
 from replog.errors import WalCorrupt, WalEntriesLost
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding
-from replog.wal.recovery.decisions import RECOVERY_TABLE, Action, Found, Location, Row
+from replog.wal.recovery.decisions import RECOVERY_TABLE, Action, Location, Row, Symptom
 from tests.unit.wal.support import SMALL, all_of, codec, flipped, path, reopened, segment
 
 Files = dict[str, bytes]
@@ -62,7 +62,7 @@ def as_last(content: bytes) -> Files:
     return {path(0): segment(0, [A, C]), path(2): content}
 
 
-def anywhere(found: Found, content: bytes) -> dict[tuple[Found, Location], Files]:
+def anywhere(found: Symptom, content: bytes) -> dict[tuple[Symptom, Location], Files]:
     return {
         (found, Location.LAST): as_last(content),
         (found, Location.SEALED): before_last(content),
@@ -77,40 +77,40 @@ LEFT_OVER_FILES = {
     path(1) + ".new": segment(1, []),
 }
 HUGE = b"\xff\xff\xff\x7f" + b"data"
-SHOWN: dict[tuple[Found, Location], Files] = {
-    (Found.CLEAN_END, Location.LAST): last(b""),
-    (Found.ZEROS, Location.LAST): last(ZEROS),
-    (Found.MISSING_SECTOR, Location.LAST): last(lost_sector(1)),
-    (Found.FILE_ENDS, Location.LAST): last(FRAME_B[:-1]),
-    (Found.PREFIX, Location.LAST): last(FRAME_B[:500] + ZEROS),
-    (Found.BAD_ENTRY, Location.LAST): last(flipped(FRAME_B, 400) + ZEROS),
-    (Found.BYTE_CHANGED, Location.LAST): last(CHANGED + ZEROS),
-    (Found.BAD_LENGTH, Location.LAST): last(HUGE + FRAME_B + ZEROS),
-    (Found.LENGTH_CHANGED, Location.LAST): last(flipped(FRAME_B, 1, 0x04) + ZEROS),
-    (Found.LEFT_OVER, Location.LAST): last(FRAME_B[300:500] + ZEROS),
-    (Found.LEFT_OVER, Location.SEALED): sealed(FRAME_B[300:500], 2),
-    (Found.HEADER_MISSING, Location.LAST): as_last(bytes(4096)),
-    (Found.CLEAN_END, Location.SEALED): last(b""),
-    (Found.ZEROS, Location.SEALED): sealed(bytes(7)),
-    (Found.TRAILING_BYTES, Location.SEALED): sealed(b"something"),
-    (Found.FILE_ENDS, Location.SEALED): sealed(FRAME_B[:-1], 2),
-    (Found.MISSING_SECTOR, Location.SEALED): sealed(lost_sector(1), 2),
-    (Found.PREFIX, Location.SEALED): sealed(FRAME_B[:500] + bytes(len(FRAME_B) - 500), 2),
-    (Found.BAD_ENTRY, Location.SEALED): sealed(flipped(FRAME_B, 400), 2),
-    (Found.BYTE_CHANGED, Location.SEALED): sealed(CHANGED, 2),
-    (Found.BAD_LENGTH, Location.SEALED): sealed(HUGE + FRAME_B, 2),
-    (Found.LENGTH_CHANGED, Location.SEALED): sealed(flipped(FRAME_B, 1, 0x04), 2),
-    (Found.HEADER_MISSING, Location.SEALED): before_last(b"WAL"),
-    (Found.HEADER_MISSING, Location.ONLY): only(bytes(100)),
-    (Found.GAP, Location.BETWEEN): {path(0): segment(0, [A]), path(2): segment(2, [C])},
-    (Found.OVERLAP, Location.BETWEEN): {path(0): segment(0, [A, B, C]), path(2): segment(2, [C])},
-    **anywhere(Found.NAME_MISMATCH, segment(2, [A], said_first=7)),
-    **anywhere(Found.MAGIC_UNKNOWN, header_with(0, 0x77)),
-    **anywhere(Found.VERSION_UNKNOWN, header_with(4, 2)),
-    **anywhere(Found.ENCODING_UNKNOWN, header_with(6, 5)),
-    **anywhere(Found.CHECKSUM_UNKNOWN, header_with(7, 0)),
-    (Found.TEMPORARY, Location.DIRECTORY): {path(0): segment(0, [A]), **LEFT_OVER_FILES},
-    (Found.RESET, Location.DIRECTORY): {
+SHOWN: dict[tuple[Symptom, Location], Files] = {
+    (Symptom.CLEAN_END, Location.LAST): last(b""),
+    (Symptom.ZEROS, Location.LAST): last(ZEROS),
+    (Symptom.MISSING_SECTOR, Location.LAST): last(lost_sector(1)),
+    (Symptom.FILE_ENDS, Location.LAST): last(FRAME_B[:-1]),
+    (Symptom.PREFIX, Location.LAST): last(FRAME_B[:500] + ZEROS),
+    (Symptom.BAD_ENTRY, Location.LAST): last(flipped(FRAME_B, 400) + ZEROS),
+    (Symptom.BYTE_CHANGED, Location.LAST): last(CHANGED + ZEROS),
+    (Symptom.BAD_LENGTH, Location.LAST): last(HUGE + FRAME_B + ZEROS),
+    (Symptom.LENGTH_CHANGED, Location.LAST): last(flipped(FRAME_B, 1, 0x04) + ZEROS),
+    (Symptom.LEFT_OVER, Location.LAST): last(FRAME_B[300:500] + ZEROS),
+    (Symptom.LEFT_OVER, Location.SEALED): sealed(FRAME_B[300:500], 2),
+    (Symptom.HEADER_MISSING, Location.LAST): as_last(bytes(4096)),
+    (Symptom.CLEAN_END, Location.SEALED): last(b""),
+    (Symptom.ZEROS, Location.SEALED): sealed(bytes(7)),
+    (Symptom.TRAILING_BYTES, Location.SEALED): sealed(b"something"),
+    (Symptom.FILE_ENDS, Location.SEALED): sealed(FRAME_B[:-1], 2),
+    (Symptom.MISSING_SECTOR, Location.SEALED): sealed(lost_sector(1), 2),
+    (Symptom.PREFIX, Location.SEALED): sealed(FRAME_B[:500] + bytes(len(FRAME_B) - 500), 2),
+    (Symptom.BAD_ENTRY, Location.SEALED): sealed(flipped(FRAME_B, 400), 2),
+    (Symptom.BYTE_CHANGED, Location.SEALED): sealed(CHANGED, 2),
+    (Symptom.BAD_LENGTH, Location.SEALED): sealed(HUGE + FRAME_B, 2),
+    (Symptom.LENGTH_CHANGED, Location.SEALED): sealed(flipped(FRAME_B, 1, 0x04), 2),
+    (Symptom.HEADER_MISSING, Location.SEALED): before_last(b"WAL"),
+    (Symptom.HEADER_MISSING, Location.ONLY): only(bytes(100)),
+    (Symptom.GAP, Location.BETWEEN): {path(0): segment(0, [A]), path(2): segment(2, [C])},
+    (Symptom.OVERLAP, Location.BETWEEN): {path(0): segment(0, [A, B, C]), path(2): segment(2, [C])},
+    **anywhere(Symptom.NAME_MISMATCH, segment(2, [A], said_first=7)),
+    **anywhere(Symptom.MAGIC_UNKNOWN, header_with(0, 0x77)),
+    **anywhere(Symptom.VERSION_UNKNOWN, header_with(4, 2)),
+    **anywhere(Symptom.ENCODING_UNKNOWN, header_with(6, 5)),
+    **anywhere(Symptom.CHECKSUM_UNKNOWN, header_with(7, 0)),
+    (Symptom.TEMPORARY, Location.DIRECTORY): {path(0): segment(0, [A]), **LEFT_OVER_FILES},
+    (Symptom.RESET, Location.DIRECTORY): {
         path(0): b"anything",
         path(9): b"old",
         "log/reset-00000000000000000005": segment(5, []),
@@ -179,7 +179,7 @@ def check_removed(system: MemoryFileSystem, files: Files, row: Row) -> None:
         removed = log.recovery.removed
         kept = all_of(log)
         assert log.append(b"goes on") == len(kept)
-    assert kept == ([A] if row.found is Found.TEMPORARY else [A, C])
+    assert kept == ([A] if row.found is Symptom.TEMPORARY else [A, C])
     assert removed
     assert not set(removed) & set(system.files())
     assert reopened(system) == [*kept, b"goes on"]
@@ -238,7 +238,7 @@ def test_a_segment_behind_an_unreadable_one_is_not_called_a_gap() -> None:
         {path(0): segment(0, [A], flipped(FRAME_B, 400) + codec().encode_frame(C)), path(3): segment(3, [C])}
     )
 
-    assert [finding.row.found for finding in wal.inspect(system, "log", SMALL).corruption] == [Found.BAD_ENTRY]
+    assert [finding.row.found for finding in wal.inspect(system, "log", SMALL).corruption] == [Symptom.BAD_ENTRY]
 
 
 def test_segments_of_one_log_may_have_different_settings() -> None:

@@ -9,17 +9,17 @@ import pytest
 
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, Codec, LengthEncoding
-from replog.wal.recovery.decisions import Found
+from replog.wal.recovery.decisions import Symptom
 from replog.wal.recovery.inspect import classify_end
 from tests.sweeps import sweep
 from tests.unit.wal.support import codec
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))
-TORN = {Found.MISSING_SECTOR, Found.FILE_ENDS, Found.PREFIX}
-CLEAN = {Found.CLEAN_END, Found.ZEROS}
+TORN = {Symptom.MISSING_SECTOR, Symptom.FILE_ENDS, Symptom.PREFIX}
+CLEAN = {Symptom.CLEAN_END, Symptom.ZEROS}
 
 
-def judge(of: Codec, content: bytes, start: int) -> Found:
+def judge(of: Codec, content: bytes, start: int) -> Symptom:
     """The verdict on what stands at `start` of a file, and behind the good entries there."""
     file = MemoryFileSystem({"f": content}).open("f")
     scan = of.scan(content, start, len(content), [])
