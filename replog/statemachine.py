@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple, Protocol, TypeVar
 
 from replog.deprecated import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
@@ -503,6 +503,14 @@ def internal_hooks(machine: object) -> BuiltInStateMachine:
     The hooks are not part of `StateMachine`, since applications may use their names.
     """
     return machine if isinstance(machine, BuiltInStateMachine) else NullMachine()
+
+
+def forwarded_hook(machine: object, name: Literal["_apply_format_1", "_start_queries", "_queries_on_loop"]) -> Any:
+    """A hook that `machine` has, or forwards to a built-in one with `__getattr__`; or None.
+
+    A default in `StateMachine` would hide the wrapped hook, and so change such a wrapper's results.
+    """
+    return getattr(machine, name, None)
 
 
 class VersionedStateMachine(BuiltInStateMachine):

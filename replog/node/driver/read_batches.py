@@ -21,6 +21,7 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail
 from replog.node.services.interfaces import Queryable
 from replog.replica.application import Answer, Steps, first_answers_of, start_answers
+from replog.statemachine import forwarded_hook
 from replog.types import Index
 
 UNSPLIT_BATCH_MAX: Final = 512
@@ -69,7 +70,7 @@ class EmbeddedQueries:
 
     def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
         """The read is confirmed and its index applied: run the queries."""
-        if len(requests) > 1 and getattr(self._state_machine, "_queries_on_loop", False):
+        if len(requests) > 1 and forwarded_hook(self._state_machine, "_queries_on_loop"):
             self._answer_in_portions(requests, futures)
             return
         answers = start_answers(self._state_machine, requests)

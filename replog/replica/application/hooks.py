@@ -30,6 +30,7 @@ from replog.statemachine import (
     StateMachine,
     VersionedStateMachine,
     apply_each,
+    forwarded_hook,
     internal_hooks,
 )
 from replog.storage import format_1
@@ -173,7 +174,7 @@ class Application:
 
         They are ordinary commands, except to the key-value store, whose encoding has changed.
         """
-        apply = getattr(self.state_machine, "_apply_format_1", None)
+        apply = forwarded_hook(self.state_machine, "_apply_format_1")
         if apply is None:
             return self.apply(first, term, time, payloads, start, end, may_pause=False)
         results = self._checked(first, apply(first, payloads[start:end]), end - start)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future
 from types import GeneratorType
 from typing import Any, Final
 
 from replog.errors import QueryFailed
 from replog.replica.application.failures import shorten, wrong_type
+from replog.statemachine import forwarded_hook
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 
@@ -21,12 +22,11 @@ To wait for another thread, it yields a `concurrent.futures.Future`.
 It reads the state as of its creation, although commands may be applied between steps.
 """
 _ONLY_BYTES: Final = {bytes}
-_START: Final = "_start_queries"
 
 
 def answers_of(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer]:
     """An answer or an exception for each of `requests`, whatever `query_batch` does."""
-    return _checked(state_machine, "query_batch", requests)
+    return _checked(state_machine.query_batch, requests, _answer)
 
 
 def start_answers(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Answer | Steps]:
@@ -34,14 +34,18 @@ def start_answers(state_machine: Any, requests: Sequence[bytes]) -> Sequence[Ans
 
     A `Future` that it returns becomes an answer if it is done, and otherwise `Steps`.
     """
-    return _checked(state_machine, _START if hasattr(state_machine, _START) else "query_batch", requests)
+    if (start := forwarded_hook(state_machine, "_start_queries")) is not None:
+        return _checked(start, requests, _started)
+    return _checked(state_machine.query_batch, requests, _answer)
 
 
-def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequence[Any]:
+def _checked(
+    query: Callable[[list[bytes]], Any], requests: Sequence[bytes], check: Callable[[Any], Any]
+) -> Sequence[Any]:
     count = len(requests)
     answers: Any
     try:
-        answers = getattr(state_machine, method)(list(requests))
+        answers = query(list(requests))
     except BaseException as error:  # noqa: BLE001 - any exception fails all of the queries
         reraise_if_interrupt(error)
         return [as_exception(error)] * count
@@ -49,7 +53,6 @@ def _checked(state_machine: Any, method: str, requests: Sequence[bytes]) -> Sequ
         found = f"{len(answers)} answers" if type(answers) in (list, tuple) else type(answers).__name__
         return [QueryFailed("TypeError", f"query_batch returned {found} for {count} requests")] * count
     if set(map(type, answers)) != _ONLY_BYTES:
-        check = _started if method == _START else _answer
         return [answer if type(answer) is bytes else check(answer) for answer in answers]
     checked: Sequence[bytes] = answers
     return checked
