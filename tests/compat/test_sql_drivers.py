@@ -14,7 +14,7 @@ from replog.sqlite import dbapi
 
 assert dbapi.__file__.startswith(os.getcwd())
 db = dbapi.connect(sys.argv[1], tls="", isolation_level=None)
-db.execute("CREATE TABLE t (size, v AS (randomblob(size)) STORED)")
+db.execute("CREATE TABLE t (size, v AS (hex(zeroblob(size))) STORED)")
 print(db.execute("INSERT INTO t VALUES (3)").lastrowid, db.execute("INSERT INTO t SELECT 4 FROM t").lastrowid)
 try:
     db.execute("INSERT INTO t VALUES (5e7)")
@@ -32,4 +32,4 @@ def test_an_old_driver_gets_results_and_refusals(commit, tmp_path, monkeypatch):
     with sql_node(tmp_path / "n1") as node:
         command = [sys.executable, "-c", PROGRAM, node.bound_address]
         output = subprocess.check_output(command, cwd=extract(commit, tmp_path / "old"), text=True, timeout=120)
-    assert output == "1 2\nout of memory\n[(4,)]\n"
+    assert output == "1 2\nout of memory\n[(8,)]\n"
