@@ -136,4 +136,6 @@ async def write_archive(
         except BaseException:
             await asyncio.wait([worker.run(abort)], timeout=_ABORT_SECONDS)
             raise
+    if progress is not None:  # the commit has added the last record, and what encryption held back
+        progress(1.0, stored.size_bytes)
     return stored.size_bytes

@@ -146,3 +146,12 @@ async def test_retention_deletes_encrypted_files_with_their_receipts(tmp_path, m
         each.name for each in tmp_path.rglob("*.rbk")
     }
     assert commands_at(tmp_path, identities=PRIVATE) == writer.commands
+
+
+@pytest.mark.parametrize("recipients", [[], [PUBLIC]], ids=["plain", "encrypted"])
+async def test_the_progress_ends_at_the_size_of_the_file(recipients, tmp_path):
+    async with nodes(1) as cluster:
+        node, shown = await cluster.leader(), []
+        await node.create_backup(tmp_path / "b", recipients=recipients, progress=lambda *now: shown.append(now))
+
+    assert shown[-1] == (1, (tmp_path / "b").stat().st_size)
