@@ -105,7 +105,7 @@ class Queue(Replicated, Generic[_T]):
         self._delay(self.last_number, delay_ms)
         return self.last_number
 
-    @command(since=2, undo=False)
+    @command(since=2, undo=False, frees_space=True)
     @since_version_4
     def cancel_delayed(self, number: int) -> bool:
         """Delete a job that awaits its delay or its retry. Returns False for any other job."""

@@ -12,6 +12,7 @@ from replog.config import KIB, MIB
 from replog.kv import EtcdApi, KeyValueClient, KeyValueStore
 from replog.kv.commands import Delete
 from replog.kv.etcd.errors import NO_SPACE, refused
+from replog.objects import Queue
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.cluster import PORT
@@ -115,6 +116,18 @@ async def test_a_replicated_object_says_which_commands_free_space():
         await fill(lambda _: node.call(files.add, VALUE))
         await node.call(files.clear)
         await accepted(lambda: node.call(files.add, VALUE))
+
+
+@virtual
+async def test_delayed_jobs_that_fill_the_disk_can_be_cancelled():
+    queue = Queue[bytes]()
+    async with small(cluster_of(lambda: queue, count=1)) as cluster:
+        await whole(cluster)
+        node = cluster.nodes["n1"]
+        await fill(lambda _: node.call(queue.put_later, VALUE, 86_400_000))
+        for number in [*queue.jobs]:
+            assert await node.call(queue.cancel_delayed, number)
+        await accepted(lambda: node.call(queue.put, VALUE))
 
 
 @virtual
