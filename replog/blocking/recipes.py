@@ -150,6 +150,7 @@ class Lock(Proxy[lock.Lock]):
         was_lost = latest is not None and not latest and latest._held._release is not None
         if latest is not None:
             latest.release()
+            was_lost |= latest._held._was_revoked
         if was_lost and kind is None:
             raise LeaseLost(f"the lock {self.name!r}")
 

@@ -12,10 +12,10 @@ from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
-from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
+from replog.errors import ClientClosed, CommandFailed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
 from replog.kv import commands
 from replog.kv.commands import Compare, Field, Found, Order, Put, Range, Relation, Transaction
-from replog.kv.errors import RevisionCompacted
+from replog.kv.errors import LeaseUnknown, RevisionCompacted
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.lease import RENEWALS, LeaseKeeper
 from replog.validation.arguments import check_number
@@ -216,8 +216,15 @@ class _Contender(LeaseKeeper):
         return await self._client.renew(self._lease_id, timeout=timeout)
 
     async def _release(self) -> None:
-        self._was_lost = self.is_lost
+        lease, self._was_lost = self.lease, self.is_lost
         await super()._release()
+        self._was_lost |= lease is not None and lease._was_revoked
 
-    async def _leave(self, timeout: float) -> None:
-        await self._client.revoke(self._lease_id, timeout=timeout)
+    async def _leave(self, timeout: float) -> bool:
+        try:
+            await self._client.revoke(self._lease_id, timeout=timeout)
+        except CommandFailed as failure:
+            if failure.kind != LeaseUnknown.__name__:
+                raise
+            return False
+        return True

@@ -44,6 +44,8 @@ class Lease:
         self._seconds = seconds
         self._ends = 0.0
         self._is_in_block = False
+        self._was_revoked = False
+        """The release found that the cluster had ended the hold before its time."""
         self._release: Callable[[], Awaitable[None]] | None = None
         """None once the hold has been released."""
 
@@ -91,8 +93,8 @@ class LeaseKeeper(ABC):
         """Returns False if the cluster no longer has the lock. Raises `ReplogError`."""
 
     @abstractmethod
-    async def _leave(self, timeout: float) -> None:
-        """Give up the lock, or the position in its queue. Raises `ReplogError`."""
+    async def _leave(self, timeout: float) -> bool:
+        """Leave the lock or its queue. Returns False if it was in neither. Raises `ReplogError`."""
 
     def _hold(self, token: int, sent: float) -> Lease:
         loop = asyncio.get_running_loop()
@@ -160,11 +162,13 @@ class LeaseKeeper(ABC):
         if lease is not None:
             lease._release = None
             lease.lost.set()
-        await asyncio.wait([in_background(self._try_to_leave())], timeout=_LEAVE_SECONDS)
+        await asyncio.wait([in_background(self._try_to_leave(lease))], timeout=_LEAVE_SECONDS)
 
-    async def _try_to_leave(self) -> None:
+    async def _try_to_leave(self, lease: Lease | None) -> None:
         with suppress(ReplogError):
-            await self._leave(min(self._ttl, _LEAVE_SECONDS_MAX))
+            if not await self._leave(min(self._ttl, _LEAVE_SECONDS_MAX)) and lease is not None:
+                # After its deadline it may merely have expired while the release was in flight.
+                lease._was_revoked = lease._seconds() < lease._ends
 
     def enter_block(self) -> None:
         """Arrange for the current task to be cancelled if the lock is lost."""
@@ -181,14 +185,16 @@ class LeaseKeeper(ABC):
 
     async def leave_block(self, error: BaseException | None) -> None:
         """Release the lock. Raises `LeaseLost` if it was lost before."""
+        lease = self.lease
         # The block may have stalled the event loop, so that it could not be cancelled.
-        was_lost = self.lease is not None and not self.lease
+        was_lost = lease is not None and not lease
         block, self._block = self._block, None
         cancelled = self._has_cancelled and block is not None and block.uncancel() <= self._cancelling
         if cancelled and error is None:
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0)  # the block ended just before the cancellation reached it
         await self.release()
+        was_lost |= lease is not None and lease._was_revoked
         if cancelled and (error is None or isinstance(error, asyncio.CancelledError)):
             raise LeaseLost(self._description) from error
         if was_lost and error is None:
@@ -265,7 +271,6 @@ class Holder(LeaseKeeper):
     async def _renew_once(self, timeout: float) -> bool:
         return await self._access.options(timeout=timeout).call(self._locks.renew, self.name, self._owner, self._ttl_ms)
 
-    async def _leave(self, timeout: float) -> None:
+    async def _leave(self, timeout: float) -> bool:
         owner, self._owner = self._owner, ""
-        if owner:
-            await self._access.options(timeout=timeout).call(self._locks.leave, self.name, owner)
+        return bool(owner) and await self._access.options(timeout=timeout).call(self._locks.leave, self.name, owner)

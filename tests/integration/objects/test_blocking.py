@@ -222,6 +222,13 @@ def test_a_block_that_has_lost_its_lock_learns_that_and_ends_with_an_error() -> 
             _lose(node, lease)
 
 
+def test_a_block_that_ends_before_the_renewal_of_a_dropped_hold_raises() -> None:
+    with node_of(NodeCluster(1), "n1", blocking.Node) as node:
+        lock = node.lock("report", ttl=600)
+        with pytest.raises(LeaseLost), lock:
+            node.call(lock._inner._locks.leave, "report", next(iter(lock._inner._holds._held))._owner)
+
+
 def _lose(node: blocking.Node, lease: blocking.Lease) -> None:
     assert lease.remaining > 1
     node.stop()

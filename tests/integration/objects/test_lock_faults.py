@@ -149,11 +149,55 @@ async def test_a_lease_that_was_false_is_not_revived_by_a_late_renewal():
             return True
 
         async def _leave(self, timeout):
-            pass
+            return True
 
     seen, lease = [], Stalling("a", 3, "a")._hold(1, loop.time())
     await asyncio.sleep(5)
     assert (seen, bool(lease), lease.lost.is_set()) == ([False], False, True)
+
+
+@virtual
+async def test_a_block_that_ends_before_it_hears_of_a_revocation_raises():
+    class Delayed(KeyValueClient):
+        async def watch(self, *args, **kwargs):
+            async for change in super().watch(*args, **kwargs):
+                await asyncio.sleep(1)
+                yield change
+
+    async with VirtualCluster(KeyValueStore, count=1) as cluster, Delayed(cluster.client()) as store:
+        with pytest.raises(LeaseLost):
+            async with KeyValueLock(store, b"a") as lock:
+                await store.revoke((await store.get(lock.key)).lease)
+        assert lock.is_lost
+
+        async with lock:  # as etcd's clients unlock
+            await store.delete(lock.key)
+
+
+@virtual
+async def test_a_block_that_ends_before_the_renewal_of_a_dropped_hold_raises():
+    """A restore drops the holds that its backup does not have."""
+    async with VirtualCluster(Flags, count=1) as cluster, cluster.client() as client:
+        lock = client.lock("a")
+        with pytest.raises(LeaseLost):
+            async with lock:
+                await client.call(lock._locks.leave, "a", lock._holds.own(asyncio.current_task())._owner)
+
+
+@virtual
+async def test_a_lease_that_expires_during_its_release_was_not_lost():
+    class Slow(LeaseKeeper):
+        async def _renew_once(self, timeout):
+            return True
+
+        async def _leave(self, timeout):
+            await asyncio.sleep(0.95)
+            return False
+
+    keeper = Slow("a", 1, "a")
+    keeper._hold(1, asyncio.get_running_loop().time())
+    keeper.enter_block()
+    await keeper.leave_block(None)
 
 
 @virtual
