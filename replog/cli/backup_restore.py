@@ -218,8 +218,8 @@ def log(
 ) -> None:
     """Show the commands in a backup with their indexes and times, to find a point to restore.
 
-    Commands of the key-value store are decoded, without their values. A command that was refused
-    when it was applied is shown too.
+    Commands of the key-value store and the SQL service are decoded, without values and parameters.
+    A command that was refused when it was applied is shown too.
     """
     start, end = _time("--since", since), _time("--until", until)
     catalog = keys.catalog(source)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -22,10 +22,11 @@ from replog.kv.commands import (
     end_of,
 )
 from replog.kv.store import KeyValueStore
-from replog.text.escaping import quote
+from replog.text.escaping import escape, quote
 from replog.types import EntryKind, Index
 
-_SHOWN_BYTES_MAX: Final = 200
+_SHOWN_MAX: Final = 200
+_INVALID: Final = "(invalid)"
 
 
 class LoggedCommand(NamedTuple):
@@ -45,41 +46,81 @@ def logged_commands(
     """The commands of the backup named `backup`, by default the newest. Raises like `Catalog`."""
     catalog = source if isinstance(source, Catalog) else Catalog(source)
     found = catalog.newest(backup)
-    is_store = found.source.state_machine == KeyValueStore.__name__
-    wanted = containing.encode(errors="surrogateescape")
+    search = _SEARCHES.get(found.source.state_machine, _search_bytes)
     for entry, time in catalog.entries(found, since, until):
-        if entry.kind is EntryKind.COMMAND and (since or time) <= time <= (until or time):
-            text = _decoded(entry.payload) if is_store else _raw(entry.payload)
-            if containing in text:
-                yield LoggedCommand(entry.index, time, text)
-            elif not is_store and (start := entry.payload.find(wanted)) >= 0:  # the text is truncated and escaped
-                yield LoggedCommand(entry.index, time, ("..." if start else "") + _raw(entry.payload[start:]))
+        is_selected = entry.kind is EntryKind.COMMAND and (since or time) <= time <= (until or time)
+        if is_selected and (text := search(entry.payload, containing)) is not None:
+            yield LoggedCommand(entry.index, time, text)
+
+
+def _search_bytes(payload: bytes, wanted: str) -> str | None:
+    """The text to show for a command, or None if it does not contain `wanted`."""
+    if wanted in (text := _raw(payload)):
+        return text
+    start = payload.find(wanted.encode(errors="surrogateescape"))  # the text is truncated and escaped
+    return ("..." if start else "") + _raw(payload[start:]) if start >= 0 else None
 
 
 def _raw(payload: bytes) -> str:
-    return repr(payload[:_SHOWN_BYTES_MAX])[2:-1] + ("..." if len(payload) > _SHOWN_BYTES_MAX else "")
+    return repr(payload[:_SHOWN_MAX])[2:-1] + ("..." if len(payload) > _SHOWN_MAX else "")
 
 
-def _decoded(payload: bytes) -> str:
+def _shortened(text: str) -> str:
+    return text[:_SHOWN_MAX] + ("..." if len(text) > _SHOWN_MAX else "")
+
+
+def _search_sql(payload: bytes, wanted: str) -> str | None:
+    text = _describe_sql(payload)
+    start = text.find(wanted)
+    if start < 0 and wanted.encode(errors="surrogateescape") not in payload:  # nor in a parameter
+        return None
+    is_cut_off = start > 0 and start + len(wanted) > _SHOWN_MAX
+    return escape("..." + _shortened(text[start:]) if is_cut_off else _shortened(text))
+
+
+def _describe_sql(payload: bytes) -> str:
+    """The statements on one line. Parameters are left out, like the values of keys."""
+    import sqlite3  # not every Python has it
+
+    from replog.sqlite import protocol
+
     try:
-        return _describe(decode_command(payload))
+        command = protocol.unpack(protocol.COMMANDS, payload)
+    except sqlite3.InterfaceError:
+        return _INVALID
+    if not isinstance(command, protocol.RunStatements | protocol.Stage):
+        return type(command).__name__
+    statements = [" ".join(each.sql.split()) for each in command.statements]
+    if isinstance(command, protocol.Stage):
+        return "stage " + "; ".join(statements)
+    return "; ".join(["run the staged statements", *statements] if command.parts else statements)
+
+
+def _search_store(payload: bytes, wanted: str) -> str | None:
+    try:
+        command = decode_command(payload)
     except InvalidCommand:
-        return "(invalid)"
+        return _INVALID if wanted in _INVALID else None
+    if wanted in (text := _describe(command, lambda key: quote(_shortened(_text_of(key))))):
+        return text
+    whole = _describe(command, lambda key: quote(_text_of(key)))
+    return whole if wanted in whole or wanted in _describe(command, _text_of) else None
 
 
-def _describe(command: object) -> str:
+def _describe(command: object, show: Callable[[bytes], str]) -> str:
     """Values are left out, and so are the fields of other commands, which may hold secrets."""
     match command:
         case Put(key):
-            return f"put {_key(key)}"
+            return f"put {show(key)}"
         case Delete(key, b""):
-            return f"delete {_key(key)}"
+            return f"delete {show(key)}"
         case Delete(key, end) if end == end_of(key):
-            return f"delete --prefix {_key(key)}"
+            return f"delete --prefix {show(key)}"
         case Delete(key, end):
-            return f"delete range {_key(key)} to {'the end' if end == TO_THE_END else _key(end)}"
+            return f"delete range {show(key)} to {'the end' if end == TO_THE_END else show(end)}"
         case Transaction():
-            then, otherwise = ("; ".join(map(_describe, each)) for each in (command.success, command.failure))
+            branches = command.success, command.failure
+            then, otherwise = ("; ".join(_describe(each, show) for each in branch) for branch in branches)
             return f"txn {then}" + (f" else {otherwise}" if otherwise else "")
         case Grant(lease) | Renew(lease) | Revoke(lease):
             return f"{type(command).__name__.lower()} lease {lease:x}"
@@ -88,5 +129,8 @@ def _describe(command: object) -> str:
     return type(command).__name__
 
 
-def _key(key: bytes) -> str:
-    return quote(key[:_SHOWN_BYTES_MAX].decode(errors="surrogateescape"))
+def _text_of(key: bytes) -> str:
+    return key.decode(errors="surrogateescape")
+
+
+_SEARCHES: Final = {KeyValueStore.__name__: _search_store, "SQLService": _search_sql}

@@ -9,6 +9,7 @@ import shlex
 import shutil
 import signal
 import sys
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from replog.restore import plan_restore, restore_node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
-from replog.sqlite import SQLService
+from replog.sqlite import SQLService, dbapi, protocol
 from tests.integration.backup.support import real_node, shipped
 from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
 
@@ -191,6 +192,11 @@ async def test_copied_directories_start_at_new_addresses_after_one_command_each(
         assert await store.put(b"k", b"w") == revision + 1
 
 
+def grep(backup, text):
+    lines = replog("backup", "log", backup.path, "--grep", text, "--json").out.splitlines()
+    return [json.loads(line)["command"] for line in lines]
+
+
 async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
     async with real_node(tmp_path / "register") as node:
         await node.propose(b"first")
@@ -199,13 +205,48 @@ async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
             await node.propose(command.encode())
         backup = await node.create_backup(tmp_path / "register.rbk")
 
-    def found(text):
-        lines = replog("backup", "log", backup.path, "--grep", text, "--json").out.splitlines()
-        return [json.loads(line)["command"] for line in lines]
+    assert grep(backup, "DROP TABLE") == ["...DROP TABLE notes"]
+    assert grep(backup, "DELETE 'Zoë") == grep(backup, r"Zo\xc3") == [r"DELETE 'Zo\xc3\xab'"]
+    assert grep(backup, "absent") == []
 
-    assert found("DROP TABLE") == ["...DROP TABLE notes"]
-    assert found("DELETE 'Zoë") == found(r"Zo\xc3") == [r"DELETE 'Zo\xc3\xab'"]
-    assert found("absent") == []
+
+async def test_the_log_is_searched_for_whole_keys_as_they_are_typed(tmp_path):
+    long = "k" * 300 + "/end"
+    async with running(configure(tmp_path, "a")) as ((node,), store):
+        await store.put(long.encode(), b"secret")
+        await store.put(b"O'Brien", b"secret")
+        backup = await node.create_backup(tmp_path / "b.rbk")
+
+    assert grep(backup, "/end") == grep(backup, f"put {long}") == [f"put {long}"]
+    assert grep(backup, "put k") == [f"put {long[:200]}..."]
+    assert len(grep(backup, "put O'Brien")) == 1
+    assert grep(backup, "secret") == []
+
+
+async def test_the_log_shows_sql_statements_and_finds_them_by_their_parameters(tmp_path):
+    def write(address):
+        with closing(dbapi.connect(address)) as db:
+            with db:
+                db.execute("CREATE TABLE zoë\n    (name)")
+            with db:
+                db.executemany("INSERT INTO zoë VALUES (?)", [["Ann"], ["Bob"]])
+                db.execute(long)
+                db.execute("DROP\nTABLE zoë")
+
+    long = f"DELETE FROM zoë WHERE name = '{'x' * 300}y'"
+    async with real_node(tmp_path / "sql", SQLService) as node:
+        await node.read_barrier()
+        await node.take_snapshot()
+        await asyncio.to_thread(write, node.bound_address)
+        part = protocol.Stage(b"upload", [protocol.Statement("DELETE FROM staged", [[]], 0, b"")])
+        await node.propose_many([protocol.pack(bytes(16), part), b"garbage"])
+        backup = await node.create_backup(tmp_path / "b.rbk")
+
+    assert grep(backup, "CREATE") == ["CREATE TABLE zoë (name)"]
+    assert grep(backup, "Bob") == grep(backup, "INSERT")
+    assert grep(backup, "INSERT") == [f"INSERT INTO zoë VALUES (?); {long}"[:200] + "..."]
+    assert grep(backup, "DROP TABLE") == ["...DROP TABLE zoë"]
+    assert grep(backup, "")[-2:] == ["stage DELETE FROM staged", "(invalid)"]
 
 
 async def test_a_backup_of_another_state_machine_is_noticed_before_the_node_starts(tmp_path):
