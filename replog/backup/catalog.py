@@ -375,7 +375,8 @@ def _precedes(cluster: Sequence[Backup], successor: Sequence[Backup]) -> bool:
     is_related = last.source.cluster_id == source.cluster_id and (
         not last.source.ancestry or not set(last.source.ancestry).isdisjoint(source.ancestry)
     )
-    return is_related and source.history > 0 and last.ranges[-1].last_time < began
+    is_ancestor = source.history_id in last.source.ancestry  # only a wrong clock dates it later
+    return is_related and not is_ancestor and source.history > 0 and last.ranges[-1].last_time < began
 
 
 def _clusters(backups: Sequence[Backup]) -> list[list[Backup]]:

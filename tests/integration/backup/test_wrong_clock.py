@@ -12,6 +12,7 @@ from replog.restore import plan_restore
 from replog.restore.commands import logged_commands
 from tests.integration.backup.support import NEVER, Writer, a_moment, commands_at, pass_time, shipped
 from tests.integration.cluster_of_nodes import nodes, until
+from tests.integration.restore.clusters import configure, restore_all, running
 
 HOUR, DAY = 3600, 86_400
 
@@ -123,3 +124,21 @@ async def test_retention_needs_cluster_time_to_agree_and_keeps_three_snapshots(
 
         assert len([*tmp_path.glob("*/snapshots/*.rbk")]) == kept
     assert not Catalog(tmp_path).verify().defects
+
+
+@pytest.mark.parametrize("restores", [1, 2])
+async def test_a_cluster_that_is_dated_later_is_not_taken_for_the_successor_of_its_own_successor(
+    restores, tmp_path, clock
+):
+    backups = tmp_path / "backups"
+    configs = configure(tmp_path / "orders", "a")
+    for generation in range(restores + 1):
+        if generation:
+            restore_all(backups, configs, "--force")
+        clock.error = -DAY if generation == restores else 0
+        async with running(configs) as ((node,), _):
+            await node.create_backup(f"{backups}/")
+
+    for moment in (None, clock.now()):
+        with pytest.raises(BackupNotFound, match="several clusters; name one of"):
+            Catalog(backups).select(time=moment)
