@@ -16,7 +16,7 @@ from replog.backup import encryption
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
 from replog.backup.interface import BackupStore
 from replog.backup.keys import IdentityArgument, load_identities
-from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots
+from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots, unless_pruned
 from replog.backup.location import parse_location
 from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
@@ -173,6 +173,8 @@ class Catalog:
         if folder == "lost+found":  # at the root of a volume, and not readable
             return None
         snapshots, log = list_snapshots(store, folder), list_log(store, folder)
+        if len(snapshots) > 1:  # one that has expired meanwhile would seem to have lost its log
+            snapshots = sorted({*snapshots} & {*list_snapshots(store, folder)})
         if not snapshots:
             if log:
                 raise BackupCorrupt(f"{store.describe(folder)}: the backup is incomplete: it has no snapshot")
@@ -243,9 +245,10 @@ class Catalog:
         for part in log:
             if part.last_index <= done or (since is not None and datetime_of(part.unix_ms) < since):
                 continue
-            for entry, unix_ms in _timed_entries(part.open(self._store, self._identities)):
-                if entry.index > done:
-                    yield entry, datetime_of(unix_ms)
+            with unless_pruned(self._store, part, backup._snapshots):
+                for entry, unix_ms in _timed_entries(part.open(self._store, self._identities)):
+                    if entry.index > done:
+                        yield entry, datetime_of(unix_ms)
             done = part.last_index
 
     def verify(self, advance: Callable[[int], None] | None = None) -> Verification:

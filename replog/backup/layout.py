@@ -17,7 +17,8 @@ from __future__ import annotations
 import math
 import re
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -26,7 +27,7 @@ from replog.backup.interface import BackupStore, join
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.backup.receipt import SUFFIX_PATTERN, Receipt, read_receipt
-from replog.errors import BackupCorrupt
+from replog.errors import BackupCorrupt, BackupStoreFailed
 from replog.types import INDEX_MAX, Index
 
 SNAPSHOTS: Final = "snapshots"
@@ -134,6 +135,18 @@ def prune(store: BackupStore, folder: str, base: BackupPart) -> None:
     store.delete([part.name for part in list_log(store, folder, upto=base.last_index)])
     store.delete(_receipts(store, join(folder, SNAPSHOTS), before=base.last_index))
     store.delete(_receipts(store, join(folder, LOG), before=base.last_index + 1))
+
+
+@contextmanager
+def unless_pruned(store: BackupStore, part: BackupPart, listed: Sequence[BackupPart]) -> Iterator[None]:
+    """Skip the reading of `part` if the backup by now begins at a later snapshot of `listed`."""
+    try:
+        yield
+    except BackupStoreFailed:
+        folders = part.name.split("/")[:-1]  # a single backup file has none
+        oldest = list_snapshots(store, join(*folders[:-1]))[:1] if folders else []
+        if not any(base in listed and part < base and part.last_index <= base.last_index for base in oldest):
+            raise
 
 
 def _receipts(store: BackupStore, folder: str, *, before: Index) -> list[str]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from replog.backup.archive import ArchiveReader, stored_bytes
 from replog.backup.interface import BackupStore
 from replog.backup.keys import Identities
-from replog.backup.layout import BackupPart
+from replog.backup.layout import BackupPart, unless_pruned
 from replog.backup.manifest import EntryMark
 from replog.backup.point import check_continues
 from replog.errors import BackupCorrupt, BackupKeyMismatch, FormatUnknown
@@ -35,14 +35,14 @@ def verify_files(
     marks: dict[Index, EntryMark] = {}
     for part in sorted({part.name: part for part in parts}.values()):
         try:
-            reader = part.open(store, identities)
-            for _ in _read(reader, marks):
-                pass
+            with unless_pruned(store, part, parts):
+                reader = part.open(store, identities)
+                for _ in _read(reader, marks):
+                    pass
+                if reader.manifest.follows_gap:
+                    after_gaps.add(part.base_index)
         except (BackupCorrupt, BackupKeyMismatch, FormatUnknown) as error:
             defects.append(str(error))
-        else:
-            if reader.manifest.follows_gap:
-                after_gaps.add(part.base_index)
         advance(part.size_bytes)
     return defects, after_gaps
 
