@@ -12,7 +12,7 @@ import sqlite3
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
@@ -79,7 +79,7 @@ class DatabaseFile:
         """Return to the last checkpoint, on a connection that has cached nothing."""
         if self._is_cancelled():
             raise LocalFailure(f"{self.path}: the database is closed")
-        with as_local_failure(self.path):
+        with as_local_failure(self.path), nullcontext() if verifies else _keeping_wal_index(self.path):
             self.close()
             if verifies:
                 verify(self.path, self._is_cancelled)
@@ -347,6 +347,16 @@ class DatabaseFile:
             OS_FILE_SYSTEM.sync_dir(str(self.path.parent))
             self._connect()
             self._is_new, self._record = self._stored()
+
+
+@contextmanager
+def _keeping_wal_index(path: Path) -> Iterator[None]:
+    """The last connection deletes the WAL's index, and a full disk may not give its space back."""
+    with ExitStack() as stack:
+        with suppress(sqlite3.Error):  # the next connection reports it
+            keeper = stack.enter_context(closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", timeout=0, uri=True)))
+            keeper.execute("PRAGMA schema_version").fetchall()
+        yield
 
 
 @contextmanager

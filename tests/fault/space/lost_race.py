@@ -16,6 +16,7 @@ from replog.config import KIB, MIB
 from replog.kv import DiskKeyValueStore, Range
 from replog.kv.commands import encode_put
 from replog.kv.disk.database import RocksDatabase
+from replog.sqlite.files import DatabaseFile
 from tests.fault.space.machines import Table
 
 
@@ -45,6 +46,20 @@ def check(machine, directory, count):
     assert machine.open(str(directory)) == b"record"
     assert count(machine) == 3
     machine.close()
+
+
+def check_space_taken_during_a_rollback(root):
+    """The rollback reopens the database, and the other program takes whatever that frees."""
+    other, run = root / "other", DatabaseFile._run
+
+    def fill_and_run(file, sql, *parameters):
+        if "journal_mode" in sql:  # the first statement of the new connection
+            with suppress(OSError), other.open("r+b") as growing:
+                growing.write(bytes(64 * MIB))
+        return run(file, sql, *parameters)
+
+    with patch.object(DatabaseFile, "_run", fill_and_run):
+        check(Table(), root / "reopened", lambda table: int(table.query(b"")))
 
 
 def check_half_a_commit(root):
@@ -80,4 +95,5 @@ if __name__ == "__main__":
     root = Path(sys.argv[1])
     check(Table(), root / "table", lambda table: int(table.query(b"")))
     check(DiskKeyValueStore(), root / "store", lambda store: store.find(Range(key=b"k", end=b"l")).result.count)
+    check_space_taken_during_a_rollback(root)
     check_half_a_commit(root)
