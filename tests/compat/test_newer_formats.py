@@ -32,7 +32,8 @@ U16 = NEWER.to_bytes(2, "little")
 
 
 def config_of(directory):
-    return NodeConfig(node_id="n1", data_dir=directory, preallocate=False, segment_bytes_max=4096)
+    """With such short ticks, a slow sync in a thread would count as a stalled disk."""
+    return NodeConfig(node_id="n1", data_dir=directory, preallocate=False, segment_bytes_max=4096, sync_mode="inline")
 
 
 async def write(directory, make):
