@@ -1,4 +1,4 @@
-"""The `Channel` to servers other than replog's, such as etcd and its proxies.
+"""The `RpcChannel` to servers other than replog's, such as etcd and its proxies.
 
 It uses grpcio, which verifies ordinary host name certificates and follows any server's limits.
 Keepalive detects a dead or frozen server within `KEEPALIVE_SECONDS` + `KEEPALIVE_TIMEOUT_SECONDS`.
@@ -26,7 +26,7 @@ _WINDOW_BYTES: Final = 4 * 1024 * 1024
 
 
 class GrpcioChannel:
-    """See `replog.net.grpc.client.Channel`."""
+    """See `replog.net.grpc.client.RpcChannel`."""
 
     def __init__(self, address: str, tls: Sequence[bytes | None] | None, message_bytes_max: int) -> None:
         """`tls` is the PEM of the CA, the key and the certificate, each of which is optional."""

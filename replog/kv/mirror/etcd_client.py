@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from replog.errors import CallerError, ReplogError
 from replog.net import streams
 from replog.net.dial import CertificateRejected, ConnectFailed
-from replog.net.grpc.client import Channel, Metadata
+from replog.net.grpc.client import Metadata, RpcChannel
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -41,7 +41,7 @@ class EtcdClient:
 
     def __init__(
         self,
-        channels: Iterable[Channel],
+        channels: Iterable[RpcChannel],
         *,
         user: tuple[str, str] | None = None,
         timeout: float = 10.0,
@@ -85,7 +85,7 @@ class EtcdClient:
         """Like `call`, for many requests on one stream. Awaits and discards the responses."""
         data = [request.SerializeToString() for request in requests]
 
-        async def send(channel: Channel) -> None:
+        async def send(channel: RpcChannel) -> None:
             async for _ in channel.stream(f"/etcdserverpb.{method}", data, _ATTEMPT_SECONDS, self._metadata):
                 pass
 
@@ -100,7 +100,7 @@ class EtcdClient:
                 async for response in stream:
                     yield pb.WatchResponse.FromString(response)
 
-    async def _attempt(self, send: Callable[[Channel], Awaitable[_T]]) -> _T:
+    async def _attempt(self, send: Callable[[RpcChannel], Awaitable[_T]]) -> _T:
         """Run `send` on a channel, with login and failover. Raises like `call`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
@@ -127,7 +127,7 @@ class EtcdClient:
                 self._channels.append(self._channels.pop(0))
             await asyncio.sleep(_PAUSE_SECONDS)
 
-    async def _log_in(self, channel: Channel, name: str, password: str) -> None:
+    async def _log_in(self, channel: RpcChannel, name: str, password: str) -> None:
         request = pb.AuthenticateRequest(name=name, password=password)
         answer = await channel.call("/etcdserverpb.Auth/Authenticate", request.SerializeToString(), _ATTEMPT_SECONDS)
         self._metadata = (("token", pb.AuthenticateResponse.FromString(answer).token),)

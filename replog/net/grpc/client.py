@@ -1,4 +1,4 @@
-"""`Channel`, through which every gRPC call is made, and its implementation for replog's nodes.
+"""`RpcChannel`, through which every gRPC call is made, and its implementation for replog's nodes.
 
 grpcio does not expose the server's certificate, so it can check neither a node's identity nor its
 revocation. `NodeChannel` verifies the very connection that carries the calls. It also runs on the
@@ -49,7 +49,7 @@ class NotProcessed(Refused):
         super().__init__(streams.UNAVAILABLE, text)
 
 
-class Channel(Protocol):
+class RpcChannel(Protocol):
     """Calls to one server, which connect as needed.
 
     They raise `Refused` with their status, or `ConnectFailed`.
@@ -73,7 +73,7 @@ class Channel(Protocol):
 
 
 class NodeChannel:
-    """The `Channel` to a replog node. `certificates` must negotiate HTTP/2."""
+    """The `RpcChannel` to a replog node. `certificates` must negotiate HTTP/2."""
 
     def __init__(self, address: str, certificates: Certificates | None, reply_bytes_max: int) -> None:
         self.address = address
