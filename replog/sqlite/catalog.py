@@ -74,6 +74,7 @@ class Instruction(NamedTuple):
     opcode: str
     p1: int
     p2: int
+    p3: int
     p4: str
 
 
@@ -87,7 +88,7 @@ def compiled(connection: sqlite3.Connection, sql: str, parameters: Any, count_ma
     """Empty if it has more instructions."""
     with closing(_explain(connection, sql, parameters)) as all_rows:
         rows = [*islice(all_rows, count_max + 1)]
-    program = [Instruction(row[1].decode(), row[2], row[3], (row[5] or b"").decode("latin-1")) for row in rows]
+    program = [Instruction(row[1].decode(), row[2], row[3], row[4], (row[5] or b"").decode("latin-1")) for row in rows]
     return program if len(program) <= count_max else []
 
 

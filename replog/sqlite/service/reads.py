@@ -13,6 +13,7 @@ import re
 import sqlite3
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ from shutil import disk_usage
 from threading import Lock, RLock
 from typing import IO, Any, Final
 
+from replog.sqlite.catalog import compiled
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
@@ -51,6 +53,9 @@ _QUICK_BYTES_MAX: Final = 32 << 10
 _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
 """At the limit of a value's length it returns NULL, and not an error."""
 _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
+_NARROW_COLUMNS: Final = 32
+"""Only a wider result is worth compiling its statement again."""
+_INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
 _SECONDS_MAX: Final = 600.0
@@ -154,9 +159,10 @@ def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
         nonlocal reply
         cursor.execute(sql, bindings)
-        # SQLite does not copy a parameter or a literal, so its heap does not show repetitions.
-        if len(cursor.description or ()) * max(len(sql), largest_parameter(sql, bindings)) > db._memory_bytes:
-            raise MemoryError
+        if (allowed := _value_bytes_max(db, len(cursor.description or ()), sql, bindings, bytes_max)) < bytes_max:
+            db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
+            db.set_seed(statement.seed)
+            cursor.execute(sql, bindings)
         reply = spools.collect(cursor, keeps=not step.digest)
         return Rows()
 
@@ -169,11 +175,26 @@ def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_
             raise
         if bytes_max < _VALUE_BYTES_MAX:  # the limit causes errors of several kinds
             raise NotQuick from None
+        if isinstance(error, sqlite3.DataError) and db._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH) < bytes_max:
+            raise MemoryError from None
         return SQLReply(error=describe(error))
     finally:
         db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
     reply.columns = columns
     return reply
+
+
+def _value_bytes_max(db: Database, columns: int, sql: str, bindings: Bindings, bytes_max: int) -> int:
+    """Python copies a value for each column that repeats it, which SQLite's heap does not show."""
+    if columns <= _NARROW_COLUMNS or columns * bytes_max <= db._memory_bytes:
+        return bytes_max
+    program = compiled(db._connection, sql, bindings, _INSTRUCTIONS_MAX)
+    results = {at for each in program if each.opcode == "ResultRow" for at in range(each.p1, each.p1 + each.p2)}
+    sources = Counter(each[1:3] for each in {*program} if each.opcode == "Column" and each.p3 in results)
+    constants = {each.p2 for each in program if each.opcode in ("Variable", "String8", "Blob")} & results
+    if len(constants) * max(len(sql), largest_parameter(sql, bindings)) > db._memory_bytes:
+        raise MemoryError
+    return int(db._memory_bytes) // max(sources.values(), default=1)
 
 
 def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], SQLReply]) -> SQLReply:
