@@ -31,13 +31,20 @@ class SpareMemory:
         self._shares: list[float] = []
         self._lock = Lock()
 
+    @property
+    def is_shared(self) -> bool:
+        return bool(self._shares)
+
+    def free_bytes(self) -> float:
+        if (now := time.monotonic()) > self._measured_at + _MEASURE_SECONDS:
+            self._free_bytes, self._measured_at = self._measure(), now
+        return self._free_bytes
+
     @contextmanager
     def share(self) -> Iterator[float]:
         """Reserve bytes for one request. They are infinite if the free memory is unknown."""
         with self._lock:
-            if (now := time.monotonic()) > self._measured_at + _MEASURE_SECONDS:
-                self._free_bytes, self._measured_at = self._measure(), now
-            share = max(_SHARE_BYTES_MIN, (self._free_bytes - sum(filter(math.isfinite, self._shares))) / 2)
+            share = max(_SHARE_BYTES_MIN, (self.free_bytes() - sum(filter(math.isfinite, self._shares))) / 2)
             self._shares.append(share)
         try:
             yield share

@@ -10,6 +10,7 @@ from typing import Any, Final
 _ROW_BYTES: Final = 80
 _VALUE_BYTES: Final = 16
 """Roughly what a row and a value take in memory, beyond their contents."""
+_LARGE_ROW_BYTES: Final = 8 << 20
 
 
 class Rows(list[Any]):
@@ -37,6 +38,7 @@ class Rows(list[Any]):
 def fetch(cursor: sqlite3.Cursor, bytes_max: float, memory_bytes: float) -> Rows:
     """All rows, within the limit of all nodes and the memory of this one."""
     rows, size, count = Rows(), 0, 2
+    count_max = max(4, int(min(256, memory_bytes / _LARGE_ROW_BYTES)))  # large rows may follow small ones
     while True:
         rows += (some := cursor.fetchmany(count))
         if len(some) < count:
@@ -49,4 +51,4 @@ def fetch(cursor: sqlite3.Cursor, bytes_max: float, memory_bytes: float) -> Rows
             raise sqlite3.DataError(f"the result exceeds {bytes_max:,} bytes; read it in parts, with LIMIT")
         if size > memory_bytes:
             raise MemoryError
-        count = min(2 * count, 256) if added < 1 << 20 else max(count // 2, 1)
+        count = min(2 * count, count_max) if added < 1 << 20 else max(count // 2, 1)

@@ -14,11 +14,11 @@ import subprocess
 import sys
 import time
 from collections import deque
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from threading import Thread
+from threading import Lock, Thread
 from typing import IO, Any, Final, cast
 
 from replog.sqlite.memory import OUT_OF_MEMORY, SpareMemory
@@ -33,6 +33,7 @@ _GREETING: Final = f"replog {__version__} sqlite {sqlite3.sqlite_version}\n".enc
 """The installed packages may have changed since the node started."""
 _IDLE_SECONDS_MAX: Final = 60.0
 _RETRY_SECONDS: Final = 60.0
+_DRAIN_SECONDS_MAX: Final = 10.0
 logger = named_logger("replog.node")
 
 
@@ -49,6 +50,7 @@ class _Child:
             [sys.executable, "-c", _PROGRAM, *map(str, sys.path)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
+            env={"MALLOC_MMAP_THRESHOLD_": "1048576", **os.environ},  # or glibc keeps freed values
             start_new_session=True,  # Ctrl-C is for the node
         )
         self.requests, self.replies = cast("tuple[IO[bytes], ...]", (self.process.stdin, self.process.stdout))
@@ -69,6 +71,8 @@ class ReaderPool:
         self.spools, self.memory = spools, memory
         self._idle: deque[_Child] = deque()
         self._retry_at = 0.0
+        self.draining = Lock()
+        """Held by a read that waits for the memory of the others."""
 
     def take(self) -> _Child | None:
         """None if this program cannot start one."""
@@ -103,11 +107,26 @@ class IsolatedRead(SlowRead):
         self._steps, self._pool = steps, pool
 
     def _read(self) -> SQLReply:
+        """If other reads have left it too little memory, it runs again after them."""
+        memory = self._pool.memory
+        for seconds in (0, _DRAIN_SECONDS_MAX):
+            with ExitStack() as stack, suppress(MemoryError):
+                with self._pool.draining:
+                    deadline = time.monotonic() + seconds
+                    while memory.is_shared and not self._cause and time.monotonic() < deadline:
+                        time.sleep(0.01)
+                    was_shared, share = memory.is_shared, stack.enter_context(memory.share())
+                return self._read_within(share)
+            if not was_shared:
+                break
+        raise sqlite3.OperationalError(OUT_OF_MEMORY)
+
+    def _read_within(self, share: float) -> SQLReply:
         if self.is_cancelled or (child := self._pool.take()) is None:
             return super()._read()
         spools, names = self._pool.spools, set()
         try:
-            with self._pool.memory.share() as share, self._interrupted_by(child.process.kill):
+            with self._interrupted_by(child.process.kill):
                 _send(child.requests, self._path, self._steps, share)
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     method, name, *arguments = message
@@ -163,8 +182,7 @@ def serve() -> None:
                 with limit_growth(share):
                     message = pickle.dumps((SlowRead(path, partial(read, _NodeSpools(), steps)).run(),))
             except Exception as error:  # noqa: BLE001 - the node raises it
-                is_short = isinstance(error, MemoryError)
-                message = pickle.dumps((sqlite3.OperationalError(OUT_OF_MEMORY) if is_short else error,))
+                message = pickle.dumps((error,))
             sys.stdout.buffer.write(message)
             sys.stdout.buffer.flush()
             del message

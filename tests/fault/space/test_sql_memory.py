@@ -3,6 +3,7 @@
 import re
 import sqlite3
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -54,6 +55,15 @@ async def cluster(make_cluster):
 
 def peak_bytes(process):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{process.pid}/status").read_text())[1]) << 10
+
+
+async def test_reads_that_fit_alone_also_succeed_together(cluster):
+    def read(_):
+        with closing(dbapi.connect(cluster.addresses, tls="", timeout=120)) as db:
+            return column(db, f"SELECT length(max({repeated('hex(zeroblob(5e6 + random() % 1))', 4)}))")
+
+    with ThreadPoolExecutor(4) as pool:
+        assert [*pool.map(read, range(4))] == [[10**7]] * 4
 
 
 @pytest.mark.parametrize("level", [None, "IMMEDIATE"])

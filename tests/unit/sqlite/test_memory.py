@@ -6,6 +6,7 @@ import pytest
 
 from replog.sqlite import SQLiteStateMachine
 from replog.sqlite.memory import HEAP, SpareMemory, heap_functions
+from replog.sqlite.rows import fetch
 from replog.types import Entry
 
 needs_heap_limit = pytest.mark.skipif(not heap_functions(), reason="this Python hides SQLite's functions")
@@ -41,6 +42,15 @@ def test_memory_limits_a_query_but_never_a_command(sql, tmp_path):
             machine.query(sql)
         assert int(machine.apply(Entry(2, 1, 0, sql, 0))) > 0
         assert machine.query(b"SELECT * FROM t") == b"4"
+
+
+def test_large_rows_after_small_ones_are_noticed_in_time():
+    sql = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT i, zeroblob((i > 600) * 1e6) FROM n"
+    with closing(sqlite3.connect(":memory:")) as db:
+        cursor = db.execute(sql)
+        with pytest.raises(MemoryError):
+            fetch(cursor, math.inf, 32e6)
+        assert cursor.fetchone()[0] < 640
 
 
 @needs_heap_limit
