@@ -191,6 +191,10 @@ def is_write(data: bytes) -> bool:
     return len(data) > 18 and data[18] == RunStatements.__struct_config__.tag
 
 
+def is_stage(data: bytes) -> bool:
+    return len(data) > 18 and data[18] == Stage.__struct_config__.tag
+
+
 def public_name(secret: bytes) -> bytes:
     return sha256(secret).digest()[:16]
 

@@ -161,15 +161,22 @@ class SQLChannel:
 
     def _command(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         """The leader defers it while another connection has the lock, or for a dry run."""
-        deadline, began, waited = self.deadline() + seconds, time.monotonic(), 0
-        while (reply := self._propose(command, seconds + 2 * waited)).status is Status.LOCKED:
-            self.check(deadline)
-            try:
+        deadline, began, pause = self.deadline() + seconds, time.monotonic(), 0.0
+        reply, is_embedded = self._propose(command, seconds), isinstance(self._client, Node)
+        try:
+            while reply.status is Status.LOCKED:
+                self.check(deadline)
                 self.query(protocol.Share(self.serial()), seconds=seconds)
-            except BaseException:
-                self.unlock()
-                raise
-            waited = int(time.monotonic() - began)
+                if is_embedded:  # the queries of a follower do not wait for the leader
+                    time.sleep(pause)
+                    pause = min(2 * pause + 0.001, _RETRY_SECONDS)
+                reply = self._propose(command, seconds + 2 * int(time.monotonic() - began))
+        except BaseException:
+            self.unlock()
+            if is_embedded:  # nor does that reach it, but any other command ends the dry run
+                with suppress(sqlite3.Error):
+                    self._propose(protocol.Hello(), _CLEANUP_SECONDS - self._timeout)
+            raise
         return reply
 
     def autocommit(self, first: Statement, rest: Iterable[Statement] = ()) -> SQLReply:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence, Sized
+from collections.abc import Callable, Iterator, Sequence, Sized
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -18,11 +18,14 @@ from replog.sqlite.functions import CLOCK_KEYWORDS, DATE_FUNCTIONS
 SQL_BYTES_MAX: Final = 64 << 10
 """Longer text is not even scanned, since that happens on the event loop."""
 _COPIED_BYTES_MAX: Final = 256 << 20
-_SCAN_BYTES_MAX: Final = 256
-"""A scan may store its values in every row, or match a pattern with each."""
+_SCANNED_BYTES_MAX: Final = 1 << 30
+_TINY_BYTES: Final = 128 << 10
+"""In a database of this size, a scan for each row still takes only seconds."""
+_ROW_BYTES_MIN: Final = 16
+_PATTERN_BYTES_MAX: Final = 1024
 _CONSTANT_BYTES_MAX: Final = 1024
 _REPETITIONS_MAX: Final = 16
-_LOOPS: Final = {"Rewind", "Next", "Prev", "VNext", "SorterNext"}
+_LOOPS: Final = {"Next", "Prev", "VNext"}
 _CONSTANTS: Final = {"Blob", "String", "String8"}
 _HARMLESS: Final = re.compile(
     r"(?:abs|ceil|ceiling|coalesce|exp|floor|ifnull|iif|json_array_length|json_type|json_valid|json_remove|length|ln"
@@ -30,8 +33,11 @@ _HARMLESS: Final = re.compile(
     rf"|{'|'.join({*DATE_FUNCTIONS, *CLOCK_KEYWORDS} - {'strftime'})})\(.*|[lr]?trim\(1\)"
 )
 """They take linear time, and their result is no larger than an argument."""
+_HARMLESS_WITH_CONSTANTS: Final = {("json_extract", 2), ("json_extract", 3), *(("strftime", n) for n in (1, 3, 5, 7))}
+"""With the mask of their constant arguments."""
 _GROWING: Final = {"hex", "quote", "json_array", "json_object", "json_quote", "json_set", "concat"}
 _READS_TABLE: Final = re.compile(r"(?i)(?<!DELETE )(?<!DISTINCT )\bFROM\b")
+_MAY_READ: Final = re.compile(r"(?i)\b(?:UPDATE|FROM)\b")
 _VALUE: Final = r"""[xX]?(?:'[^']*')+|\?\d*|[:@$]\w+|0[xX]\w+|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"""
 _TOKENS: Final = re.compile(
     rf"""((?:\s|--[^\n]*|/\*.*?(?:\*/|\Z))+)|((?i:zero|random)(?i:blob) ?\(\d{{1,3}}\)|{_VALUE})"""
@@ -49,46 +55,91 @@ def shape_of(sql: str) -> str:
     return _JSON_EDITS.sub("coalesce", _APPENDS.sub("+", shape))
 
 
+class Resources(NamedTuple):
+    """The size of the database, and what the leader can spare."""
+
+    used_bytes: int
+    disk_bytes: int
+    temporary_bytes: int
+    memory_bytes: float
+
+
 class Allowance(NamedTuple):
-    """The sizes of values up to which a shape is cheap. By default it never is."""
+    """When a shape is cheap. By default it never is."""
 
     total_bytes: int = -1
-    bytes_per_run: int = -1
+    """Of the values in all of its runs."""
+    scans: int = 0
+    """Its loops over a table or a part of an index. Any of them may reach the whole database."""
+    full_scans: int = 0
+    stores: bool = False
 
-    def covers(self, literal_bytes: int, bindings: Sequence[Sized]) -> bool:
-        sizes = [len(each) + literal_bytes for each in bindings]
-        return sum(sizes) <= self.total_bytes and max(sizes, default=0) <= self.bytes_per_run
+    def covers(self, literal_bytes: int, bindings: Sequence[Sized], measure: Callable[[], Resources]) -> bool:
+        size = sum(map(len, bindings)) + max(0, literal_bytes) * len(bindings)
+        if size > self.total_bytes or not self.scans:
+            return size <= self.total_bytes
+        used, disk, temporary, memory = measure()
+        grown = used + self.stores * size * used // _ROW_BYTES_MIN
+        return (
+            2 * used < min(temporary, memory)  # for the statement's journal, and a rollback
+            and 2 * grown < disk
+            and used * (len(bindings) - 1) < _SCANNED_BYTES_MAX
+            and (not self.full_scans or self.scans == 1 or used * len(bindings) < _TINY_BYTES)
+        )
+
+
+def _scans(program: list[Instruction]) -> Iterator[bool]:
+    """For each loop over stored rows, whether it begins at the first."""
+    stored: dict[int, bool] = {}
+    start = skipped_to = 0
+    for at, each in enumerate(program):
+        if each.opcode == "Init":  # each trigger has its own addresses and cursors
+            stored, start, skipped_to = {}, at, 0
+        elif each.opcode == "Transaction":  # the rest prepares constants and AUTOINCREMENT
+            skipped_to = len(program)
+        elif each.opcode == "FkIfZero":  # it runs only while a foreign key is violated
+            skipped_to = start + each.p2
+        elif each.opcode in ("OpenRead", "OpenWrite", "ReopenIdx", "VOpen"):
+            stored[each.p1] = False
+        elif each.opcode in ("Rewind", "Last") and each.p1 in stored:
+            stored[each.p1] = True
+        elif each.opcode == "Clear" or (each.opcode in _LOOPS and each.p1 in stored and at >= skipped_to):
+            yield each.opcode != "Clear" and stored[each.p1]
 
 
 def allowance(shape: str, program: list[Instruction]) -> Allowance:
-    counts = Counter(each.opcode for each in program)
-    triggers = [each.p4 for each in program if each.opcode in ("Init", "Trace") and each.p4]
-    has_triggers = any(text.startswith("-- TRIGGER ") and "_replog_" not in text for text in triggers)
-    loops = sum(counts[opcode] for opcode in _LOOPS - {"Rewind"})
-    is_scan, doublings = bool(loops and counts["MakeRecord"] + counts["VUpdate"]), counts["Concat"]
+    counts, scans = Counter(each.opcode for each in program), [*_scans(program)]
+    texts = [shape, *(each.p4 for each in program if each.opcode == "Trace")]  # with the steps of triggers
+    has_triggers = any(each.opcode == "Init" and each.p4 and "_replog_" not in each.p4 for each in program)
+    total_bytes, doublings = _COPIED_BYTES_MAX // (len(program) or 1), counts["Concat"]  # each may copy all values
     for call in (each for each in program if each.opcode in ("Function", "PureFunc")):
         name, is_first_constant = call.p4.partition("(")[0], call.p1 & 1
         if name in _GROWING:
             doublings += 3
-        elif name in ("like", "glob", "strftime") and is_first_constant:
-            is_scan |= bool(counts["Column"]) or name in shape.lower()
+        elif name in ("like", "glob") and is_first_constant:
+            total_bytes = _PATTERN_BYTES_MAX if name in shape.lower() else total_bytes
         elif name in ("zeroblob", "randomblob") and is_first_constant:
             sizes = [each.p1 for each in program if each.opcode == "Integer" and each.p2 == call.p2]
             if not sizes or max(sizes) > _CONSTANT_BYTES_MAX:
                 return Allowance()
-        elif not (_HARMLESS.fullmatch(call.p4) or (name == "json_extract" and call.p1 in (0, 2, 3))):
+        elif not (_HARMLESS.fullmatch(call.p4) or (name, call.p1) in _HARMLESS_WITH_CONSTANTS):
             return Allowance()
     sources = Counter(each[:3] for each in program if each.opcode in ("Column", "VColumn"))
     constants = [each.p1 if each.opcode == "Blob" else len(each.p4) for each in program if each.opcode in _CONSTANTS]
     if (
         not program
-        or (not _LOOPS.isdisjoint(counts) and any(map(_READS_TABLE.search, [shape, *triggers])))  # a join
-        or (loops > 1 and has_triggers)  # a scan for each row of a scan
-        or (doublings and sources)  # stored values may have any size
+        or ((scans or counts["Rewind"]) and any(map(_READS_TABLE.search, texts)))  # a join
+        or (has_triggers and (len(scans) > 1 or any(scans)))  # it may scan for each row
+        or (scans and counts["ResultRow"])  # all rows are held in memory
+        or (doublings and any(map(_MAY_READ.search, texts)))  # stored values may have any size
         or max(sources.values(), default=0) > _REPETITIONS_MAX
         or (has_triggers and counts["Program"] > _REPETITIONS_MAX)
         or max(constants, default=0) > _CONSTANT_BYTES_MAX
     ):
         return Allowance()
-    total_bytes = _COPIED_BYTES_MAX // len(program) >> doublings  # each instruction may copy all values
-    return Allowance(total_bytes, _SCAN_BYTES_MAX if is_scan else total_bytes)
+    return Allowance(
+        total_bytes >> doublings,
+        len(scans),
+        sum(scans),
+        bool(counts["Insert"] + counts["IdxInsert"] + counts["VUpdate"]),
+    )

@@ -12,9 +12,14 @@ from typing import Final
 
 from msgspec import Raw, Struct, msgpack
 
+from replog.errors import DiskFull
 from replog.sqlite.catalog import SchemaInfo, compiled
 from replog.sqlite.database import Database
-from replog.sqlite.service.cost import SQL_BYTES_MAX, Allowance, allowance, shape_of
+from replog.sqlite.failures import free_bytes_in, temporary_directory
+from replog.sqlite.files import DatabaseFile
+from replog.sqlite.memory import SpareMemory
+from replog.sqlite.protocol import PART_BYTES, connection_of, is_hello, is_stage
+from replog.sqlite.service.cost import SQL_BYTES_MAX, Allowance, Resources, allowance, shape_of
 from replog.sqlite.statements import keywords, write_verb
 
 _SHAPES_MAX: Final = 4096
@@ -43,16 +48,32 @@ _WRITES: Final = msgpack.Decoder(_WriteHead)
 
 
 class WriteGate:
-    """`passes` may run in any thread, and the rest in that of the state machine."""
+    """`passes` may run in any thread, and `examine` in that of the state machine."""
 
-    def __init__(self) -> None:
+    def __init__(self, file: DatabaseFile, memory: SpareMemory) -> None:
+        self._file, self._memory, self._temporary = file, memory, temporary_directory()
+        self._uploaded_bytes: dict[bytes, int] = {}
         self.tried_seed: bytes | None = None
         """Of the last statement for which a driver has requested the dry run itself."""
         self._known: tuple[SchemaInfo | None, dict[int, Allowance]] = None, {}
         """By the hash of their shape."""
 
-    def passes(self, payload: bytes, db: Database) -> bool:
-        """The parts of an `executemany` are like its last one, so that decides for all."""
+    def on_applied(self, payload: bytes) -> None:
+        if is_stage(payload):
+            self._uploaded_bytes[connection_of(payload)] = self._upload_bytes(payload)
+        elif self._uploaded_bytes and not is_hello(payload):
+            self._uploaded_bytes.pop(connection_of(payload), None)
+
+    def _upload_bytes(self, stage: bytes) -> int:
+        return self._uploaded_bytes.get(connection_of(stage), 0) + len(stage)
+
+    def _resources(self) -> Resources:
+        disk, temporary = free_bytes_in(self._file.path.parent), free_bytes_in(self._temporary)
+        return Resources(self._file.pages.used_bytes, disk, temporary, self._memory.free_bytes())
+
+    def passes(self, payload: bytes) -> bool:
+        if is_stage(payload):  # even discarding the upload writes all of it to a statement's journal
+            return self._upload_bytes(payload) < 0.8 * free_bytes_in(self._temporary)
         try:
             write = _WRITES.decode(payload[17:])
         except (ValueError, RecursionError):  # another command, or one that fails
@@ -60,24 +81,29 @@ class WriteGate:
         if write.version or (not write.upload and [each.seed for each in write.statements] == [self.tried_seed]):
             return True
         schema, known = self._known
-        if schema is None or schema is not db._catalog or len(write.statements) > _STATEMENTS_MAX:
+        if schema is None or schema is not self._file._database._catalog or len(write.statements) > _STATEMENTS_MAX:
             return False
         for each in write.statements:
             if len(each.sql) > SQL_BYTES_MAX or (allowed := known.get(hash(shape := shape_of(each.sql)))) is None:
                 return False
-            if not allowed.covers(len(each.sql) - len(shape), each.bindings):
+            if not allowed.covers(len(each.sql) - len(shape), each.bindings, self._resources):
+                return False
+            # The earlier parts of an `executemany` have the same SQL, but unknown values.
+            if write.upload and (allowed.scans or allowed.total_bytes < PART_BYTES):
                 return False
         return not (schema.has_virtual_tables and _REBUILD.search(payload))
 
     def examine(self, payload: bytes, db: Database) -> bool:
         """Compile the statements of a deferred write, and return whether it passes now."""
+        if is_stage(payload):
+            raise DiskFull(f"{self._temporary} is too small for the upload")
         schema = db._catalog = db._catalog or db._internally(SchemaInfo)
         if self._known[0] is not schema or len(self._known[1]) > _SHAPES_MAX:
             self._known = schema, {}
         for each in _WRITES.decode(payload[17:]).statements[:_STATEMENTS_MAX]:
             if len(each.sql) <= SQL_BYTES_MAX and hash(shape := shape_of(each.sql)) not in self._known[1]:
                 self._known[1][hash(shape)] = _allowance(db, shape)
-        return self.passes(payload, db)
+        return self.passes(payload)
 
 
 def _allowance(db: Database, shape: str) -> Allowance:

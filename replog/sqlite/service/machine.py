@@ -31,6 +31,7 @@ from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, reads
+from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.lock import WriteLock
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
@@ -50,7 +51,7 @@ _HOLD_SECONDS: Final = 0.5
 _ABANDONED_SECONDS: Final = 5.0
 _ABANDONED_WRITE_SECONDS: Final = 30.0
 """Longer, since its client's polls may wait for a command that waits for this write."""
-_NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's disk, and had no effect"
+_NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's data or temporary directory"
 _READERS: Final = 4
 _READS_MAX: Final = 1024
 
@@ -161,14 +162,26 @@ class SQLService(SQLiteStateMachine):
         ]
 
     def _passes(self, payload: bytes) -> bool:
-        assert self._speculation is not None
-        deferred = self._deferred.pop(connection := connection_of(payload), None)
+        deferred = self._deferred.get(connection := connection_of(payload))
         if deferred is None or deferred.payload != payload:
-            if self._speculation.gate.passes(payload, self._file._database):
+            self._drop_deferred(connection)
+            if self._gate.passes(payload):
                 return True
             deferred = _DeferredWrite(payload, _Job(None, is_speculation=True))
         deferred.job.polled_at, self._deferred[connection] = clock.monotonic(), deferred
         return deferred.has_passed
+
+    def _drop_deferred(self, connection: bytes) -> None:
+        if deferred := self._deferred.pop(connection, None):
+            deferred.job.cancellation = "interrupted"
+            self._lock.release(connection)
+
+    def _is_deferred(self, connection: bytes) -> bool:
+        """Not if the examination of another write has meanwhile shown it to be cheap."""
+        deferred = self._deferred.get(connection)
+        if deferred and deferred.job.work is None and self._gate.passes(deferred.payload):
+            self._drop_deferred(connection)
+        return connection in self._deferred
 
     def _try_deferred(self, connection: bytes, wake: Callable[[], None] | None = None) -> _Job | None:
         """The dry run of the connection's deferred write; None while that waits for the lock."""
@@ -187,9 +200,12 @@ class SQLService(SQLiteStateMachine):
         with suppress(sqlite3.Error):
             match protocol.unpack(protocol.COMMANDS, command):
                 case protocol.RunStatements(statements, parts=0):
-                    return all(has_keyword(each.sql, r"^[\s;]*(?:DELETE|DROP)\b") for each in statements)
+                    if all(has_keyword(each.sql, r"^[\s;]*(?:DELETE|DROP)\b") for each in statements):
+                        return True
                 case protocol.Hello() | protocol.Discard():
                     return True
+        if self._thread is not None:  # the node will refuse it, and deletions must not wait for its lock
+            self._drop_deferred(connection_of(command))
         return False
 
     def apply_batch(
@@ -207,11 +223,14 @@ class SQLService(SQLiteStateMachine):
 
     def _on_applied(self, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
         for payload in payloads[: len(outcomes)]:
+            self._gate.on_applied(payload)
             self._changes += not protocol.is_hello(payload)
             self._lock.on_applied(connection := connection_of(payload), ends_transaction=protocol.is_write(payload))
             if connection in self._deferred and protocol.is_write(payload):
                 del self._deferred[connection]
-            elif connection in self._deferred:  # the driver of an embedded follower sends no query here
+            elif self._deferred and self._is_deferred(
+                connection
+            ):  # the driver of an embedded follower sends no query here
                 self._try_deferred(connection)
         return outcomes
 
@@ -261,7 +280,7 @@ class SQLService(SQLiteStateMachine):
             if not self._lock.is_writer(connection):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
             is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
-            if not is_exclusive and connection in self._deferred:
+            if not is_exclusive and self._is_deferred(connection):
                 is_granted = (job := self._try_deferred(connection, wake)) is not None
             else:
                 self._deferred.pop(connection, None)
@@ -404,8 +423,14 @@ class SQLService(SQLiteStateMachine):
         return record
 
     def _new_speculation(self) -> Speculation:
+        self._gate = WriteGate(self._file, self._replog_memory)
         return Speculation(
-            self._file, self._spools, self._replog_call, self._replog_discard_changes, self.query_seconds_max
+            self._file,
+            self._spools,
+            self._gate,
+            self._replog_call,
+            self._replog_discard_changes,
+            self.query_seconds_max,
         )
 
     def needs_checkpoint(self) -> bool:

@@ -36,12 +36,13 @@ class Speculation:
         self,
         file: DatabaseFile,
         spools: Spools,
+        gate: WriteGate,
         call: Callable[..., Any],
         redo: Callable[[], None],
         read_seconds: float,
     ) -> None:
         """`call` is `SQLiteStateMachine._replog_call`, and `redo` its `_replog_discard_changes`."""
-        self.gate = WriteGate()
+        self._gate = gate
         self._redo = redo
         self._file, self._spools, self._call, self._read_seconds = file, spools, call, read_seconds
         self._db: Database | None = None
@@ -96,7 +97,7 @@ class Speculation:
         self.run(connection_of(payload), Speculate(0, [], None), cluster_version)
         began, entry = time.thread_time(), Entry(0, 0, EntryKind.COMMAND, payload, 0)
         try:
-            if not self._call(partial(self.gate.examine, payload), _WRITE_SECONDS, Budget()):
+            if not self._call(partial(self._gate.examine, payload), _WRITE_SECONDS, Budget()):
                 self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
                 with suppress(sqlite3.Error):
                     self._call(partial(commands.apply, entry=entry), _WRITE_SECONDS, self._budget)
@@ -148,7 +149,7 @@ class Speculation:
         self._file._control("RELEASE step")
         self._file._database._pragma = self._budget = None
         self._check_space()
-        self.gate.tried_seed = step.statement.seed
+        self._gate.tried_seed = step.statement.seed
         return reply
 
     def _check_space(self) -> None:

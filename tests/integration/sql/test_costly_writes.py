@@ -4,6 +4,7 @@ import itertools
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from replog.sqlite import protocol, space
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
-from replog.sqlite.service import commands, lock, machine, speculation
+from replog.sqlite.service import commands, cost, gate, lock, machine, speculation
 from tests.integration.sql.conftest import column
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
@@ -64,11 +65,11 @@ def test_only_a_costly_write_has_a_dry_run(sql, runs, auto, statements_run):
         ("(v CHECK (v LIKE '%' AND length(trim(v))), at DEFAULT (strftime('%s', 'now')))", INSERT_U, 1),
         ("(v, t REFERENCES t ON DELETE CASCADE)", "DELETE FROM t WHERE v > 1", 1),
         (TRIGGER.format("INSERT INTO other VALUES (new.v)"), INSERT_U, 1),
-        (TRIGGER.format("DELETE FROM other WHERE v = new.v"), INSERT_U, 1),
+        (TRIGGER.format("DELETE FROM other WHERE v = new.v"), INSERT_U, 2),
+        (TRIGGER.format("DELETE FROM t WHERE v > new.v"), INSERT_U, 1),
+        ("(v)", "DELETE FROM u RETURNING *", 2),
         ("(v)", "UPDATE u SET v = v || ',' || 2 WHERE v LIKE 'a%'", 1),
         ("(v)", "UPDATE u SET v = json_set(v, '$.a', 1) WHERE json_extract(v, '$.b') = 1", 1),
-        ("(v)", f"UPDATE u SET v = '{'x' * 1000}' WHERE rowid = 1", 1),
-        ("(v)", f"UPDATE u SET v = '{'x' * 1000}' WHERE v = 1", 2),
         ("(v)", "UPDATE u SET v = v || '' || v WHERE rowid = 1", 2),
         ("(v)", 'INSERT INTO u VALUES ("zeroblob"(1e5))', 2),
         ("(v)", f"INSERT INTO u VALUES ({'hex(' * 12}1{')' * 12})", 2),
@@ -87,6 +88,57 @@ def test_the_leader_finds_the_cost_in_the_compiled_statement(schema, sql, runs, 
     statements_run.clear()
     auto.execute(sql)
     assert len(statements_run) == runs
+
+
+AMPLE = cost.Resources(10**7, 10**9, 10**9, 10**9)
+NOTHING = cost.Resources(10**12, 0, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("sql", "values", "resources", "runs"),
+    [
+        ("INSERT INTO u (v) VALUES (?) RETURNING id", ["x" * 5000], NOTHING, 1),
+        ("INSERT INTO t (v) VALUES (?), (2)", ["x" * 5000], NOTHING, 1),
+        ("UPDATE u SET v = ? WHERE id IN (1, 2) RETURNING id", ["x" * 5000], NOTHING, 1),
+        ("UPDATE u SET v = ? WHERE v", [1], AMPLE, 1),
+        ("UPDATE u SET v = ? WHERE v", ["x" * 5000], AMPLE, 2),
+        ("UPDATE u SET v = ? WHERE v", [1] * 200, AMPLE, 2),
+        ("UPDATE u SET v = ? WHERE v", [1], AMPLE._replace(memory_bytes=10**7), 2),
+        ("DELETE FROM u WHERE v = ?", [1], AMPLE._replace(temporary_bytes=10**7), 2),
+        ("DELETE FROM t WHERE id > ?", [1], AMPLE, 2),
+    ],
+)
+def test_a_scan_is_cheap_if_the_leader_can_afford_all_rows(
+    sql, values, resources, runs, auto, statements_run, monkeypatch
+):
+    auto.execute("CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT, v, t REFERENCES t ON DELETE CASCADE)")
+    monkeypatch.setattr(gate.WriteGate, "_resources", lambda _: resources, raising=False)
+    statements_run.clear()
+    auto.executemany(sql, zip(values))
+    assert len(statements_run) == runs
+
+
+def test_an_upload_that_could_not_be_discarded_is_refused(auto, monkeypatch):
+    monkeypatch.setattr(gate, "free_bytes_in", lambda _: 2 << 20)
+    with pytest.raises(sqlite3.OperationalError, match="temporary directory"):
+        auto.executemany("INSERT INTO other VALUES (?)", [[bytes(600_000)]] * 5)
+    auto.executemany("INSERT INTO other VALUES (?)", [[bytes(600_000)]] * 3)
+    assert column(auto, "SELECT count(*) FROM other UNION ALL SELECT count(*) FROM _replog_sql_parts") == [3, 0]
+
+
+@pytest.mark.parametrize("is_refused", [True, False], ids=["a full disk", "another command"])
+def test_a_deferred_write_that_is_given_up_releases_the_lock(is_refused, tmp_path, monkeypatch):
+    monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 1000)
+    write, hello = (
+        protocol.pack(bytes(16), each)
+        for each in (protocol.RunStatements([statement_of("CREATE TABLE t (v)", [[]])]), protocol.Hello())
+    )
+    with closing(machine.SQLService()) as service:
+        service.open(str(tmp_path))
+        service.apply_batch(1, 1, 0, service.screen([write]))
+        assert service._lock.is_contended
+        assert not service.frees_space(write) if is_refused else service.screen([hello])
+        assert not service._lock.is_contended
 
 
 def test_a_known_shape_is_logged_immediately_until_the_schema_changes(auto, connect, statements_run, monkeypatch):
