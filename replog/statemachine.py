@@ -400,6 +400,8 @@ class BuiltInStateMachine(StateMachine):
     """What a command does depends only on the cluster version, and not on application code."""
     _replog_compares_results = True
     """False: only whether a command failed is compared, since the digest covers its effect."""
+    _replog_copied_bytes = 0
+    """Set by `screen`: how much stored data its commands may duplicate."""
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
         """Digest the state in short steps, the first of which captures it.
@@ -458,6 +460,10 @@ class BuiltInStateMachine(StateMachine):
     def _replog_memory_needed(self) -> int | None:
         """The most that a snapshot or a deletion allocates. None: enough for an encoded state."""
         return None
+
+    def _replog_snapshot_bytes_min(self) -> int:
+        """A lower bound for the size of a snapshot, if the state can outgrow its log."""
+        return 0
 
     def _shed(self) -> bool:
         """Space is short: drop some of what a snapshot need not have. True: call again."""

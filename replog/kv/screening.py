@@ -12,32 +12,41 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Final
 
+from replog.errors import LocalFailure, Unavailable
 from replog.kv.commands import OTHER, Adopt, Grant, InvalidCommand, Put, Transaction, decode_command
 from replog.kv.errors import TooManyOperations
-from replog.kv.transactions import check_limits
+from replog.kv.transactions import check_limits, copied_bytes_max
+from replog.kv.versions.keyspace import KeySpace
 
 _OTHER: Final = bytes((OTHER,))
+_NIL: Final = 0xC0
+"""None in msgpack."""
 _REFUSAL: Final = _OTHER + b"\xc1"
 _REFUSAL_HEAD: Final = Struct("<2sI")
 
 
-def screen(payloads: Sequence[bytes]) -> Sequence[bytes]:
-    """`payloads`, with a refusal in the place of each command that exceeds a limit."""
+def screen(payloads: Sequence[bytes], versions: KeySpace) -> tuple[Sequence[bytes], int]:
+    """`payloads`, with a refusal in the place of each command that exceeds a limit.
+
+    Also returns the most bytes that they would now copy for puts that keep a value.
+    """
     if not payloads or max(payloads) < _OTHER:  # plain puts
-        return payloads
-    return [_screened(payload) if payload.startswith(_OTHER) else payload for payload in payloads]
-
-
-def _screened(payload: bytes) -> bytes:
-    try:
-        command = decode_command(payload)
-        if type(command) is Transaction:
-            check_limits(command)
-    except InvalidCommand:
-        pass  # `apply` says so
-    except TooManyOperations as error:
-        return _REFUSAL_HEAD.pack(_REFUSAL, error.limit) + error.parts.encode()
-    return payload
+        return payloads, 0
+    screened, copied_bytes = [*payloads], 0
+    for position, payload in enumerate(payloads):
+        if not payload.startswith(_OTHER):
+            continue
+        try:
+            command = decode_command(payload)
+            if type(command) is Transaction:
+                check_limits(command)
+            if _NIL in payload:
+                copied_bytes += copied_bytes_max(versions.live_bytes, command)
+        except (InvalidCommand, RecursionError, LocalFailure, Unavailable):
+            pass  # `apply` reports a bad command, or a store that cannot be read
+        except TooManyOperations as error:
+            screened[position] = _REFUSAL_HEAD.pack(_REFUSAL, error.limit) + error.parts.encode()
+    return screened, copied_bytes
 
 
 def frees_space(payload: bytes) -> bool:

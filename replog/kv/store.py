@@ -379,6 +379,9 @@ class KeyValueStore(BuiltInStateMachine):
     def _replog_memory_needed(self) -> int:
         return self.versions.memory_needed()
 
+    def _replog_snapshot_bytes_min(self) -> int:
+        return self.versions.snapshot_bytes_min()
+
     def _shed(self) -> bool:
         with self.changing:
             is_pending = self.versions.hurry()
@@ -386,7 +389,8 @@ class KeyValueStore(BuiltInStateMachine):
         return is_pending
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        return screening.screen(payloads)
+        payloads, self._replog_copied_bytes = screening.screen(payloads, self.versions)
+        return payloads
 
     def ambiguity(self, payload: bytes) -> str:
         return version_2_kv.ambiguity(payload)

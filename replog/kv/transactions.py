@@ -196,13 +196,12 @@ def _check_apart(puts: list[tuple[bytes, int]], deletes: list[tuple[_Interval, i
 # -- With the state ------------------------------------------------------------------------------
 
 
-def copied_bytes_max(versions: KeySpace, command: Command) -> int:
+def copied_bytes_max(size_of: Callable[[bytes], int], command: Command) -> int:
     """The most bytes that `command` would now copy for puts that keep a value, in any branch."""
     if type(command) is Transaction:
         branches = command.success, command.failure
-        return max(sum(copied_bytes_max(versions, each) for each in branch) for branch in branches)
-    found = versions.live(command.key) if type(command) is Put and command.value is None else None
-    return found.size_bytes if found is not None else 0
+        return max(sum(copied_bytes_max(size_of, each) for each in branch) for branch in branches)
+    return size_of(command.key) if type(command) is Put and command.value is None else 0
 
 
 def has_single_mark(delete: Delete, count: int) -> bool:

@@ -1,6 +1,6 @@
 """Keeps a node working while its disk or its memory fills up.
 
-Only compaction frees space, and it first needs space for a snapshot. That is at most as large as
+Only compaction frees space, and it first needs space for a snapshot. That is usually no larger than
 the previous snapshot plus the log since. So a node keeps that much free, a few segments, and its
 reserve (`replog.storage.space`). A state machine with its own files says how much they need
 (`DiskStateMachine.checkpoint_space_needed`). What is free beyond that is the node's *surplus*:
@@ -78,6 +78,8 @@ class SpaceGuard:
         self.is_tight = False
         self.budget_bytes = math.inf
         """What the leader may append until the next tick without calling `refusal`."""
+        self.unlogged_bytes: dict[Index, int] = {}
+        """What entries cost beyond their size. No measurement shows that until they are applied."""
         self.refused = 0
         """The number of commands refused for lack of space."""
         self._node_id = config.node_id
@@ -178,6 +180,7 @@ class SpaceGuard:
     def _set_budget(self) -> None:
         is_refusing = self.is_low or (bool(self._low_peers) and self._core.is_leader and not self._has_quorum())
         self.budget_bytes = 0 if is_refusing else min(self._disk_budget, self._memory_budget)
+        self.budget_bytes -= sum(self.unlogged_bytes.values())
 
     @property
     def _disk_budget(self) -> float:
@@ -259,6 +262,8 @@ class SpaceGuard:
         self._low_peers = {
             node: tick for node, tick in self._low_peers.items() if now_ticks - tick <= self._patience_ticks
         }
+        unapplied = range(applied_index + 1, self._core.last_index + 1)
+        self.unlogged_bytes = {index: size for index, size in self.unlogged_bytes.items() if index in unapplied}
         self._set_budget()
         self._hand_over()
         if self.is_disk_low and not was_disk_low and self.measured is not None:
@@ -314,7 +319,10 @@ class SpaceGuard:
         if self._application.disk_machine is not None:
             # A full snapshot is in the space that was kept for it, until the next checkpoint.
             return max(self._files_bytes - space.snapshot_bytes, log_bytes)
-        return space.snapshot_bytes + log_bytes if self._takes_snapshots else 0
+        stored_bytes = space.snapshot_bytes + log_bytes
+        # A snapshot frees no log for what is only in memory, and the one after it must fit too.
+        unlogged_bytes = max(0, self._application.hooks._replog_snapshot_bytes_min() - stored_bytes)
+        return stored_bytes + 2 * unlogged_bytes if self._takes_snapshots else 0
 
     def _measure(self) -> None:
         if self._reserves_for_state and self._snapshots.has_state:

@@ -144,18 +144,23 @@ class Proposals:
         doubt = self._quarantine.reason()
         if doubt is not None:
             return doubt
+        unlogged_bytes = 0
         if self.screen is not None and kind is EntryKind.COMMAND:
             payloads = self.screen(payloads)
+            # A copy costs half as much as data in a command, since it is not in the log too.
+            unlogged_bytes = self._applier.application.hooks._replog_copied_bytes // 2
         frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
-        size_bytes, space = frames.size_bytes, self._space
+        size_bytes, space = frames.size_bytes + unlogged_bytes, self._space
         if size_bytes <= space.budget_bytes:
             space.budget_bytes -= size_bytes
         elif kind is EntryKind.COMMAND and (no_space := space.refusal(payloads, size_bytes)) is not None:
             return no_space
         try:
-            core.propose(count=frames.count, size_bytes=size_bytes, frames=frames)
+            core.propose(count=frames.count, size_bytes=frames.size_bytes, frames=frames)
         except ReplogError as error:
             return error
+        if unlogged_bytes:
+            space.unlogged_bytes[core.last_index] = unlogged_bytes
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
 

@@ -207,6 +207,10 @@ class DiskVersions(KeySpace):
         row = self._tables.live.get(key)
         return self._tables.current(key, row) if row else None
 
+    def live_bytes(self, key: bytes) -> int:
+        row = self._tables.live.get(key)
+        return decode_current(row).size if row else 0
+
     def step_timer(self) -> Callable[[], bool]:
         clock = self._clock
         ends = clock() + _STEP_SECONDS

@@ -214,7 +214,8 @@ class Backend:
         """Propose a command and wait until this node has applied it."""
         payload = encode_command(command)
         if adds_data:
-            answer = decode_answer(await self.write(payload, copied_bytes_max(self.store.versions, command)))
+            copied_bytes = copied_bytes_max(self.store.versions.live_bytes, command)
+            answer = decode_answer(await self.write(payload, copied_bytes))
         else:
             if not isinstance(command, Alarm | AuthCommand):
                 self.check_not_corrupt()

@@ -158,6 +158,10 @@ class KeySpace(ABC):
         """The memory that it would take to delete all keys. Snapshots are streamed."""
         return 0
 
+    def snapshot_bytes_min(self) -> int:
+        """The size of the keys and values in memory, which every snapshot writes again."""
+        return 0
+
     def scrub(self, count: int) -> int:  # noqa: ARG002 - files have their own checksums
         """Verify the next `count` versions against their marks. Returns 0 if they match."""
         return 0
@@ -183,6 +187,11 @@ class KeySpace(ABC):
     @abstractmethod
     def live(self, key: bytes) -> Version | None:
         """The current version of `key`, or None if it is absent."""
+
+    def live_bytes(self, key: bytes) -> int:
+        """The length of the current `Version.put` of `key`, or 0. The value is not read."""
+        found = self.live(key)
+        return len(found.put) if found is not None else 0
 
     @property
     def quick_find(self) -> Callable[[bytes], Version | None]:

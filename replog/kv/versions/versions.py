@@ -352,6 +352,9 @@ class MemoryVersions(KeySpace):
     def __len__(self) -> int:
         return len(self._ordered())
 
+    def snapshot_bytes_min(self) -> int:
+        return self.size_bytes - VERSION_BYTES * len(self.log)
+
     def memory_needed(self) -> int:
         """A deletion adds a version per key until it is compacted. `len` would sort the keys."""
         return _TOMBSTONE_BYTES * (len(self.newest) if self.removals else len(self._order) + len(self.fresh))
