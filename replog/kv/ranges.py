@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterable, Iterator
+from functools import cmp_to_key
 from itertools import islice
 from operator import attrgetter
 from typing import Final
 
-from replog.kv.commands import Field, Found, Item, Order, Range
+from replog.kv.commands import ANSWER_BYTES_MAX, Field, Found, Item, Order, Range
 from replog.kv.steps import STEP_ITEMS, finished, merge_sort
 from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.scans import count_at, scan, with_values
@@ -26,6 +27,7 @@ _STEP_BYTES: Final = 1024 * 1024
 """One step copies values of about this size."""
 _STEP_VALUES: Final = 16
 """One step merges this many items by their values, each of which may be large."""
+_PREFIX_BYTES: Final = 4096
 FIELD_GETTERS: Final = {field: attrgetter(field.name.lower()) for field in Field}
 _Steps = Iterator[list[Version]]
 """Each list is the result of one step, and may be empty."""
@@ -123,9 +125,21 @@ def _sorted(versions: KeySpace, steps: _Steps, wanted: Range, needed: int | None
     if wanted.order == Order.NONE and limit_of(wanted) and not _is_filtered(wanted):
         steps = _first(steps, wanted.limit + 1)  # as in etcd, a sort without an order is within the page
     if wanted.field == Field.VALUE:
-        steps = _cut_by_bytes(with_values(versions, steps))
-    step_items = _STEP_VALUES if wanted.field == Field.VALUE else 0
-    return merge_sort(steps, key, reverse=reverse, needed=needed, step_items=step_items)
+        steps = _cut_by_bytes(versions, steps)
+        return merge_sort(steps, _value_order, reverse=reverse, needed=needed, step_items=_STEP_VALUES)
+    return merge_sort(steps, key, reverse=reverse, needed=needed)
+
+
+def _value_order(version: Version) -> tuple[object, ...]:
+    """A sort key without the whole value: together, the values may not fit in memory."""
+    prefix = version.transient().value_begins(_PREFIX_BYTES)
+    return (prefix,) if len(prefix) < _PREFIX_BYTES else (prefix, _whole_value_order(version))
+
+
+@cmp_to_key
+def _whole_value_order(one: Version, other: Version) -> int:
+    first, second = one.transient().value, other.transient().value
+    return (first > second) - (first < second)
 
 
 def _first(steps: _Steps, count: int) -> _Steps:
@@ -136,14 +150,16 @@ def _first(steps: _Steps, count: int) -> _Steps:
             return
 
 
-def _cut_by_bytes(steps: _Steps) -> _Steps:
+def _cut_by_bytes(versions: KeySpace, steps: _Steps) -> _Steps:
+    """Shorter steps. Only the first values that are read from disk stay in memory."""
+    read_bytes = 0
     for step in steps:
-        start = size_bytes = 0
+        start, ends_at, is_over = 0, read_bytes + _STEP_BYTES, versions.step_timer()
         for position, version in enumerate(step):
-            if size_bytes > _STEP_BYTES:
+            if position and (read_bytes > ends_at or (is_over and is_over())):
                 yield step[start:position]
-                start, size_bytes = position, 0
-            size_bytes += len(version.put)
+                start, ends_at, is_over = position, read_bytes + _STEP_BYTES, versions.step_timer()
+            read_bytes += len((version if read_bytes < ANSWER_BYTES_MAX else version.transient()).put)
         yield step[start:]
 
 

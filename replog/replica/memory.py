@@ -65,6 +65,11 @@ class Memory:
         self.headroom_bytes = free_bytes - 2 * unit_bytes
         self.is_low = self.surplus_bytes < (unit_bytes if self.is_low else 0)
 
+    def can_grow(self, size_bytes: int) -> bool:
+        """Whether this much more would leave a quarter of the margin, by a new measurement."""
+        found = self._meter.measure() if self._meter is not None and self.limit_bytes else None
+        return found is None or found[0] + size_bytes + 2 * self.unit_bytes <= found[1]
+
     def _reusable_bytes(self) -> int:
         if not self._peak_objects:
             return 0

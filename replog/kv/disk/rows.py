@@ -18,6 +18,7 @@ the order of the writes. Values are msgpack. Any change here needs a new `FORMAT
 from __future__ import annotations
 
 import struct
+from copy import copy
 from typing import Final
 
 from msgspec import Struct, msgpack
@@ -111,9 +112,8 @@ class Tables:
     def written(self, position: bytes, row: bytes) -> StoredVersion:
         """The version of a row of `history`."""
         it, revision = decode_written(row), POSITION.unpack(position)[0]
-        return StoredVersion(
-            it.key, b"", revision, it.created, it.version, None, it.lease, self, position, it.inline, it.previous
-        )
+        stored = position, it.inline, it.previous, it.previous_size
+        return StoredVersion(it.key, b"", revision, it.created, it.version, None, it.lease, self, *stored)
 
     def at(self, position: bytes | None) -> StoredVersion | None:
         """The version at `position`, or None if there is none or it was freed."""
@@ -133,6 +133,11 @@ class StoredVersion(Version, gc=False):
     loaded: bytes = b""
     link: bytes | Version | None = None
     """The predecessor, or its position; None if that is not known yet."""
+    previous_size: int = 0
+    """As in `HistoryRow`; 0 if this is from another row."""
+
+    def transient(self) -> Version:
+        return self if self.loaded else copy(self)
 
     @property  # type: ignore[misc]  # it replaces the field
     def put(self) -> bytes:  # type: ignore[override]

@@ -10,9 +10,10 @@ which readers do not see until it is merged.
 from __future__ import annotations
 
 import sys
+from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from itertools import chain
-from typing import Final
+from itertools import accumulate, chain
+from typing import Final, cast
 
 from replog.config import MIB
 from replog.errors import DiskFull
@@ -26,6 +27,7 @@ from replog.kv.disk.rows import (
     Current,
     HistoryRow,
     SavedTotals,
+    StoredVersion,
     Tables,
     decode_current,
     decode_written,
@@ -55,6 +57,7 @@ _INDEX_FACTOR: Final = 1.03
 """A file's size relative to that of its rows."""
 _CREDIT_MAX: Final = 4096
 _LOADED_BYTES_MAX: Final = 4 * MIB
+_PREVIOUS_BYTES_MAX: Final = 16 * MIB
 _NUMBER_MAX: Final = 2**32 - 1
 _START: Final = POSITION.pack(0, 0)
 
@@ -263,8 +266,11 @@ class DiskVersions(KeySpace):
     def events_from(self, revision: int, limit: int) -> Iterator[tuple[list[Version], None]]:
         for size in (limit // self.read_cost or 1, limit):
             found = self.since(revision, size + 1)
-            if len(found) > size:
-                found = [each for each in found if each.revision < found[-1].revision]
+            # A watch may load the predecessors, and a short command can have very large ones.
+            totals = [*accumulate(each.previous_size for each in cast("list[StoredVersion]", found))]
+            count = min(size, bisect_right(totals, _PREVIOUS_BYTES_MAX) + 1)
+            if len(found) > count:
+                found = [each for each in found if each.revision < found[count].revision]
                 if not found:
                     continue
             yield _with_values(found, self.step_timer()), None

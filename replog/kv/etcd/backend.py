@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
+from replog.config import MIB
 from replog.errors import Busy, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
 from replog.kv.commands import Answer as StoreAnswer
@@ -47,6 +48,8 @@ CALLS_MAX: Final = 100_000
 """Calls in flight over all connections. One client may use half."""
 _JOINED_BYTES_MAX: Final = 256 * 1024
 """A response up to this size is sent in one piece."""
+_PART_COPIES: Final = 4
+"""The copies of a part that exist while it is read and encoded."""
 POLL_SECONDS: Final = 0.25
 _KNOWN_SECONDS_MAX: Final = 1.0
 """How long a follower waits to apply a write that the leader has acknowledged."""
@@ -244,6 +247,12 @@ class Backend:
         await self.query_time.wait()
         await self.gate.enter()
 
+    def check_memory(self, held_bytes: int, added_bytes: int) -> None:
+        """Raise `Refused`, which clients do not retry, if a large response cannot grow further."""
+        is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
+        if is_due and not self.group.started().replica.space.memory.can_grow(_PART_COPIES * added_bytes):
+            raise Refused(*errors.NO_MEMORY)
+
     async def assemble(self, call: CallContext, steps: Generator[Message, None, None]) -> Encoded:
         """Encode what `steps` yields as one response. Raises `Busy` if it exceeds the quota."""
         parts: list[bytes] = []
@@ -252,11 +261,15 @@ class Backend:
             with closing(steps):
                 for step in steps:
                     if part := step.SerializeToString():
+                        self.check_memory(held_bytes, len(part))
                         self.answers.grow(call.client, held_bytes, len(part))
                         held_bytes += len(part)
                         parts.append(part)
                     if not self.query_time.is_left:
                         await self.query_time.wait()
+        except BaseException:
+            parts.clear()  # the traceback may keep this frame until the next garbage collection
+            raise
         finally:
             self.answers.add(call.client, -held_bytes)
         return Encoded(type(step), parts if held_bytes > _JOINED_BYTES_MAX else [b"".join(parts)])

@@ -27,6 +27,10 @@ STOPPED: Final = streams.UNAVAILABLE, "etcdserver: server stopped"
 LEADER_CHANGED: Final = streams.UNAVAILABLE, "etcdserver: leader changed"
 TOO_MANY_REQUESTS: Final = streams.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
 NO_SPACE: Final = streams.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
+NO_MEMORY: Final = (
+    streams.RESOURCE_EXHAUSTED,
+    "etcdserver: the response does not fit in the node's memory; read with a limit, or watch with fragments",
+)
 LEASE_UNKNOWN: Final = NOT_FOUND, "etcdserver: requested lease not found"
 MEMBER_UNKNOWN: Final = NOT_FOUND, "etcdserver: member not found"
 MEMBER_EXISTS: Final = FAILED_PRECONDITION, "etcdserver: Peer URLs already exists"

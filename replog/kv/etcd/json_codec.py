@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64encode
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from decimal import Decimal
 from typing import Any, Final
 
@@ -145,13 +145,17 @@ def _is_base64(text: str) -> bool:
 def encode(response: Message | Encoded) -> Iterator[bytes]:
     """The JSON of `response`, one part for each step. A part may be empty."""
     if isinstance(response, Encoded):
-        message = response.kind()
+        merged = {}
         for part in response.parts:
-            message.MergeFromString(part)
+            for field, value in response.kind.FromString(part).ListFields():
+                is_complete = len(response.parts) == 1 or isinstance(value, Message | int | bytes | str)
+                merged[field] = value if is_complete else _repeated(response, field.name)
             yield b""
-        response = message
+        fields = sorted(merged.items(), key=lambda each: each[0].number)
+    else:
+        fields = [*response.ListFields()]
     pieces, size = [], 0
-    for piece in _pieces(response):
+    for piece in _pieces(fields):
         pieces.append(piece)
         size += len(piece)
         if len(pieces) == _STEP_PIECES or size > _STEP_CHARACTERS:
@@ -160,22 +164,28 @@ def encode(response: Message | Encoded) -> Iterator[bytes]:
     yield "".join(pieces).encode()
 
 
-def _pieces(message: Message) -> Iterator[str]:
+def _repeated(response: Encoded, name: str) -> Iterator[Any]:
+    """The items of a field. Merging the parts would double the memory of the response."""
+    for part in response.parts:
+        yield from getattr(response.kind.FromString(part), name)
+
+
+def _pieces(fields: Iterable[tuple[Any, Any]]) -> Iterator[str]:
     """The output of `json_format`, produced incrementally and much faster."""
     text, comma = "{", ""
-    for field, value in message.ListFields():
+    for field, value in fields:
         text += f'{comma}"{field.name}":'
         comma = ","
         if isinstance(value, Message):
             yield text
-            yield from _pieces(value)
+            yield from _pieces(value.ListFields())
             text = ""
         elif isinstance(value, int | bytes | str):
             text += _scalar(field, value)
         else:
             for position, each in enumerate(value):
                 yield "," if position else text + "["
-                yield from _pieces(each) if field.message_type is not None else (_scalar(field, each),)
+                yield from _pieces(each.ListFields()) if field.message_type is not None else (_scalar(field, each),)
             text = "]"
     yield text + "}"
 

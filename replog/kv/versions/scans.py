@@ -18,6 +18,7 @@ _STEP: Final = 1024
 """Keys or writes that one step visits."""
 _HOPS_PER_KEY: Final = 16
 """Following `Version.previous` is about this many times cheaper than visiting a key."""
+_LOADED_BYTES_MAX: Final = 1024 * 1024
 _REMEMBERED_BYTES_MAX: Final = 8192
 """The count of a range with longer bounds is not cached."""
 
@@ -51,8 +52,23 @@ def scan(
 
 
 def with_values(versions: KeySpace, steps: Iterable[list[Version]]) -> Iterator[list[Version]]:
-    """`steps` for a reader of their values, which may be on disk."""
-    return (part for step in steps for part in versions.paced(step, attrgetter("put")))
+    """`steps` for a reader of their values, which may be on disk.
+
+    The values of a step stay in memory only while the reader holds it.
+    """
+    for step in steps:
+        if (is_over := versions.step_timer()) is None:
+            yield step
+            continue
+        part: list[Version] = []
+        size_bytes = 0
+        for version in step:
+            if part and (size_bytes > _LOADED_BYTES_MAX or (is_over is not None and is_over())):
+                yield part
+                part, size_bytes, is_over = [], 0, versions.step_timer()
+            part.append(version.transient())
+            size_bytes += len(part[-1].put)
+        yield part
 
 
 def _resolve(versions: KeySpace, keys: list[bytes], revision: int) -> Iterator[list[Version]]:

@@ -56,6 +56,10 @@ class Version(Struct, gc=False):
     def item(self) -> Item:
         return Item(self.key, self.revision, self.value, self.created, self.version, self.lease)
 
+    def transient(self) -> Version:
+        """An equivalent to read the value from, so that this version does not keep it in memory."""
+        return self
+
     def deletion(self, revision: int) -> Version:
         """The tombstone that deletes this version at `revision`."""
         return Version(self.key, b"", revision, 0, 0, self)

@@ -467,3 +467,12 @@ def test_the_counter_counts_whatever_comes_and_restores() -> None:
     assert restored.query(b"") == (3).to_bytes(8, "little")
     with pytest.raises(SnapshotCorrupt):
         restored.restore(io.BytesIO(b"short"))
+
+
+@pytest.mark.parametrize("order", [Order.ASCENDING, Order.DESCENDING])
+def test_a_sort_by_value_is_stable_and_looks_beyond_a_long_common_prefix(order):
+    store, ends = KeyValueStore(), (b"b", b"", b"ab", b"b", b"aa", b"a", b"ab")
+    values = {b"k%d" % number: bytes(4095) + end for number, end in enumerate(ends)}
+    store.apply_batch(1, 1, 0, [encode_put(*each) for each in values.items()])
+    found = store.find(Range(key=b"k", end=b"l", field=Field.VALUE, order=order)).result
+    assert [item.key for item in found.items] == sorted(values, key=values.get, reverse=order == Order.DESCENDING)

@@ -33,7 +33,6 @@ from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.versions.version import Version
 from replog.kv.watch import Watch, WatchQueue, in_parts
 from replog.net import streams
-from replog.net.quotas import Quota
 from replog.net.streams import Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -141,7 +140,7 @@ class _Watching:
         self._next_number = 0
         self._control_responses: deque[pb.WatchResponse] = deque()
         """Pending control responses, which are sent before events."""
-        self._response = _ResponseBuilder(stream, api.answers, call.client)
+        self._response = _ResponseBuilder(stream, api, call.client)
         self._control_response_sent = asyncio.Event()
         self._progress_requests = 0
         self._seen = 0
@@ -416,10 +415,11 @@ class _Watching:
 class _ResponseBuilder:
     """Builds one `WatchResponse` from parts. Leaving its `with` block drops unsent parts."""
 
-    def __init__(self, stream: Stream, answers: Quota, client: str) -> None:
-        """`answers` is the quota for responses in flight, and `client` is the one charged."""
+    def __init__(self, stream: Stream, api: Backend, client: str) -> None:
+        """`client` is the one charged for responses in flight."""
         self._stream = stream
-        self._answers = answers
+        self._api = api
+        self._answers = api.answers
         self._client = client
         self._parts: list[bytes] = []
         self._size_bytes = 0
@@ -445,6 +445,7 @@ class _ResponseBuilder:
         self._size_bytes += len(data)
         if self._size_bytes > _UNCHARGED_BYTES:
             more = self._size_bytes - self._counted_bytes
+            self._api.check_memory(self._counted_bytes, more)
             try:
                 self._answers.grow(self._client, self._counted_bytes, more)
             except Busy as busy:
