@@ -271,13 +271,16 @@ class Digests:
         """The first step captures the state."""
         captured = [each for lineage in self._code.lineages.values() for each in self._capture(lineage, versions)]
         found: Parts = {}
-        for name, raw, layout in captured:
+        while captured:
+            name, raw, layout = captured.pop(0)
             try:
                 if len(raw) < _STEP_BYTES_MIN:
                     normal = _normal(tags.parse(raw), layout)
                 else:
                     yield
-                    normal = yield from _normal_in_steps(tags.parse(raw), layout)
+                    steps = _normal_in_steps(tags.parse(raw), layout)
+                    del raw  # a snapshot may need the memory meanwhile
+                    normal = yield from steps
                 found[name] = crc32(_encode(normal))
             except (RecursionError, TypeError, ValueError, OverflowError):
                 continue  # the attribute is not compared

@@ -477,6 +477,9 @@ class ObjectMachine(VersionedStateMachine):
 
     # -- snapshots --------------------------------------------------------------------------------
 
+    _replog_snapshot_copies = 3
+    """To verify it, the encoded state is decoded and encoded again."""
+
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         return Writer(self.code, self.versions, self._checked)

@@ -130,19 +130,19 @@ class StateCodec:
         if changed:
             raise TypeError(f"{changed}; change the value, or its annotation")
         for name in decoded.keys() & encoded.keys():
-            if not self._encodes_to(name, decoded[name], bytes(encoded[name])):
+            if not self._encodes_to(name, decoded.pop(name), encoded[name]):
                 raise TypeError(
                     f"{self._class}.{name} would have another value after a restart. A __post_init__ runs again"
                     " when a snapshot is restored, so it must not change existing values"
                 )
 
-    def _encodes_to(self, name: str, value: Any, encoded: bytes) -> bool:
+    def _encodes_to(self, name: str, value: Any, encoded: msgspec.Raw) -> bool:
         codec = self.codecs[name]
         with suppress(TypeError, ValueError):
-            if codec.is_native and round_trips(encode(value), encoded):
+            if codec.is_native and _matches(encode(value), encoded, round_trips):
                 return True
         with suppress(TypeError, ValueError):
-            return round_trips_tagged(codec.encode(value), encoded)
+            return _matches(codec.encode(value), encoded, round_trips_tagged)
         return False
 
     def check_small(self, instance: Replicated) -> bool:
@@ -193,3 +193,8 @@ class StateCodec:
             f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
             " class body"
         )
+
+
+def _matches(again: bytes, encoded: msgspec.Raw, is_equivalent: Callable[[bytes, bytes], bool]) -> bool:
+    """Equal encodings, the usual case, are compared without another copy of the state."""
+    return msgspec.Raw(again) == encoded or is_equivalent(again, bytes(encoded))

@@ -304,8 +304,8 @@ class SpaceGuard:
             return needed_bytes
         if space is None or not self._takes_snapshots:
             return 0
-        # An encoder's buffer and its result. One of them is in use while the snapshot is written.
-        copies = 1 if self._snapshots.is_writing else 2
+        # While the snapshot is written, the measurement includes its copies.
+        copies = 1 if self._snapshots.is_writing else self._application.hooks._replog_snapshot_copies
         return copies * (space.snapshot_bytes + self._snapshots.uncovered_bytes)
 
     def _release_memory(self, applied_index: Index) -> None:

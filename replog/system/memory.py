@@ -20,6 +20,8 @@ from typing import Final
 PROCESS: Final = Path("/proc/self")
 _UNLIMITED: Final = 2**60
 """cgroup v1 reports the absence of a limit as a number above this."""
+_M_TRIM_THRESHOLD: Final = -1
+_M_MMAP_THRESHOLD: Final = -3
 _REST_FACTOR: Final = 50
 """Releasing memory walks the heap, so it may take only 1/n of the time."""
 
@@ -64,7 +66,11 @@ class MemoryMeter:
         with suppress(ImportError, OSError, AttributeError):  # only glibc has it, and needs it
             import ctypes
 
-            ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+            libc = ctypes.CDLL(None)
+            libc.malloc_trim(ctypes.c_size_t(0))
+            # Otherwise each thread keeps up to 64 MiB of freed buffers, which no trim returns.
+            libc.mallopt(_M_MMAP_THRESHOLD, 4 << 20)
+            libc.mallopt(_M_TRIM_THRESHOLD, 8 << 20)
         blocks = sys.getallocatedblocks()
         self._rests_until = began + _REST_FACTOR * (monotonic() - began)
         return blocks

@@ -1,6 +1,8 @@
 """The checks of a command's first calls do a bounded amount of work."""
 
+import tracemalloc
 from dataclasses import dataclass
+from io import BytesIO
 
 import pytest
 
@@ -88,3 +90,18 @@ def test_whether_a_call_is_checked_does_not_depend_on_the_order_of_the_survey(or
     apply(machine, shared.add, False)
 
     assert apply(machine, shared.add, True) is None
+
+
+def test_a_snapshot_takes_no_more_copies_than_a_node_reserves():
+    values = replog.objects.Dict[int, bytes]()
+    machine = alone([values])
+    for number in range(100):
+        apply(machine, values.set, number, bytes(50_000))
+    writer, sink = machine.snapshot(), BytesIO()  # the first copy
+    tracemalloc.start()
+    try:
+        writer.write(sink)
+        copies = 1 + tracemalloc.get_traced_memory()[1] // sink.tell()
+    finally:
+        tracemalloc.stop()
+    assert copies == 3 == machine._replog_snapshot_copies
