@@ -65,14 +65,15 @@ class Ages(Monitor):
 )
 @pytest.mark.parametrize("seed", sweep([1, 2]))
 def test_no_state_is_older_than_its_node_says(profile: str, seed: int) -> None:
-    simulator = Started(Plan(seed=seed, profile=profile))
-    simulator.properties = ages = Ages(simulator)
-    simulator.start_cluster()
-    simulator.clients.begin()
-    SimulatorFaults(simulator, FAULT_SECONDS * SECOND).begin()
+    with Started(Plan(seed=seed, profile=profile)) as simulator:
+        simulator.properties = ages = Ages(simulator)
+        simulator.start_cluster()
+        simulator.clients.begin()
+        faults = SimulatorFaults(simulator, FAULT_SECONDS * SECOND)
+        faults.begin()
 
-    simulator.seconds(FAULT_SECONDS)
-    simulator.heal()
-    simulator.seconds(1)
+        simulator.seconds(FAULT_SECONDS)
+        faults.heal()
+        simulator.seconds(1)
 
-    assert ages.known > ages.looks / 2, "most of the time something is known"
+        assert ages.known > ages.looks / 2, "most of the time something is known"

@@ -39,33 +39,33 @@ def test_an_append_that_fits_only_in_part_says_that_the_disk_is_full(free_bytes:
 
 @pytest.mark.long
 def test_a_node_without_space_for_a_snapshot_stays_and_takes_it_when_there_is_space() -> None:
-    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0))
-    simulator.start_cluster()
-    simulator.seconds(2)
-    leader = simulator.require_leader()
-    behind = simulator.others(leader)[0]
-    behind.stop(power=False)
-    for number in range(1, 401):
-        leader.propose(f"{number} put k v{number:0200}".encode())
-        simulator.seconds(0.005)
-        if number % 100 == 0:
-            leader.take_snapshot()
-            simulator.seconds(0.2)
-    assert leader.replica is not None
-    assert leader.replica.core.first_index > behind.record.log.last_index + 1, "it needs a snapshot"
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1))) as simulator:
+        simulator.start_cluster()
+        simulator.seconds(2)
+        leader = simulator.require_leader()
+        behind = simulator.others(leader)[0]
+        behind.stop(power=False)
+        for number in range(1, 401):
+            leader.propose(f"{number} put k v{number:0200}".encode())
+            simulator.seconds(0.005)
+            if number % 100 == 0:
+                leader.take_snapshot()
+                simulator.seconds(0.2)
+        assert leader.replica is not None
+        assert leader.replica.core.first_index > behind.record.log.last_index + 1, "it needs a snapshot"
 
-    behind.disk.free_bytes = 0
-    assert simulator.start_node(behind.node)
-    simulator.seconds(2)
+        behind.disk.free_bytes = 0
+        assert simulator.start_node(behind.node)
+        simulator.seconds(2)
 
-    assert behind.up
-    assert behind.replica is not None
-    assert behind.replica.core.leader == leader.node
-    assert behind.replica.applied_index < leader.replica.applied_index
+        assert behind.up
+        assert behind.replica is not None
+        assert behind.replica.core.leader == leader.node
+        assert behind.replica.applied_index < leader.replica.applied_index
 
-    behind.disk.free_bytes = None
-    simulator.seconds(5)
+        behind.disk.free_bytes = None
+        simulator.seconds(5)
 
-    assert behind.up
-    assert simulator.coverage.counts["snapshots installed"] == 1
-    assert behind.replica.applied_index == leader.replica.applied_index
+        assert behind.up
+        assert simulator.coverage.counts["snapshots installed"] == 1
+        assert behind.replica.applied_index == leader.replica.applied_index

@@ -67,6 +67,7 @@ MET: dict[str, tuple[str, ...]] = {
         "syncs failed",
         "membership changes asked",
         "rot",
+        "connection faults",
     ),
     "interrupted-installs": ("snapshots installed", "crashes inside a write"),
     "resets": ("resets", "leaders lost", "elections"),

@@ -67,52 +67,52 @@ def session_dated_ahead_expires() -> None:
 
 
 def snapshot_in_the_turn_that_commits_a_membership() -> None:
-    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=1)))
-    node = simulator.add_node("n1")
-    node.configure_node(snapshot_entries=1)
-    simulator.add_node("n2", joins=True)
-    simulator.start_node("n1")
-    simulator.seconds(1)
-    node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:1")]))
-    simulator.seconds(0.2)
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=1))) as simulator:
+        node = simulator.add_node("n1")
+        node.configure_node(snapshot_entries=1)
+        simulator.add_node("n2", joins=True)
+        simulator.start_node("n1")
+        simulator.seconds(1)
+        node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:7000")]))
+        simulator.seconds(0.2)
 
-    assert "n2" in node.replica.state.snapshots.meta.membership.nodes
+        assert "n2" in node.replica.state.snapshots.meta.membership.nodes
 
 
 def one_node_is_lost_and_another_has_a_torn_write() -> None:
-    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3), without=("S14",)))
-    simulator.session_limits = Limits()
-    simulator.start_cluster()
-    simulator.seconds(1)
-    leader = simulator.leader
-    torn = simulator.others(leader)[0]
-    log_scenarios._commit_batch(simulator, leader)
-    leader.stop(power=False)
-    torn.stop(power=False)
-    log_scenarios._lose_sector(torn)
-    assert simulator.start_node(torn.node)
-    simulator.seconds(0.01)
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=3), without=("S14",))) as simulator:
+        simulator.session_limits = Limits()
+        simulator.start_cluster()
+        simulator.seconds(1)
+        leader = simulator.leader
+        torn = simulator.others(leader)[0]
+        log_scenarios._commit_batch(simulator, leader)
+        leader.stop(power=False)
+        torn.stop(power=False)
+        log_scenarios._lose_sector(torn)
+        assert simulator.start_node(torn.node)
+        simulator.seconds(0.01)
 
-    assert not liveness.has_quorum(simulator)
+        assert not liveness.has_quorum(simulator)
 
 
 def single_voter_loses_its_first_write() -> None:
     """It restarts with another release, and so writes other entries in the same term."""
-    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=1)))
-    node = simulator.add_node("n1")
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=1))) as simulator:
+        node = simulator.add_node("n1")
 
-    def lose_the_write() -> None:
-        node._storage.writing = None
-        node.stop(power=True)
+        def lose_the_write() -> None:
+            node._storage.writing = None
+            node.stop(power=True)
 
-    node.crash_in_write = lose_the_write
-    for version in (NEWEST_VERSION, VERSION_2):
-        node.configure_node(cluster_version_max=version)
-        simulator.start_node("n1")
-        simulator.seconds(0.5)
+        node.crash_in_write = lose_the_write
+        for version in (NEWEST_VERSION, VERSION_2):
+            node.configure_node(cluster_version_max=version)
+            simulator.start_node("n1")
+            simulator.seconds(0.5)
 
-    assert node.crash_in_write is None
-    assert node.replica.applied_index
+        assert node.crash_in_write is None
+        assert node.replica.applied_index
 
 
 REGRESSIONS = {

@@ -14,12 +14,11 @@ from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import SnapshotMeta
 
 
-def joined_before_its_first_membership(seed: int) -> Simulator | None:
+def joined_before_its_first_membership(simulator: Simulator) -> bool:
     """n1 adds n2, which has applied something but has no membership yet.
 
-    None: the limits of this seed bring it all at once.
+    False: the limits of this seed bring it all at once.
     """
-    simulator = Simulator(Plan(seed=seed, faults=FaultProfile(nodes=1, clients=1), wire_share=0.0))
     first = simulator.add_node("n1")
     simulator.start_node("n1")
     simulator.seconds(1)
@@ -27,12 +26,12 @@ def joined_before_its_first_membership(seed: int) -> Simulator | None:
     simulator.start_node("n2")
     leader = first.replica
     assert leader is not None
-    first.change(lambda: leader.core.change_membership([AddLearner(node="n2", address="n2:1")]))
+    first.change(lambda: leader.core.change_membership([AddLearner(node="n2", address="n2:7000")]))
     for _ in range(4000):
         simulator.seconds(0.00005)
         assert joining.replica is not None
         if joining.replica.applied_index:
-            return simulator if not joining.replica.core.membership.voters else None
+            return not joining.replica.core.membership.voters
     raise AssertionError("n2 was sent nothing")
 
 
@@ -42,15 +41,23 @@ def newest_snapshot(node: SimulatedNode) -> SnapshotMeta | None:
 
 
 def test_no_snapshot_is_taken_before_a_membership_is_known() -> None:
-    simulator = next(found for seed in range(1, 30) if (found := joined_before_its_first_membership(seed)) is not None)
+    for seed in range(1, 30):
+        with Simulator(Plan(seed=seed, faults=FaultProfile(nodes=1, clients=1))) as simulator:
+            if joined_before_its_first_membership(simulator):
+                check_snapshots(simulator)
+                return
+    raise AssertionError("every seed brings the membership with the first entries")
+
+
+def check_snapshots(simulator: Simulator) -> None:
     joining = simulator.nodes["n2"]
     assert joining.replica is not None
     responses = []
 
-    simulator.network.part(["n1"], ["n2"])
+    simulator.isolate(joining)
     joining.take_snapshot(responses.append)
     simulator.seconds(0.01)
-    simulator.network.heal()
+    simulator.reconnect()
     simulator.seconds(1)
 
     assert [each.exception() for each in responses] == [None], "it is answered, with what there is: nothing"

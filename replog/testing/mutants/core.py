@@ -238,7 +238,7 @@ CORE: tuple[Mutant, ...] = (
         name="no up-to-date check",
         breaks="a vote is granted regardless of the candidate's log",
         edits=(edit(RaftLog.is_up_to_date, "return ", "return True or "),),
-        kills=(Seed(profile="crash-loop", seed=4, breaks=("S4",)),),
+        kills=(Seed(profile="crash-loop", seed=15, breaks=("S4",)),),
     ),
     Mutant(
         name="longer log wins",
@@ -286,7 +286,7 @@ CORE: tuple[Mutant, ...] = (
         name="old-term entry committed by counting",
         breaks="the leader commits entries of older terms by counting replicas (figure 8)",
         edits=(edit(replication.maybe_commit, " or log.term_at(index) != state.term", ""),),
-        kills=(Seed(profile="crash-loop", seed=5, breaks=("S10",)),),
+        kills=(Seed(profile="crash-loop", seed=7, breaks=("S10",)),),
     ),
     Mutant(
         name="commit goes back",
@@ -350,6 +350,6 @@ CORE: tuple[Mutant, ...] = (
         name="snapshot carries an uncommitted membership",
         breaks="a snapshot records the membership in force, committed or not",
         edits=(edit(Snapshots.describe, "= self._applier.membership", "= self._core.membership"),),
-        kills=(Seed(profile="membership", seed=23, breaks=("S15",)),),
+        kills=(Seed(profile="membership", seed=32, breaks=("S15",)),),
     ),
 )

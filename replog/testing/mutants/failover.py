@@ -203,20 +203,19 @@ def _restart(simulator: Simulator, nodes: list[SimulatedNode], timeout_ticks: in
         simulator.start_node(node.node)
 
 
-def _slow_cluster() -> tuple[Simulator, SimulatedNode, list[SimulatedNode]]:
-    """A cluster with a long election timeout, its leader and its followers."""
-    simulator, _ = idle_cluster()
+def _slow_down(simulator: Simulator) -> tuple[SimulatedNode, list[SimulatedNode]]:
+    """Give all nodes a long election timeout. Returns the new leader and its followers."""
     _restart(simulator, [*simulator.nodes.values()], _LONG_TICKS)
     while simulator.leader is None:
         simulator.seconds(0.5)
-    return simulator, simulator.leader, simulator.others(simulator.leader)
+    return simulator.leader, simulator.others(simulator.leader)
 
 
 def _partition_during_a_lease(simulator: Simulator, leader: SimulatedNode) -> None:
     leader.core.is_newest(0, 0)  # counts as a lease read, so the leader takes a lease
     simulator.seconds(0.1)
     assert leader.core.lease_is_valid()
-    simulator.isolate(leader)
+    simulator.cluster.cut(leader.node)  # a handshake would tell it the new timers
 
 
 def _check_succession(simulator: Simulator, old: SimulatedNode) -> None:
@@ -228,17 +227,19 @@ def _check_succession(simulator: Simulator, old: SimulatedNode) -> None:
     raise AssertionError("L1: no leader after the partition")
 
 
-def followers_have_shorter_timeouts() -> None:
-    simulator, leader, followers = _slow_cluster()
+@idle_cluster()
+def followers_have_shorter_timeouts(simulator: Simulator, leader: SimulatedNode) -> None:
+    leader, followers = _slow_down(simulator)
     _restart(simulator, followers, _SHORT_TICKS)
     simulator.seconds(3)
     _partition_during_a_lease(simulator, leader)
     _check_succession(simulator, leader)
 
 
-def timeouts_shrink_during_a_lease() -> None:
+@idle_cluster()
+def timeouts_shrink_during_a_lease(simulator: Simulator, leader: SimulatedNode) -> None:
     """The partitioned leader never learns of it. The followers restart twice."""
-    simulator, leader, followers = _slow_cluster()
+    leader, followers = _slow_down(simulator)
     _partition_during_a_lease(simulator, leader)
     for _ in range(2):
         _restart(simulator, followers, _SHORT_TICKS)

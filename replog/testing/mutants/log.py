@@ -199,23 +199,23 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
 
     S14 is disabled, because this disk has lost synced data.
     """
-    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0, without=("S14",)))
-    simulator.session_limits = Limits()  # so that no entry about sessions follows the batch
-    simulator.start_cluster(cluster_version_max=VERSION_3)  # later, the peers would repair it
-    simulator.seconds(2)
-    leader = simulator.require_leader()
-    holder, third = simulator.others(leader)
-    simulator.isolate(third)
-    _commit_batch(simulator, leader)
-    for node in (leader, holder):
-        node.stop(power=False)
-    _lose_sector(holder)
-    applied_mark.remove(holder.disk, holder.config.node.directory)  # it would prove the loss
-    simulator.network.heal()
-    simulator.start_node(holder.node)
-    simulator.seconds(10)
-    simulator.start_node(leader.node)
-    _settle(simulator, leader.node)
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), without=("S14",))) as simulator:
+        simulator.session_limits = Limits()  # so that no entry about sessions follows the batch
+        simulator.start_cluster(cluster_version_max=VERSION_3)  # later, the peers would repair it
+        simulator.seconds(2)
+        leader = simulator.require_leader()
+        holder, third = simulator.others(leader)
+        simulator.isolate(third)
+        _commit_batch(simulator, leader)
+        for node in (leader, holder):
+            node.stop(power=False)
+        _lose_sector(holder)
+        applied_mark.remove(holder.disk, holder.config.node.directory)  # it would prove the loss
+        simulator.reconnect()
+        simulator.start_node(holder.node)
+        simulator.seconds(10)
+        simulator.start_node(leader.node)
+        _settle(simulator, leader.node)
 
 
 def _commit_batch(simulator: Simulator, leader: SimulatedNode) -> None:

@@ -53,9 +53,9 @@ def _restart(simulator: Simulator, nodes: Iterable[SimulatedNode]) -> None:
         simulator.seconds(0.001)
 
 
-def only_good_copy_is_down() -> None:
+@idle_cluster()
+def only_good_copy_is_down(simulator: Simulator, leader: SimulatedNode) -> None:
     """Two nodes have committed an entry. One is down, and the other's copy is corrupt."""
-    simulator, leader = idle_cluster()
     corrupt, lagging = simulator.others(leader)
     lagging.stop(power=False)
     _put(simulator, leader, 1, 2, seconds=0.1)
@@ -64,9 +64,9 @@ def only_good_copy_is_down() -> None:
     simulator.seconds(_LAST_RESORT_SECONDS)
 
 
-def entry_is_corrupt_on_every_node() -> None:
+@idle_cluster()
+def entry_is_corrupt_on_every_node(simulator: Simulator, leader: SimulatedNode) -> None:
     """No node may lead, even if all are there to vote."""
-    simulator, leader = idle_cluster()
     _put(simulator, leader, 1, 2, seconds=0.1)
     for node in simulator.nodes.values():
         _flip(node, 1)
@@ -74,32 +74,32 @@ def entry_is_corrupt_on_every_node() -> None:
     simulator.seconds(_LAST_RESORT_SECONDS)
 
 
-def last_entry_is_corrupt() -> None:
+@idle_cluster()
+def last_entry_is_corrupt(simulator: Simulator, leader: SimulatedNode) -> None:
     """Nothing but its corrupt bytes shows that the node had it."""
-    simulator, leader = idle_cluster()
     _put(simulator, leader, 1)
     _flip(leader, 1)
     _restart(simulator, simulator.nodes.values())
     settle(simulator)
 
 
-def peer_has_other_entries_at_those_indexes() -> None:
+@idle_cluster()
+def peer_has_other_entries_at_those_indexes(simulator: Simulator, old: SimulatedNode) -> None:
     """The only peer that answers is a replaced leader, with entries that were never committed."""
-    simulator, old = idle_cluster()
     simulator.isolate(old)
     _put(simulator, old, 1, 2, 3, 4, seconds=1)
     new = simulator.require_leader()
     _put(simulator, new, 5, 6, 7, seconds=0.1)
     path = next(path for path in reversed(new.disk.paths()) if path.endswith(".wal"))
     new.disk.flip_bits(path, new.disk.inodes[path].content.index(b"5 put k") - _TO_THE_PREVIOUS_ENTRY, 1)
-    simulator.network.heal()
+    simulator.reconnect()
     _restart(simulator, (old, new))
     simulator.seconds(1)
 
 
-def log_is_split_at_the_applied_mark() -> None:
+@idle_cluster()
+def log_is_split_at_the_applied_mark(simulator: Simulator, leader: SimulatedNode) -> None:
     """The node has served the entry after its mark, which is now corrupt, and has no quorum."""
-    simulator, leader = idle_cluster()
     _put(simulator, leader, 1)
     _flip(leader, 1)
     _restart(simulator, (leader,))
@@ -116,9 +116,9 @@ def _cut(node: SimulatedNode, number: int) -> None:
             node.record.corrupted = True
 
 
-def last_leader_has_lost_its_end_too() -> None:
+@idle_cluster()
+def last_leader_has_lost_its_end_too(simulator: Simulator, leader: SimulatedNode) -> None:
     """The only intact log is of a follower that lacks committed entries."""
-    simulator, leader = idle_cluster()
     follower, lagging = simulator.others(leader)
     lagging.stop(power=False)
     _put(simulator, leader, 1, 2, seconds=_NOTE_SECONDS)
@@ -128,9 +128,9 @@ def last_leader_has_lost_its_end_too() -> None:
     simulator.seconds(_LAST_RESORT_SECONDS)
 
 
-def crash_hides_what_the_leader_has_lost() -> None:
+@idle_cluster(without=("S14",))  # it would report the hidden loss itself
+def crash_hides_what_the_leader_has_lost(simulator: Simulator, leader: SimulatedNode) -> None:
     """The leader takes its loss for a torn write. A follower has lost more; the other is down."""
-    simulator, leader = idle_cluster(without=("S14",))  # it would report the hidden loss itself
     follower, _ = simulator.others(leader)
     _put(simulator, leader, 1, seconds=_NOTE_SECONDS)
     _put(simulator, leader, 2)
@@ -140,9 +140,9 @@ def crash_hides_what_the_leader_has_lost() -> None:
     simulator.seconds(_LAST_RESORT_SECONDS)
 
 
-def snapshot_is_corrupt_on_arrival() -> None:
+@idle_cluster()
+def snapshot_is_corrupt_on_arrival(simulator: Simulator, lagging: SimulatedNode) -> None:
     """The node's log now ends at a snapshot that it cannot restore, and it is asked to lead."""
-    simulator, lagging = idle_cluster()
     for node in simulator.others(lagging):
         node.configure_node(trailing_entries=0, trailing_bytes=0)
     _restart(simulator, simulator.others(lagging))

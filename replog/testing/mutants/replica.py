@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import wraps
+
 from replog.client.sessions import ClientSession
 from replog.node.driver.owner import Owner
 from replog.replica.admission.admission import Admission
@@ -24,29 +27,34 @@ from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import Origin
 
-
-def idle_cluster(*, without: tuple[str, ...] = ()) -> tuple[Simulator, SimulatedNode]:
-    """Three nodes that sync in a thread and have no clients, and their leader."""
-    simulator = Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), wire_share=0.0, without=without))
-    simulator.start_cluster(sync_mode="thread")
-    simulator.seconds(2)
-    return simulator, simulator.require_leader()
+_Steps = Callable[[Simulator, SimulatedNode], None]
 
 
-def _replaced_leader() -> tuple[Simulator, SimulatedNode, SimulatedNode]:
-    """A leader that is partitioned with uncommitted entries, and its successor."""
-    simulator, old = idle_cluster()
+def idle_cluster(*, without: tuple[str, ...] = ()) -> Callable[[_Steps], Callable[[], None]]:
+    """Give a scenario three nodes that sync in a thread and have no clients, and their leader."""
+
+    def play(steps: _Steps) -> None:
+        with Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), without=without)) as simulator:
+            simulator.start_cluster(sync_mode="thread")
+            simulator.seconds(2)
+            steps(simulator, simulator.require_leader())
+
+    return lambda steps: wraps(steps)(lambda: play(steps))
+
+
+def _replace_leader(simulator: Simulator, old: SimulatedNode) -> SimulatedNode:
+    """Partition the leader with uncommitted entries, and return its successor."""
     simulator.isolate(old)
     old.propose_group([b"1 put k a", b"2 put k b"])
     simulator.seconds(1)
     new = simulator.require_leader()
     assert new is not old
-    return simulator, old, new
+    return new
 
 
-def all_crash_before_the_next_mark() -> None:
+@idle_cluster()
+def all_crash_before_the_next_mark(simulator: Simulator, leader: SimulatedNode) -> None:
     """A node applies a command after its mark, crashes, and comes back without a quorum."""
-    simulator, leader = idle_cluster()
     leader.propose_group([b"1 put k v"])
     simulator.seconds(0.02)
     for node in simulator.nodes.values():
@@ -58,9 +66,9 @@ def all_crash_before_the_next_mark() -> None:
     simulator.seconds(2)
 
 
-def leader_is_frozen() -> None:
+@idle_cluster()
+def leader_is_frozen(simulator: Simulator, leader: SimulatedNode) -> None:
     """The leader's process is paused, and no other node can take over."""
-    simulator, leader = idle_cluster()
     simulator.others(leader)[0].stop(power=False)
     before = leader.cluster_time
     simulator.clock.pause(leader.node, 5 * SECOND)
@@ -70,37 +78,39 @@ def leader_is_frozen() -> None:
     assert passed < 1_000, f"S17: {passed} ms have passed on the cluster's clock while its leader was frozen"
 
 
-def replaced_leader_leads_again() -> None:
+@idle_cluster()
+def replaced_leader_leads_again(simulator: Simulator, old: SimulatedNode) -> None:
     """The old leader's entries, which were ahead in time, are replaced before it leads again."""
-    simulator, old, new = _replaced_leader()
-    simulator.network.heal()
+    new = _replace_leader(simulator, old)
+    simulator.reconnect()
     simulator.seconds(0.2)
     new.transfer_leadership(old.node)
     simulator.seconds(0.2)
     assert simulator.leader is old
 
 
-def replaced_leader_returns_during_a_slow_sync() -> None:
+@idle_cluster()
+def replaced_leader_returns_during_a_slow_sync(simulator: Simulator, old: SimulatedNode) -> None:
     """The first messages that the old leader gets from the new one are keepalives."""
-    simulator, _, new = _replaced_leader()
+    new = _replace_leader(simulator, old)
     new.sync_us_max = 1000 * SECOND
     new.propose_group([b"3 put k c"])
     simulator.seconds(0.02)
-    simulator.network.heal()
+    simulator.reconnect()
     simulator.seconds(0.1)
     assert new.busy
 
 
-def lock_expires_in_an_idle_cluster() -> None:
+@idle_cluster()
+def lock_expires_in_an_idle_cluster(simulator: Simulator, leader: SimulatedNode) -> None:
     """No command follows the one that takes a lock for 100 ms."""
-    simulator, leader = idle_cluster()
     leader.propose_group([b"1 hold k 100"])
     require_stable_leader(simulator)
 
 
-def leaders_change_while_a_lock_is_held() -> None:
+@idle_cluster()
+def leaders_change_while_a_lock_is_held(simulator: Simulator, leader: SimulatedNode) -> None:
     """No command follows the one that takes a lock for a minute. Terms are short and long."""
-    simulator, leader = idle_cluster()
     leader.propose_group([b"1 hold k 60000"])
     simulator.seconds(0.1)
     for seconds in (0.3, 0.3, 0.8, 3):

@@ -68,9 +68,8 @@ class VirtualNode(Node):
 
     def killed(self) -> None:
         """Fail the calls in flight from outside."""
-        now = asyncio.get_running_loop().time()
         for call in self._calls:
-            call.reschedule(now)
+            call.reschedule(asyncio.get_running_loop().time())
         for future in tuple(self._futures):
             if not future.done():
                 future.set_exception(self._was_killed())
@@ -180,15 +179,19 @@ class VirtualCluster:
         self._check_name(name)
         if name in self.nodes:
             raise RuntimeError(f"{name} runs already")
-        self.network.power_on(name)
-        node = self.nodes[name] = self._make(name)
-        self._killed[name] = self._loop.create_future()
+        node = self._boot(name)
         try:
             await self._on_machine(name, node.start())
         except BaseException:
             if self.nodes.get(name) is node:
                 del self.nodes[name]
             raise
+
+    def _boot(self, name: NodeId) -> VirtualNode:
+        self.network.power_on(name)
+        node = self.nodes[name] = self._make(name)
+        self._killed[name] = self._loop.create_future()
+        return node
 
     def _make(self, name: NodeId) -> VirtualNode:
         disk, chance = self.disks[name], Random(self._chance.random())

@@ -87,12 +87,12 @@ class Steps:
     def run(self, work: Coroutine[Any, Any, _T], seconds_max: float) -> _T:
         """Run `work` to its end. Raises what it raises, and as the function `run`."""
         self.loop.time_max = self.loop.time() + seconds_max
-        with self._repeatable():
+        with self.repeatable():
             return self.loop.run_until_complete(work)
 
     def end(self) -> LeftBehind:
         """Cancel what still runs, close the loop, and return the leaks."""
-        with self._repeatable():
+        with self.repeatable():
             try:
                 return _clean_up(self.loop)
             finally:
@@ -103,7 +103,7 @@ class Steps:
         return next((each["exception"] for each in self.loop.unhandled if "exception" in each), None)
 
     @contextmanager
-    def _repeatable(self) -> Iterator[None]:
+    def repeatable(self) -> Iterator[None]:
         """Seed the module `random`, so that its users are deterministic too."""
         outside, collects = random.getstate(), gc.isenabled()
         random.setstate(self._random_state)

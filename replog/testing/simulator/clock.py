@@ -14,12 +14,16 @@ from contextvars import Context
 from threading import get_ident
 from typing import Any, Final, TypeVarTuple, cast
 
+from replog.security import audit
 from replog.testing.disks.virtual import PowerCut
 from replog.testing.shell.loop import START_SECONDS, VirtualLoop
+from replog.testing.shell.running import Steps
 from replog.text.loggers import named_logger
 
 MILLISECOND: Final = 1_000
 SECOND: Final = 1_000_000
+
+_LOGGERS: Final = (audit.logger, *(named_logger(f"replog{part}") for part in ("", ".net", ".node", ".transport")))
 
 _Ts = TypeVarTuple("_Ts")
 
@@ -29,6 +33,7 @@ class VirtualClock:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
+        self._steps = Steps(loop)
         self._context = Context()
         self._error: BaseException | None = None
 
@@ -59,10 +64,9 @@ class VirtualClock:
         if self._error is None:
             self.loop.set_exception_handler(self._on_exception)
             self.at(time_us, self.loop.stop)
-            with self.entered(None):
+            with self.entered(None), self._steps.repeatable():
                 self.loop.run_forever()
         if self._error is not None:
-            self.close()
             raise self._error
 
     def close(self) -> None:
@@ -80,20 +84,22 @@ class VirtualClock:
     @contextmanager
     def entered(self, loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
         """Make `loop` the running loop in place of the caller's, and mute the nodes' log."""
-        outer, thread, logger = asyncio._get_running_loop(), get_ident(), named_logger("replog")
+        outer, thread = asyncio._get_running_loop(), get_ident()
 
         def is_foreign(_: logging.LogRecord) -> bool:
             return get_ident() != thread
 
-        logger.filters.insert(0, is_foreign)  # ahead of the rate limit, which real nodes share
+        for logger in _LOGGERS:
+            logger.filters.insert(0, is_foreign)  # ahead of the rate limit, which real nodes share
         asyncio._set_running_loop(loop)
         try:
             yield
         finally:
             asyncio._set_running_loop(outer)
-            logger.removeFilter(is_foreign)
+            for logger in _LOGGERS:
+                logger.removeFilter(is_foreign)
 
     def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        # Reports without a handle come from the garbage collector, which no seed controls.
-        if "handle" in context and not isinstance(context["exception"], PowerCut):
+        # Other reports come from the garbage collector, which no seed controls.
+        if context.keys() & {"handle", "protocol"} and not isinstance(context["exception"], PowerCut):
             self.abort(context["exception"])

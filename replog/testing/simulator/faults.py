@@ -8,53 +8,71 @@ leader, as an operator would.
 from __future__ import annotations
 
 import math
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
+from itertools import product
 from random import Random
+from typing import Any, Final
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
-from replog.testing.disks.virtual import VirtualDisk
+from replog.testing.shell import Connection, VirtualCluster
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.node import SimulatedNode
+from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Simulator
 from replog.types import NodeId
 
+DURATIONS_MS: Final = (100, 1000, 5000)
 _VOTERS_MAX = 7
+_HEALTHY_LINK: Final = {
+    "cut": False,
+    "refuse": False,
+    "unread": False,
+    "piece_bytes_max": None,
+    "latency_seconds": 0.0001,
+    "jitter_seconds": 0.0002,
+}
 
 
-class FaultInjector(ABC):
-    """Schedules faults on a virtual loop, and has those of its network, processes and disks.
-
-    A subclass describes one kind of cluster, and adds the faults that only it can have.
-    """
+class FaultInjector:
+    """Schedules faults of the network, processes and disks of any `VirtualCluster`."""
 
     overlaps = True
     """Whether a kind of fault may recur before its last occurrence has ended."""
 
-    def __init__(self, clock: VirtualClock, random: Random, coverage: Coverage, trace: Callable[[str], None]) -> None:
-        self.clock, self.random, self.coverage, self.trace = clock, random, coverage, trace
-        self.network = clock.loop.network
+    def __init__(
+        self, cluster: VirtualCluster, random: Random, coverage: Coverage, trace: Callable[[str], None]
+    ) -> None:
+        self.cluster, self.random, self.coverage, self.trace = cluster, random, coverage, trace
+        self.clock, self.network = VirtualClock(cluster._loop), cluster.network
         self.end_us = math.inf
         """No fault begins after this time."""
         self._lasts_us = 0
 
-    @abstractmethod
     def hosts(self) -> list[str]:
         """The hosts that a partition divides."""
+        return [*self.cluster.names]
 
-    @abstractmethod
     def targets(self) -> list[NodeId]:
         """The nodes that a fault may hit. One that is listed twice is hit twice as often."""
+        return [*self.cluster.nodes]
 
-    @abstractmethod
-    def leader(self) -> NodeId | None: ...
+    def leader(self) -> NodeId | None:
+        return self.pick(self.cluster.leaders())
 
-    @abstractmethod
-    def disk(self, name: NodeId) -> VirtualDisk: ...
+    def restore(self) -> None:
+        """End the faults of all links and disks. Broken connections stay broken."""
+        self.end_us = 0
+        self.change_links(**_HEALTHY_LINK)
+        for disk in self.cluster.disks.values():
+            disk.heal()
+
+    def change_links(self, **fields: Any) -> None:
+        for source, target in product(self.hosts(), repeat=2):
+            self.network.link(source, target).change(**fields)
 
     def repeat(self, rate: float, fault: Callable[[], object], after_us: int = 0) -> None:
         """Inject `fault` at random times, about `rate` times per second."""
@@ -79,6 +97,9 @@ class FaultInjector(ABC):
         """Choose how long the current fault lasts."""
         self._lasts_us = self.random.randint(round(low_ms * MILLISECOND), round(max(low_ms, high_ms) * MILLISECOND))
         return self._lasts_us
+
+    def a_while_us(self) -> int:
+        return self.duration_us(0, self.random.choice(DURATIONS_MS))
 
     def note(self, kind: str, text: str) -> None:
         self.coverage.add(kind)
@@ -105,6 +126,29 @@ class FaultInjector(ABC):
             self.network.heal()
             self.trace("the partition heals")
 
+    def connection_faults(self) -> dict[str, Callable[[], object]]:
+        """The faults of TCP."""
+        connection, link, random = self._on_a_connection, self._degrade_link, self.random
+        return {
+            "half-closed": connection(Connection.half_close),
+            "reset": connection(Connection.reset),
+            "unread": connection(lambda each: each.change(unread=True)),
+            "forgotten": connection(lambda each: each.change(cut=True)),  # for good, as by a firewall
+            "unread link": lambda: link(unread=True),
+            "cut link": lambda: link(cut=True),
+            "fragmenting link": lambda: link(piece_bytes_max=random.choice((1, 3, 50))),
+            "slow link": lambda: link(latency_seconds=random.random() * 0.3),
+        }
+
+    def _on_a_connection(self, fault: Callable[[Connection], object]) -> Callable[[], object]:
+        return lambda: (connections := self.network.connections()) and fault(self.random.choice(connections))
+
+    def _degrade_link(self, **fields: Any) -> None:
+        if len(hosts := self.hosts()) > 1:
+            link = self.network.link(*self.random.sample(hosts, 2))
+            link.change(**fields)
+            self.clock.after(self.a_while_us(), partial(link.change, **{name: _HEALTHY_LINK[name] for name in fields}))
+
     def pause(self, name: NodeId, high_ms: int = 2000) -> int:
         """Returns the duration in microseconds."""
         duration_us = self.duration_us(10, high_ms)
@@ -114,13 +158,13 @@ class FaultInjector(ABC):
 
     def fail_disk(self, name: NodeId, sync_share: float = 0.7) -> None:
         if self.random.random() < sync_share:
-            self.disk(name).fail_syncs, kind = 1, "sync"
+            self.cluster.disks[name].fail_syncs, kind = 1, "sync"
         else:
-            self.disk(name).fail_writes, kind = 1, "write"
+            self.cluster.disks[name].fail_writes, kind = 1, "write"
         self.note(f"{kind} failures set", f"the disk of {name} will fail")
 
     def fill_disk(self, name: NodeId) -> None:
-        disk = self.disk(name)
+        disk = self.cluster.disks[name]
         disk.free_bytes = self.random.choice((0, 100, 5000))
         self.note("disks filled", f"the disk of {name} has {disk.free_bytes} bytes left")
         self.clock.after(self.duration_us(100, 2000), setattr, disk, "free_bytes", None)
@@ -130,7 +174,7 @@ class SimulatorFaults(FaultInjector):
     """The faults of one simulated run, until `end_us`."""
 
     def __init__(self, simulator: Simulator, end_us: int) -> None:
-        super().__init__(simulator.clock, simulator.stream("faults"), simulator.coverage, simulator.trace)
+        super().__init__(simulator.cluster, simulator.stream("faults"), simulator.coverage, simulator.trace)
         self._simulator, self._nodes, self._rates = simulator, simulator.nodes, simulator.faults
         limit = simulator.plan.faults_until_us
         self.end_us = min(end_us, limit) if limit is not None else end_us
@@ -138,7 +182,8 @@ class SimulatorFaults(FaultInjector):
 
     def begin(self) -> None:
         rates = self._simulator.messages.rates = self._rates
-        self.repeat(rates.partitions, self.partition)
+        self.change_links(jitter_seconds=rates.delay_us_max / SECOND)
+        self.repeat(rates.partitions, self._partition)
         self.repeat(rates.crashes, self.on_a_node(self._crash_soon))
         self.repeat(rates.blackouts, self._blackout)
         self.repeat(rates.pauses, self.on_a_node(self.pause))
@@ -151,43 +196,55 @@ class SimulatorFaults(FaultInjector):
         self.repeat(rates.replacements, self._replace)
         self.repeat(rates.snapshots, self.on_a_node(lambda name: self._nodes[name].take_snapshot()))
         self.repeat(rates.slow_applies, self.on_a_node(self._slow_apply))
-        for rate, fault in (
-            (rates.corruption, self.corruption.inject),
-            (rates.upgrades, self.on_a_node(self._upgrade)),
-            (rates.resets, self._reset),
-            (rates.retimings, self.on_a_node(self._retime)),
-        ):
-            if rate:  # add new kinds here, where they leave the seeds of other profiles unchanged
-                self.repeat(rate, fault)
+        self.repeat(rates.corruption, self.corruption.inject)
+        self.repeat(rates.upgrades, self.on_a_node(self._upgrade))
+        self.repeat(rates.resets, self._reset)
+        self.repeat(rates.retimings, self.on_a_node(self._retime))
+        self.repeat(rates.connection_faults, self._connection_fault)
+
+    def heal(self) -> None:
+        """End all faults, and start every node that can start."""
+        self.restore()
+        self._simulator.faults_active = False
+        self._simulator.messages.rates = FaultProfile()
+        for name, node in self._nodes.items():
+            node.sync_us_max, node.apply_us, node.crash_in_write = 400, 0, None
+            if node.config.node.cluster_version_max < NEWEST_VERSION:
+                node.stop(power=False)
+                node.configure_node(cluster_version_max=NEWEST_VERSION)
+            self._simulator.start_node(name)
+        self.trace("everything heals")
 
     def hosts(self) -> list[str]:
         return [name for name, node in self._nodes.items() if not node.retired]
 
-    def targets(self) -> list[NodeId]:
-        return [name for name, node in self._nodes.items() if node.up]
-
-    def leader(self) -> NodeId | None:
-        return leader.node if (leader := self._simulator.leader) is not None else None
-
-    def disk(self, name: NodeId) -> VirtualDisk:
-        return self._nodes[name].disk
-
     # --- Network
 
-    def _reset(self) -> None:
-        """Tell followers that the leader is down. It may be cut off, and still serve clients."""
-        if (leader := self.leader()) is None:
-            return
-        followers = [name for name in self.targets() if name != leader and self.random.random() < 0.8]
-        self.note("resets", f"the connections of {leader} to {followers} are reset")
-        if self.random.random() < 0.7:
-            self.network.part([leader], followers)
-            self.clock.after(self.duration_us(20, 300), self._heal_partition)
-        self._report_down(leader, followers)
+    def _partition(self) -> None:
+        self.partition()
+        if self._rates.losses_noticed and self.random.random() < 0.5:
+            self._reject(self.network.cuts(), self._lasts_us)
 
-    def _report_down(self, name: NodeId, peers: list[NodeId]) -> None:
-        for peer in peers:
-            self.clock.after(self.duration_us(0, 5), self._nodes[peer].peer_down, name)
+    def _connection_fault(self) -> None:
+        kind, fault = self.random.choice([*self.connection_faults().items()])
+        self.note("connection faults", f"connection fault ({kind})")
+        fault()
+
+    def _reset(self) -> None:
+        """Make followers take the leader for dead, while it still serves clients."""
+        if (leader := self.leader()) is not None:
+            followers = [name for name in self.targets() if name != leader and self.random.random() < 0.8]
+            self.note("resets", f"the connections of {leader} to {followers} are reset")
+            self._reject([*product([leader], followers), *product(followers, [leader])], self.duration_us(20, 300))
+
+    def _reject(self, links: list[tuple[str, str]], duration_us: int) -> None:
+        """Reset the connections over `links` and refuse new ones, as a firewall may."""
+        for ends in links:
+            link = self.network.link(*ends)
+            link.change(cut=False, refuse=True)
+            self.clock.after(duration_us, partial(link.change, refuse=False))
+            for connection in self.network.connections(*ends):
+                connection.reset()
 
     # --- Processes
 
@@ -227,8 +284,6 @@ class SimulatorFaults(FaultInjector):
         when = " in the middle of a write" if self._nodes[name].busy else ""
         self.note("crashes", f"{name} {'loses power' if power else 'is killed'}{when}")
         self._nodes[name].stop(power=power)
-        if self._rates.resets and not power:
-            self._report_down(name, self.targets())
 
     def _restart_later(self, name: NodeId) -> None:
         down_us = self.duration_us(self._rates.restart_us_min / MILLISECOND, self._rates.restart_us_max / MILLISECOND)
@@ -320,7 +375,8 @@ class SimulatorFaults(FaultInjector):
         name = f"n{len(self._nodes) + 1}"
         self._simulator.add_node(name, joins=True)
         self._simulator.start_node(name)
-        return AddLearner(node=name, address=f"{name}:1")
+        self.change_links(jitter_seconds=self._rates.delay_us_max / SECOND)
+        return AddLearner(node=name, address=self.cluster.addresses[name])
 
     def _replace(self) -> None:
         """Wipe a node. Then request a new learner, and the removal of the old name."""

@@ -1,8 +1,8 @@
-"""One simulated machine. It runs the production `Group` and `Owner` on a virtual disk.
+"""A node of a `VirtualCluster`, instrumented for the properties.
 
-The simulator supplies what `Host` supplies in production: the transport and the ticker. It observes
-the node where effects take place: messages at the transport, durability at the storage, and results
-at the callers' futures. So the properties also check the order in which the owner carries them out.
+It is observed where effects take place: messages at the transport, durability at the storage, and
+results at the callers' futures. So the properties also check the order in which the owner carries
+them out.
 
 If a node crashes during a write, the write continues for a random number of disk operations before
 the power is cut. So every step of the log, the hard state and the snapshots is a crash point.
@@ -11,7 +11,7 @@ the power is cut. So every step of the log, the hard state and the snapshots is 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import Context
@@ -21,13 +21,10 @@ from random import Random
 from typing import Any, Protocol, cast
 
 from replog.cluster_version import VERSION_2
-from replog.config import ClusterConfig, NodeConfig
 from replog.errors import DiskFull, ReplogError, StorageError
-from replog.node.driver.owner import Owner
+from replog.node import on_sigterm
 from replog.node.driver.persist_thread import OneThread
-from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import fail
-from replog.node.group import Group
 from replog.raft import RaftCore
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
@@ -41,10 +38,11 @@ from replog.storage.old_interface import as_write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
 from replog.testing.properties.safety import Monitor
+from replog.testing.shell.cluster import PORT, VirtualCluster, VirtualNode
 from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
-from replog.testing.simulator.messages import MessageLayer
+from replog.testing.simulator.messages import MessageFaults
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.workload import WatchedMachine, Workload
 from replog.types import Index, NodeId, Numbers, SnapshotMeta, SnapshotWriter, Term, Time
@@ -63,9 +61,10 @@ class World(Protocol):
     """What nodes and clients need from the simulator."""
 
     clock: VirtualClock
+    cluster: SimulatedCluster
     coverage: Coverage
     ledger: Ledger
-    messages: MessageLayer
+    messages: MessageFaults
     properties: Monitor
     faults: FaultProfile
     workload: Workload
@@ -77,6 +76,8 @@ class World(Protocol):
 
     def application(self, machine: WatchedMachine) -> Application: ...
 
+    def sent(self, message: Message) -> None: ...
+
     def observe(self, node: SimulatedNode, effect: Observe) -> None: ...
 
     def check_restored(self, node: NodeId, index: Index, application: Application) -> None: ...
@@ -84,28 +85,23 @@ class World(Protocol):
     def on_node_failed(self, node: SimulatedNode, error: Exception) -> None: ...
 
 
-class _InstantGroup(Group):
-    """A group that recovers in zero virtual time, with the simulator's session limits."""
+class SimulatedCluster(VirtualCluster):
+    """A cluster in which each machine has its own configuration and makes its own node."""
 
-    def __init__(self, config: ReplicaConfig, application: Application, clock: Callable[[], float]) -> None:
-        super().__init__(config.cluster, config.node, application.state_machine, clock)
-        self.application = application
+    def __init__(self, world: World, **settings: Any) -> None:
+        super().__init__(world.workload.machine, count=world.faults.nodes, cluster_options=settings)
+        self._world = world
 
-    def _new_application(self) -> Application:
-        return self.application
+    def add(self, name: NodeId, disk: VirtualDisk) -> None:
+        self.addresses, self.disks[name] = {**self.addresses, name: f"{name}:{PORT}"}, disk
+        self.names = tuple(self.addresses)
 
-    async def _in_thread(self, work: Callable[..., object], *arguments: Any) -> None:
-        work(*arguments)
+    def _make(self, name: NodeId) -> VirtualNode:
+        return self._world.nodes[name].recover()
 
-    def recover(self, storage: Storage, draw_timeout: Callable[[], int]) -> Replica:
-        def opened(_: ClusterConfig, __: NodeConfig) -> Storage:
-            return storage
 
-        try:
-            self.open(Executor(), opened, draw_timeout).send(None)
-        except StopIteration as done:
-            return cast("Replica", done.value[0])
-        raise AssertionError("Group.open waits for something other than a thread")
+async def _inline(work: Callable[..., object], *arguments: Any) -> None:
+    work(*arguments)
 
 
 class _ObservedStorage:
@@ -160,14 +156,14 @@ class _ObservedStorage:
 
 
 class SimulatedNode:
-    """A machine with a disk and, while it is `up`, a node process. It is that node's transport."""
+    """A machine with a disk and, while it is `up`, a node process."""
 
-    def __init__(self, world: World, node: NodeId, config: ReplicaConfig, random: Random, disk_random: Random) -> None:
+    def __init__(self, world: World, node: NodeId, config: ReplicaConfig, random: Random) -> None:
         self.world = world
         self.node = node
         self.config = config
         self.record = NodeRecord(node)
-        self.disk = VirtualDisk(disk_random)
+        self.disk = world.cluster.disks[node]
         self.replica: Replica | None = None
         self.machine: WatchedMachine | None = None
         self.clock_rate = 1.0
@@ -210,12 +206,11 @@ class SimulatedNode:
         self._host.job_seconds = self._job_seconds
         self._context = Context()
         self._context.run(HOST.set, self._host)
-        self._connected: set[NodeId] = set()
-        self._unread: list[Message] = []
         with self.world.clock.entered(self._loop):
-            self._context.run(self._start)
+            self._context.run(self.world.cluster._boot, self.node)
 
-    def _start(self) -> None:
+    def recover(self) -> VirtualNode:
+        """Start a node in zero virtual time, and compare what it recovers with the ledger."""
         world, record, cluster = self.world, self.record, self.config.cluster
         storage = world.open_storage(self.disk, self.config)
         found = storage.recovered
@@ -231,12 +226,25 @@ class SimulatedNode:
         record.machine_version = VERSION_2
         machine = WatchedMachine(world.workload, self.node, world.properties)
         self._storage = _ObservedStorage(self, storage)
-        self._group = group = _InstantGroup(self.config, world.application(machine), self._seconds)
-        group.loop_affinity.begin()
-        replica = group.recover(
-            cast("Storage", self._storage),
-            partial(self._random.randint, cluster.election_timeout_ticks_min, cluster.election_timeout_ticks_max),
+        ticks = cluster.election_timeout_ticks_min, cluster.election_timeout_ticks_max
+        process = VirtualNode(
+            self._host,
+            cluster,
+            self.config.node,
+            machine,
+            open_storage=lambda *_: cast("Storage", self._storage),
+            draw_timeout=partial(self._random.randint, *ticks),
+            clock=lambda: self._loop.time() * self.clock_rate,
         )
+        self._group = group = process._group
+        vars(group).update(_in_thread=_inline, _new_application=partial(world.application, machine))
+        group.loop_affinity.begin()
+        with suppress(StopIteration):
+            process._start().send(None)
+            raise AssertionError("the start of a node waits for something other than a thread")
+        on_sigterm.forget(process.stop)  # scenarios never stop their nodes
+        self._owner = owner = group.started()
+        replica = owner.replica
         if found.snapshot is not None:
             world.check_restored(self.node, found.snapshot.index, replica.application)
         record.log, record.durable_state, record.writing_state = mirror, found.hard_state, None
@@ -246,23 +254,17 @@ class SimulatedNode:
         record.incarnation = found.incarnation
         record.match_seen = {}
         record.supported_version = replica.peers.announcer.supported_version()
-        self._disconnect()
         self.replica, self.machine = replica, machine
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
-
-        ticker = Ticker(cluster.tick_ms, self._seconds)
-        self._owner = owner = group.connect(
-            replica, self, ticker, OneThread("", self._loop), partial(world.observe, self), ()
-        )
-        # There is no client port to forward commands to, so the simulated clients retry instead.
+        assert process._endpoints is not None
+        transport = process._endpoints.transport
+        self._send, vars(transport)["send"] = transport.send, partial(self._observed_send, replica)
+        vars(transport._inbound)["report_malformed"] = self._malformed
+        # The simulated clients retry instead, because they also duplicate and delay their requests.
         owner.propose_again = lambda waiters, _, error: fail(waiters, error)
-        ticker.start(owner.on_tick)
-        group.start()
         assert group._task is not None
         group._task.add_done_callback(self._owner_ended)
-
-    def _seconds(self) -> float:
-        return self._loop.time() * self.clock_rate
+        return process
 
     def sync_seconds(self) -> float:
         """A random latency for one sync."""
@@ -294,13 +296,11 @@ class SimulatedNode:
                 with suppress(PowerCut, StorageError):
                     job()
                 self.disk.fuse = None
-        if not power:
-            self.disk.process_exit()
-        elif self.disk.power_cut():
+        lost = self.disk.sectors_lost, self.disk.names_lost
+        self.world.cluster.kill(self.node, power=power)
+        if lost != (self.disk.sectors_lost, self.disk.names_lost):
             self.world.coverage.add("torn or lost on power cut")
-        self._loop.crash(self.node)
         self.replica = self.machine = None
-        self._disconnect()
         self.record.alive = self.record.is_leader = False
 
     def _owner_ended(self, _: asyncio.Task[None]) -> None:
@@ -329,6 +329,8 @@ class SimulatedNode:
                     self._begin_write(replica, as_write(effect.change))
                 elif type(effect) is TakeSnapshot:
                     self._storage.snapshots.append(effect)
+                elif type(effect) is Observe:
+                    world.observe(self, effect)
                 yield effect
                 if type(effect) is RestoreState:
                     self._restored(replica, effect.meta)
@@ -376,64 +378,26 @@ class SimulatedNode:
         elif not isinstance(error, (StorageError, OSError)):  # the node would retry for ever
             raise error
 
-    # --- The transport
-
-    def send(self, messages: Sequence[Message]) -> None:
+    def _observed_send(self, replica: Replica, messages: Sequence[Message]) -> None:
         try:
-            assert self.replica is not None
             for message in messages:
-                self.world.properties.all.on_send(self.record, self.replica, message)
-            self.world.messages.send(messages)
+                self.world.properties.all.on_send(self.record, replica, message)
+                self.world.sent(message)
         except AssertionError as error:
             self.world.clock.abort(error)
             raise
+        self._send([*filter(self.world.messages.passes, messages)])
 
-    def set_peers(self, addresses: Mapping[NodeId, str]) -> None:
-        """Nothing to do: the simulated network routes by node name."""
+    def _malformed(self, where: str, _: object, error: Exception) -> None:
+        """All peers are correct, so rejecting a message is a bug."""
+        self.world.clock.abort(PropertyBroken("gateway", f"{self.node} rejects a message of {where}: {error}"))
 
-    def receive(self, message: Message, source: SimulatedNode) -> None:
-        if source.node in self._connected or self._handshake(source):
-            self._unread.append(message)
-            if len(self._unread) == 1:
-                self._in_process(self._read_messages)
+    def send_late(self, message: Message) -> None:
+        """Send a message that the network has held back, possibly from an earlier process."""
+        if self.up:
+            self._in_process(self._send, [message])
 
-    def _handshake(self, source: SimulatedNode) -> bool:
-        """Refuse an unexpected incarnation, or a cluster version that one side lacks."""
-        assert self.replica is not None
-        directories, peers = self.replica.admission.directories, self.replica.peers
-        if (expected := directories.expected(source.node)) and expected != source.record.incarnation:
-            self.world.coverage.add("refused incarnations")
-            return False
-        directories.seen[source.node] = source.record.incarnation
-        peers.settings.seen(source.node, source.config.cluster)
-        if source.replica is not None:  # otherwise its process has ended since it sent the message
-            own, other = peers.announcer, source.replica.peers.announcer
-            if own.supported_version() < other.required_version() or other.supported_version() < own.required_version():
-                self.world.coverage.add("refused cluster versions")
-                return False
-            own.version_seen(source.node, other.supported_version())
-            self._connected.add(source.node)
-        return True
-
-    def _read_messages(self) -> None:
-        """What arrived while the process did not run is one batch, as it is on a socket."""
-        messages, self._unread = self._unread, []
-        self._owner.receive(messages)
-
-    def _disconnect(self) -> None:
-        """The connections of this node's last process are gone."""
-        for peer in self.world.nodes.values():
-            if peer.replica is not None:
-                peer._connected.discard(self.node)
-                peer.replica.peers.announcer.disconnected(self.node)
-
-    def peer_lost(self, peer: NodeId) -> None:
-        if self.replica is not None:
-            self._loop.call_soon(self._owner.peer_lost, peer, context=self._context)
-
-    def peer_down(self, peer: NodeId) -> None:
-        if self.replica is not None:
-            self._in_process(self._owner.peer_down, peer)
+    # --- Requests
 
     def _in_process(self, function: Callable[..., object], *arguments: Any) -> None:
         """Call `function` in the node's process, as soon as that runs."""
@@ -441,8 +405,6 @@ class SimulatedNode:
             self._loop.call_soon(function, *arguments, context=self._context)
         else:
             self._context.run(function, *arguments)
-
-    # --- Requests
 
     def propose(self, payload: bytes, done: Done = _DISCARD) -> None:
         """Propose one command, as `Node.propose` does."""
@@ -459,38 +421,31 @@ class SimulatedNode:
         taken and waived, unless the clocks drift more than a lease allows.
         """
         faults, phase = self.world.faults, self.world.clock.now_us // _LEASE_PHASE_US
-        if self._uses_leases and (faults.retimings or phase % 3 == 2):
-            self._enqueue(lambda owner, future: owner.inbox.inputs.lease_reads.append(future), done)
-        else:
-            self._enqueue(Owner.read, done)
+        future = self._loop.create_future()
+        future.add_done_callback(done, context=self._context)
+        by_lease = self._uses_leases and bool(faults.retimings or phase % 3 == 2)
+        self._in_process(partial(self._group.read_for, future, by_lease=by_lease))
 
-    def transfer_leadership(self, target: NodeId | None, done: Done = _DISCARD) -> None:
-        call = partial(self.core.transfer_leadership, target)
-        self._enqueue(lambda owner, future: owner.inbox.inputs.requests.append((call, future)), done)
+    def transfer_leadership(self, target: NodeId | None) -> None:
+        self._request(self._group.in_turn(partial(self.core.transfer_leadership, target)))
 
-    def change(self, call: Callable[[], Any], done: Done = _DISCARD) -> None:
-        self._enqueue(lambda owner, future: owner.inbox.inputs.changes.append((call, future)), done)
+    def change(self, call: Callable[[], Any]) -> None:
+        self._request(self._group.commit_change(call))
 
     def take_snapshot(self, done: Done = _DISCARD) -> None:
-        self._enqueue(lambda owner, future: owner.inbox.inputs.snapshot_requests.append(future), done)
+        self._request(self._group.take_snapshot(), done)
 
     def scrub(self) -> None:
         """Begin a scrub, as an operator does."""
         if self.up and (scrubber := self._group.scrubber) is not None:
-            self._in_process(lambda: self._loop.create_task(scrubber.scrub_now()))
+            self._request(scrubber.scrub_now())
 
     def read_refusal(self) -> Exception | None:
         """Why the gate does not let a read see the state now."""
         return self._owner.gate.refusal()
 
-    def _enqueue(self, enqueue: Callable[[Owner, asyncio.Future[Any]], object], done: Done) -> None:
-        def add() -> asyncio.Future[Any]:
-            owner, future = self._group.writable(), self._loop.create_future()
-            if not enqueue(owner, future):
-                owner.inbox.wake()
-            return future
-
-        self._submit(add, done)
+    def _request(self, work: Coroutine[Any, Any, Any], done: Done = _DISCARD) -> None:
+        self._loop.create_task(work, context=self._context).add_done_callback(done, context=self._context)
 
     def _submit(self, add: Callable[[], asyncio.Future[Any]], done: Done) -> None:
         def submit() -> None:

@@ -38,12 +38,11 @@ class FaultProfile:
     delay_us_max: int = 600
     partitions: float = 0.0
     resets: float = 0.0
-    """Followers are told that their leader is down, which it may not be.
-
-    With this fault, peers also notice a killed process, and clients read by lease at times.
-    """
+    """Followers lose their connections to a live leader. Clients then read by lease at times."""
     losses_noticed: bool = True
-    """Whether the transport notices that a peer cannot be reached. If not, losses are silent."""
+    """Whether half of the partitions reset and refuse connections. If not, all are silent."""
+    connection_faults: float = 0.0
+    """A connection is reset, half-closed or stalled, or a link delays or fragments its data."""
     # processes
     crashes: float = 0.0
     """One node loses power or is killed."""
@@ -102,7 +101,7 @@ _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "bit_flips")
 _ADMINISTRATION: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_ADMINISTRATION)
-_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings")
+_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings", "connection_faults")
 _CALM: Final = asdict(FaultProfile())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
@@ -197,6 +196,7 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
         replacements=0.3,
         snapshots=2.0,
         slow_applies=1.0,
+        connection_faults=1.0,
     ),
     "upgrades": FaultProfile(
         operations_per_second=200.0, upgrades=5.0, changes=0.7, snapshots=2.0, partitions=0.7, restart_us_max=200_000
@@ -254,6 +254,8 @@ def generate_faults(random: Random, profile: str = "swarm") -> FaultProfile:
         rates["restart_us_max"] = 30_000
     if profile == "swarm" and random.random() < share:
         rates["resets"] = _strength(random, "resets")
+    if profile in ("swarm", "network") and random.random() < share:
+        rates["connection_faults"] = _strength(random, "connection_faults")
     return FaultProfile(**rates)  # type: ignore[arg-type]  # names and types are those of the fields
 
 

@@ -39,14 +39,13 @@ def run(
     simulator.on_trace = on_trace
     report = Report(plan=plan, faults=simulator.faults, coverage=simulator.coverage)
     try:
-        _play(simulator)
+        with simulator:
+            _play(simulator)
     except PropertyBroken as broken:
         report.broken = broken
     except AssertionError as error:
         report.broken = PropertyBroken("assertion", _where(error))
         report.broken.__cause__ = error
-    finally:
-        simulator.clock.close()
     if history is not None:
         history += simulator.clients.close()
     _count(simulator)
@@ -67,7 +66,7 @@ def _play(simulator: Simulator) -> None:
     if not plan.heals:
         return
     simulator.clients.running = False
-    simulator.heal()
+    faults.heal()
     simulator.clients.operations_max = None
     if simulator.faults.corruption:
         _require_recovery(simulator, faults.corruption)
@@ -102,8 +101,6 @@ def _where(error: AssertionError) -> str:
 
 def _count(simulator: Simulator) -> None:
     coverage = simulator.coverage
-    for name, count in simulator.messages.counts.items():
-        coverage.add(f"messages {name}", count)
     coverage.add("events", simulator.clock.events)
     coverage.add("virtual seconds", simulator.clock.now_us // SECOND)
     coverage.add("operations answered", simulator.clients.completed)

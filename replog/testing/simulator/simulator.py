@@ -1,8 +1,4 @@
-"""A whole cluster on one virtual event loop, determined by one seed.
-
-Each node runs the production group, owner task, replica, core and storage. The clock, disks and
-threads are virtual. The network carries messages instead of bytes, so it can drop, duplicate and
-reorder them; the listener, the peer transport and the client library are not involved.
+"""A `VirtualCluster` with generated settings, clients and property checks, determined by one seed.
 
 The network, the disks, the faults, the workload and each node have their own random streams, so
 disabling one fault does not change what the others generate. Nothing depends on hash order.
@@ -17,10 +13,10 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
-from typing import Any
+from typing import Any, Self
 from zlib import crc32
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.cluster_version import VERSION_2
 from replog.config import TEST_MIN, ClusterConfig, NodeConfig
 from replog.deprecated.aliases import renamed_fields
 from replog.errors import DiskFull, StorageError
@@ -30,21 +26,20 @@ from replog.replica.effects import Observe, StateDiverged
 from replog.replica.messages import Message
 from replog.replica.replica import ReplicaConfig
 from replog.replica.sessions.table import Sessions
-from replog.testing.disks.virtual import PowerCut, open_virtual_storage
+from replog.testing.disks.virtual import PowerCut, VirtualDisk, open_virtual_storage
 from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.safety import Monitor
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.simulator.clients import SimulatedClients, generate_limits
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
-from replog.testing.simulator.messages import MessageLayer, Wire, received_by_value
-from replog.testing.simulator.node import OpenStorage, SimulatedNode
+from replog.testing.simulator.messages import MessageFaults
+from replog.testing.simulator.node import OpenStorage, SimulatedCluster, SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile, generate_faults
 from replog.testing.simulator.workload import KvWorkload, WatchedMachine, Workload
 from replog.types import Index, Member, Membership, NodeId, Role
 
 TRACE_LINES_MAX = 60
-_RECONNECT_US = 50 * MILLISECOND
 
 
 @renamed_fields(weather="faults", storm_seconds="fault_seconds")
@@ -61,7 +56,7 @@ class Plan:
     faults_until_us: int | None = None
     """No new fault starts after this time. Used for shrinking."""
     wire_share: float = 0.1
-    """The share of seeds whose messages go through the transport's encoding and checks."""
+    """No effect: all messages go through the transport."""
     check_core: bool = False
     """Whether to check the core's own invariants after every turn. This is slow."""
     without: tuple[str, ...] = ()
@@ -121,7 +116,7 @@ def _advancing_clock(random: Random, seconds_max: float) -> Callable[[], float]:
 
 
 class Simulator:
-    """One cluster and its surroundings. Most callers use `run`, scenarios use the parts."""
+    """One cluster and its surroundings. Most callers use `run`, scenarios use it in `with`."""
 
     def __init__(
         self, plan: Plan, *, workload: Workload | None = None, open_storage: OpenStorage = open_virtual_storage
@@ -136,8 +131,9 @@ class Simulator:
         self.workload: Workload = workload if workload is not None else self._generate_workload()
         self.properties = Monitor(self.ledger, model=self.workload.model, without=plan.without)
         self.open_storage = open_storage
-        self.network = self.clock.loop.network
-        self.messages = MessageLayer(self.clock, self.stream("network"), self._deliver, self._lost)
+        self.messages = MessageFaults(
+            self.clock, self.stream("network"), self.coverage, lambda each: self.nodes[each.source].send_late(each)
+        )
         self.nodes: dict[NodeId, SimulatedNode] = {}
         self.session_limits = generate_limits(self.stream("session limits"))
         self.clients = SimulatedClients(self, self.stream("workload"), self.stream("sessions"), self.session_limits)
@@ -145,25 +141,28 @@ class Simulator:
         self.traced: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.on_trace: Callable[[str], None] | None = None
         self.faults_active = True
-        self.last_failure: dict[NodeId, Exception] = {}
-        self._cluster = ClusterConfig(
-            cluster_id="simulated",
-            initial_members={f"n{number}": f"n{number}:1" for number in range(1, self.faults.nodes + 1)},
-            tick_ms=10,
-            heartbeat_ticks=3,
-            election_timeout_ticks_min=15,
-            election_timeout_ticks_max=30,
-            state_digest_entries=self.stream("digests").choice((0, 16, 100)),
-        )
-        members = {name: Member(address=address) for name, address in sorted(self._cluster.initial_members.items())}
+        with self.clock.entered(self.clock.loop):
+            self.cluster = SimulatedCluster(
+                self,
+                cluster_id="simulated",
+                entry_bytes_max=ClusterConfig().entry_bytes_max,
+                tick_ms=10,
+                heartbeat_ticks=3,
+                election_timeout_ticks_min=15,
+                election_timeout_ticks_max=30,
+                state_digest_entries=self.stream("digests").choice((0, 16, 100)),
+            )
+        members = {name: Member(address=address) for name, address in sorted(self.cluster.addresses.items())}
         self.ledger.memberships = [(0, Membership(voters=tuple(members), members=members))]
         self._drift = self.stream("drift")
         self._applying = self.stream("applying")
         self._apply_seconds = self._applying.choice((0.0, 0.002, 0.02))
-        self._reported_lost_us: dict[tuple[NodeId, NodeId], int] = {}
-        self._pass_on = (
-            Wire(self._cluster).received if self.stream("wire").random() < plan.wire_share else received_by_value
-        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.clock.close()
 
     def stream(self, name: str) -> Random:
         """The random stream of one concern. Changing its `name` changes the run of every seed."""
@@ -181,12 +180,13 @@ class Simulator:
 
     def add_node(self, name: NodeId, *, joins: bool = False) -> SimulatedNode:
         """Add a machine with an empty disk. With `joins`, it waits until the cluster adds it."""
-        cluster = self._cluster if not joins else replace(self._cluster, initial_members={})
-        settings: dict[str, Any] = dict(TEST_MIN)
-        settings |= self._generate_settings()
-        settings["auto_readmit"] = False  # it needs the real handshake, as in `VirtualCluster`
+        cluster = self.cluster.config if not joins else replace(self.cluster.config, initial_members={})
+        self.cluster.add(name, VirtualDisk(self.stream(f"disk {name}")))
+        settings = {**TEST_MIN, **self._generate_settings()}
+        settings |= {"bind_address": self.cluster.addresses[name], "insecure_anywhere": True}
+        settings["auto_readmit"] = False  # the ledger assumes that a node keeps its data directory
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
-        node = SimulatedNode(self, name, config, self.stream(f"node {name}"), self.stream(f"disk {name}"))
+        node = SimulatedNode(self, name, config, self.stream(f"node {name}"))
         if self.faults.upgrades and self.faults_active:
             node.configure_node(cluster_version_max=VERSION_2)
         if self.faults.drift:
@@ -197,7 +197,7 @@ class Simulator:
 
     def start_cluster(self, **settings: Any) -> None:
         """Add and start the initial members. `settings` are fields of `NodeConfig`."""
-        for name in self._cluster.initial_members:
+        for name in self.cluster.config.initial_members:
             self.add_node(name).configure_node(**settings)
             self.start_node(name)
 
@@ -253,7 +253,6 @@ class Simulator:
 
     def on_node_failed(self, node: SimulatedNode, error: Exception) -> None:
         """The storage of a node failed. It starts again a little later."""
-        self.last_failure[node.node] = error
         self.trace(f"{node.node} fails: {error}")
         self.clock.after(int(self._drift.random() * SECOND), self._restart_failed, node.node)
 
@@ -277,30 +276,17 @@ class Simulator:
         return [other for other in self.nodes.values() if other is not node]
 
     def isolate(self, node: SimulatedNode) -> None:
-        self.network.part([node.node], [other.node for other in self.others(node)])
+        """Drop all messages from and to `node` until `reconnect`. TCP would only delay them."""
+        self.messages.isolated.add(node.node)
+
+    def reconnect(self) -> None:
+        self.messages.isolated.clear()
 
     # --- What nodes do
 
-    def _deliver(self, message: Message) -> None:
-        target = self.nodes.get(message.target)
-        if target is None or target.replica is None:
-            self._lost(message.source, message.target)
-            return
-        kind = type(message).__name__
-        self.digest = crc32(
-            f"{self.clock.now_us}{message.source}{message.target}{kind}{message.term}".encode(), self.digest
-        )
-        target.receive(self._pass_on(message), self.nodes[message.source])
-
-    def _lost(self, source: NodeId, target: NodeId) -> None:
-        """The transport of `source` notices a broken connection.
-
-        It reports that once, and not again before it had time to connect anew.
-        """
-        link, is_noticed = (source, target), self.faults.losses_noticed or not self.faults_active
-        if is_noticed and self.clock.now_us >= self._reported_lost_us.get(link, 0):
-            self._reported_lost_us[link] = self.clock.now_us + _RECONNECT_US
-            self.nodes[source].peer_lost(target)
+    def sent(self, message: Message) -> None:
+        text = f"{self.clock.now_us}{message.source}{message.target}{type(message).__name__}{message.term}"
+        self.digest = crc32(text.encode(), self.digest)
 
     def observe(self, node: SimulatedNode, effect: Observe) -> None:
         for event in effect.events:
@@ -349,23 +335,6 @@ class Simulator:
         self.traced.append(line)
         if self.on_trace is not None:
             self.on_trace(line)
-
-    # --- The run
-
-    def heal(self) -> None:
-        """End all faults, and start every node that can start."""
-        self.faults_active = False
-        self.network.heal()
-        self.messages.rates = FaultProfile()
-        for name, node in list(self.nodes.items()):
-            node.sync_us_max, node.apply_us, node.crash_in_write = 400, 0, None
-            node.disk.heal()
-            if node.config.node.cluster_version_max < NEWEST_VERSION:
-                node.stop(power=False)
-                node.configure_node(cluster_version_max=NEWEST_VERSION)
-            if not node.up:
-                self.start_node(name)
-        self.trace("everything heals")
 
     def seconds(self, duration: float) -> None:
         """Let virtual time pass."""

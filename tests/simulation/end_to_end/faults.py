@@ -1,4 +1,4 @@
-"""The faults of a `VirtualCluster`: the shared ones, and those of TCP. A seed selects some."""
+"""Selects faults by seed for a cluster with real clients, and restarts its nodes."""
 
 from __future__ import annotations
 
@@ -11,16 +11,13 @@ from typing import Any, Final
 
 from replog.config import TEST_MIN
 from replog.errors import ReplogError, StorageError
-from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.shell import Connection, VirtualCluster
+from replog.testing.shell import VirtualCluster
 from replog.testing.shell.running import virtual_loop
-from replog.testing.simulator.clock import SECOND, VirtualClock
-from replog.testing.simulator.faults import FaultInjector
+from replog.testing.simulator.clock import SECOND
+from replog.testing.simulator.faults import DURATIONS_MS, FaultInjector
 from tests.simulation.end_to_end.ledger import Broken, Recorder, retrieve_error
 
 HEALING_SECONDS_MAX: Final = 30.0
-_HEALTHY_LINK: Final = {"cut": False, "unread": False, "piece_bytes_max": None, "latency_seconds": 0.0001}
-_DURATIONS_MS: Final = (100, 1000, 5000)
 
 
 def random_cluster(make: Callable[[], Any], random: Random, **options: Any) -> VirtualCluster:
@@ -44,31 +41,26 @@ class ClusterFaults(FaultInjector):
 
     def __init__(self, cluster: VirtualCluster, clients: list[str], recorder: Recorder, random: Random) -> None:
         self._loop = virtual_loop()
-        super().__init__(VirtualClock(self._loop), random, recorder.coverage, lambda _: None)
-        self._cluster, self._clients, self._recorder = cluster, clients, recorder
+        super().__init__(cluster, random, recorder.coverage, lambda _: None)
+        self._clients, self._recorder = clients, recorder
         self._down: dict[str, float] = {}
         """When each node that does not run is restarted."""
         self._tasks: list[asyncio.Task[None]] = []
         self._starts: list[asyncio.Task[None]] = []
-        node, link, connection = self.on_a_node, self._degrade_link, self._on_a_connection
+        node, tcp = self.on_a_node, self.connection_faults()
         faults = (
-            connection(Connection.half_close),
-            connection(lambda each: each.change(unread=True)),
-            connection(Connection.reset),
-            connection(lambda each: each.change(cut=True)),  # for good, as when a firewall forgets it
+            *(tcp[kind] for kind in ("half-closed", "unread", "reset", "forgotten")),
             node(self.kill),
             node(partial(self.fail_disk, sync_share=1)),
             node(partial(self.fail_disk, sync_share=0)),
-            node(lambda name: setattr(self.disk(name), "fail_opens", random.randint(1, 3))),
+            node(lambda name: setattr(cluster.disks[name], "fail_opens", random.randint(1, 3))),
             node(self.fill_disk),
-            lambda: link(unread=True),
+            tcp["unread link"],
             node(self._exhaust_descriptors),
-            lambda: self.partition(random.choice(_DURATIONS_MS)),
+            lambda: self.partition(random.choice(DURATIONS_MS)),
             node(self._pause),
             node(self._power_cut),
-            lambda: link(cut=True),
-            lambda: link(piece_bytes_max=random.choice((1, 3, 50))),
-            lambda: link(latency_seconds=random.random() * 0.3),
+            *(tcp[kind] for kind in ("cut link", "fragmenting link", "slow link")),
             self._as_task(partial(self._request, "take_snapshot")),
             self._as_task(self._stray_connection),
             self._as_task(partial(self._request, "transfer_leadership")),
@@ -77,16 +69,10 @@ class ClusterFaults(FaultInjector):
         self._chosen = [(random.uniform(0.2, 3.0), fault) for fault in chosen]
 
     def hosts(self) -> list[str]:
-        return [*self._cluster.names, *self._clients]
+        return [*self.cluster.names, *self._clients]
 
     def targets(self) -> list[str]:
-        return [*self._cluster.names, *self._cluster.leaders()]
-
-    def leader(self) -> str | None:
-        return self.pick(self._cluster.leaders())
-
-    def disk(self, name: str) -> VirtualDisk:
-        return self._cluster.disks[name]
+        return [*self.cluster.names, *self.cluster.leaders()]
 
     @asynccontextmanager
     async def active(self) -> AsyncIterator[None]:
@@ -99,22 +85,19 @@ class ClusterFaults(FaultInjector):
         finally:
             self.end_us = 0
             await end(supervisor, *self._starts)
-        await self._cluster.stop()
+        await self.cluster.stop()
         await asyncio.sleep(6.0)  # until connections whose peer does not read have closed
 
     async def heal(self) -> None:
         """End all faults, and wait for all nodes and one leader. Broken connections stay broken."""
-        self.end_us, cluster, paused_until = 0, self._cluster, self._recorder.paused_until
+        self.restore()
+        cluster, paused_until = self.cluster, self._recorder.paused_until
         await end(*self._tasks)
         for source in self.hosts():
             if self.network.host(source).paused:
                 self._loop.resume(source)
                 paused_until[source] = self._loop.time()
             self.network.host(source).connections_max = None
-            for target in self.hosts():
-                self.network.link(source, target).change(**_HEALTHY_LINK)
-        for disk in cluster.disks.values():
-            disk.heal()
         await eventually(
             lambda: len(cluster.leaders()) == 1 and len(cluster.nodes) == len(cluster.names),
             lambda: f"the leaders among {[*cluster.nodes]} are {cluster.leaders()}",
@@ -124,8 +107,8 @@ class ClusterFaults(FaultInjector):
 
     async def _supervise(self) -> None:
         while True:
-            for name in self._cluster.names:
-                node = self._cluster.nodes.get(name)
+            for name in self.cluster.names:
+                node = self.cluster.nodes.get(name)
                 if node is not None and node.failure is not None:
                     if not isinstance(node.failure, (StorageError, OSError)):
                         self._recorder.broken.append(f"{name} failed: {node.failure!r}")
@@ -138,19 +121,19 @@ class ClusterFaults(FaultInjector):
 
     async def _start(self, name: str) -> None:
         try:
-            await self._cluster.start(name)
+            await self.cluster.start(name)
         except (ReplogError, OSError) as error:
             self.coverage.add(f"starts refused: {type(error).__name__}")
             self._down[name] = self._loop.time() + 0.5
 
     def kill(self, name: str, *, power: bool = False) -> None:
-        if name in self._cluster.nodes:
+        if name in self.cluster.nodes:
             self.coverage.add("crashes")
-            self._cluster.kill(name, power=power)
+            self.cluster.kill(name, power=power)
             self._down[name] = self._loop.time() + self.random.choice((0.01, 0.3, 3.0)) * self.random.random()
 
     def _power_cut(self, name: str) -> None:
-        for each in self._cluster.names if self.random.random() < 0.1 else [name]:
+        for each in self.cluster.names if self.random.random() < 0.1 else [name]:
             self.kill(each, power=True)
 
     def _pause(self, name: str) -> None:
@@ -160,10 +143,10 @@ class ClusterFaults(FaultInjector):
         return self.on_a_node(lambda name: self._tasks.append(asyncio.create_task(fault(name))))
 
     async def _request(self, method: str, name: str) -> None:
-        node = self._cluster.nodes.get(name)
+        node = self.cluster.nodes.get(name)
         if node is None:
             return
-        with self._cluster.machine(name):
+        with self.cluster.machine(name):
             task = asyncio.create_task(getattr(node, method)(timeout=1.0))
         task.add_done_callback(retrieve_error)
         await asyncio.wait([task], timeout=1.5)
@@ -171,23 +154,12 @@ class ClusterFaults(FaultInjector):
         if error is not None and not isinstance(error, (ReplogError, OSError)):
             self._recorder.broken.append(f"an operator of {name} got {error!r}")
 
-    # --- Links and connections
-
-    def _a_while_us(self) -> int:
-        return self.duration_us(0, self.random.choice(_DURATIONS_MS))
-
-    def _degrade_link(self, **fields: Any) -> None:
-        link = self.network.link(*self.random.sample(self.hosts(), 2))
-        link.change(**fields)
-        self.clock.after(self._a_while_us(), partial(link.change, **{name: _HEALTHY_LINK[name] for name in fields}))
+    # --- Connections
 
     def _exhaust_descriptors(self, name: str) -> None:
         host = self.network.host(name)
         host.connections_max = host.connections + self.random.randint(0, 2)
-        self.clock.after(self._a_while_us(), setattr, host, "connections_max", None)
-
-    def _on_a_connection(self, fault: Callable[[Connection], None]) -> Callable[[], object]:
-        return lambda: (connections := self.network.connections()) and fault(self.random.choice(connections))
+        self.clock.after(self.a_while_us(), setattr, host, "connections_max", None)
 
     async def _stray_connection(self, name: str) -> None:
         """Connect, send something invalid or nothing, and perhaps never read."""
@@ -202,7 +174,7 @@ class ClusterFaults(FaultInjector):
                 b"GET /replog HTTP/1.1\r\nHost: n\r\nConnection: Upgrade\r\nUpgrade: replog-peer\r\n\r\n\xff\xff",
             )
         )
-        with self._cluster.machine("stray"):
+        with self.cluster.machine("stray"):
             try:
                 transport, _ = await self._loop.create_connection(asyncio.Protocol, name, 7000)
             except OSError:
@@ -211,7 +183,7 @@ class ClusterFaults(FaultInjector):
                 transport.write(data)
                 if random.random() < 0.5:
                     transport.pause_reading()
-                await asyncio.sleep(self._a_while_us() / SECOND)
+                await asyncio.sleep(self.a_while_us() / SECOND)
             finally:
                 transport.abort()
 

@@ -12,12 +12,14 @@ import pytest
 from replog.testing.command import main
 from replog.testing.histories.history import Operation
 from replog.testing.mutants import Edit, edited
+from replog.testing.mutants.planting import edit
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.coverage import EXPECTED, INJECTED, Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, FaultProfile, generate_faults
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.sweep import Sweep, SweepTotals, sweep
+from replog.transport.handshake import ReplicaHandshake
 from tests.sweeps import exhaustive
 
 pytestmark = pytest.mark.long
@@ -101,6 +103,19 @@ def test_the_cores_own_invariants_are_checked_on_demand() -> None:
     assert seen.broken.name == "assertion"
     assert "raft/invariants.py" in str(seen.broken)
     assert run(replace(plan, check_core=True)).broken is None
+
+
+@pytest.mark.parametrize(
+    ("bug", "broken"),
+    [
+        (edit(ReplicaHandshake.hello, "address=self.address", "address='no port'"), "gateway"),
+        (edit(ReplicaHandshake.validate_hello, "source, peer.version_max)", "source, 2**8)"), "S19"),
+    ],
+)
+def test_bugs_in_the_handshake_are_found(bug: Edit, broken: str) -> None:
+    with edited(bug):
+        reports = (run(Plan(seed=seed, profile="upgrades", fault_seconds=2, heals=False)) for seed in range(1, 20))
+        assert next(each.broken.name for each in reports if each.broken) == broken
 
 
 # --- What a run met

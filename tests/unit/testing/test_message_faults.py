@@ -1,4 +1,4 @@
-"""The network does to messages what it is set to. Each direction is apart, and the seed decides."""
+"""Message faults occur at their rates, and the seed decides which messages they hit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from replog.raft.messages import Heartbeat
 from replog.replica.messages import Message
 from replog.testing.shell import VirtualLoop
 from replog.testing.simulator.clock import SECOND, VirtualClock
-from replog.testing.simulator.messages import MessageLayer
+from replog.testing.simulator.coverage import Coverage
+from replog.testing.simulator.messages import MessageFaults
 from replog.testing.simulator.profiles import FaultProfile
 
 
@@ -16,17 +17,17 @@ class Bench:
     def __init__(self, seed: int = 1) -> None:
         self.clock = VirtualClock(VirtualLoop())
         self.arrived: list[tuple[str, str, int]] = []
-        self.lost: list[tuple[str, str]] = []
-        self.network = self.clock.loop.network
-        self.messages = MessageLayer(self.clock, Random(seed), self._deliver, lambda a, b: self.lost.append((a, b)))
+        self.coverage = Coverage()
+        self.messages = MessageFaults(self.clock, Random(seed), self.coverage, self._deliver)
 
     def _deliver(self, message: Message) -> None:
         self.arrived.append((message.source, message.target, message.term))
 
     def send(self, source: str, target: str, count: int = 1) -> None:
-        self.messages.send(
-            [Heartbeat(source=source, target=target, term=term, committed_index=0) for term in range(count)]
-        )
+        for term in range(count):
+            message = Heartbeat(source=source, target=target, term=term, committed_index=0)
+            if self.messages.passes(message):
+                self._deliver(message)
         self.clock.run_until(self.clock.now_us + 10 * SECOND)
 
 
@@ -45,7 +46,7 @@ def test_a_link_that_drops_drops_about_its_share() -> None:
     bench.send("a", "b", 1000)
 
     assert 600 < len(bench.arrived) < 800
-    assert bench.messages.counts["dropped"] == 1000 - len(bench.arrived)
+    assert bench.coverage.counts["messages dropped"] == 1000 - len(bench.arrived)
 
 
 def test_a_link_duplicates_reorders_and_replays() -> None:
@@ -58,41 +59,27 @@ def test_a_link_duplicates_reorders_and_replays() -> None:
     assert len(terms) > 550
     assert terms != sorted(terms)
     assert set(terms) == set(range(500))
-    assert bench.messages.counts["replayed"] > 0
+    assert bench.coverage.counts["messages replayed"] > 0
 
 
-def test_a_cut_in_one_direction_leaves_the_other() -> None:
+def test_an_isolated_node_neither_sends_nor_receives() -> None:
     bench = Bench()
-    bench.network.part(["a"], ["b"], one_way=True)
+    bench.messages.isolated.add("a")
 
-    bench.send("a", "b")
-    bench.send("b", "a")
-
-    assert [(source, target) for source, target, _ in bench.arrived] == [("b", "a")]
-    assert bench.lost == [("a", "b")]
-
-
-def test_a_bridge_reaches_both_halves() -> None:
-    bench = Bench()
-    bench.network.part(["a"], ["b"])
-
-    for source, target in (("a", "b"), ("b", "a"), ("a", "c"), ("c", "a"), ("b", "c"), ("c", "b")):
+    for source, target in ("ab", "ba", "bc"):
         bench.send(source, target)
 
-    assert [(source, target) for source, target, _ in bench.arrived] == [("a", "c"), ("c", "a"), ("b", "c"), ("c", "b")]
+    assert bench.arrived == [("b", "c", 0)]
 
 
-def test_what_is_on_its_way_when_the_cut_comes_is_gone() -> None:
-    bench = Bench()
-    bench.messages.send([Heartbeat(source="a", target="b", term=1, committed_index=0)])
+def test_a_partition_may_be_one_way_and_leave_a_bridge() -> None:
+    network = VirtualLoop().network
+    network.link("a", "c")
 
-    bench.network.part(["a"], ["b"])
-    bench.clock.run_until(SECOND)
-
-    assert bench.arrived == []
-    bench.network.heal()
-    bench.send("a", "b")
-    assert len(bench.arrived) == 1
+    network.part(["a"], ["b"], one_way=True)
+    assert network.cuts() == [("a", "b")]
+    network.part(["a"], ["b"])
+    assert network.cuts() == [("a", "b"), ("b", "a")]
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
