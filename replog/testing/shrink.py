@@ -1,6 +1,7 @@
 """Shrink a failing run: violate the same property with fewer faults, operations and nodes.
 
-Each candidate plan runs from the start, and is kept only if it violates the same property.
+Each candidate plan runs from the start, and is kept only if it violates the same property. If
+the violation came before healing, the candidates end there too.
 
 The steps, in order: no faults after the violation; each kind of fault off; fewer nodes and clients;
 fewer operations; a shorter fault phase. They repeat until none helps or the budget of runs is
@@ -35,7 +36,8 @@ def shrink(report: Report, run: Callable[[Plan], Report], *, runs_max: int = RUN
     """
     assert report.broken is not None
     name = report.broken.name
-    best = replace(report, plan=replace(report.plan, faults=report.faults))
+    heals = report.plan.heals and report.virtual_us >= report.plan.fault_seconds * SECOND
+    best = replace(report, plan=replace(report.plan, faults=report.faults, heals=heals))
     runs, steps = 0, list[str]()
     progress = True
     while progress and runs < runs_max:
