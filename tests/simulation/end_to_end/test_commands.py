@@ -10,7 +10,7 @@ import pytest
 from replog.client.call import Call
 from replog.client.sessions import NumberedBatch
 from replog.net.frames import FramedConnection
-from replog.node.driver.read_batches import EmbeddedQueries, QueryBatch
+from replog.node.driver.read_batches import EmbeddedQueries
 from replog.replica.sessions.ranges import Ranges
 from tests.simulation.end_to_end.commands import run_commands
 from tests.simulation.end_to_end.ledger import Broken
@@ -49,9 +49,9 @@ def run_seeds(first_seed: int, count: int) -> None:
 
 
 def respond_immediately(self: EmbeddedQueries, request: bytes) -> asyncio.Future[bytes]:
-    batch = QueryBatch(self, asyncio.get_running_loop(), self._state_machine, [request], [self._create_future()])
-    batch.set_result(0)
-    return batch._futures[0]
+    future = asyncio.get_running_loop().create_future()
+    self.answer([request], [future])
+    return future
 
 
 PLANTED: dict[str, tuple[object, str, object, str, int]] = {
