@@ -38,11 +38,13 @@ def run_store(seed: int, seconds: float = 5.0, *, on_disk: bool = False) -> Coun
     queued_bytes_max = random.choice((watch.QUEUED_BYTES_MAX, 1_000))
     deletes_in_steps = tiny_steps() if seed % 2 else nullcontext()
     steps_on_disk = tiny_disk_steps() if on_disk else nullcontext()
+    # Sets of watch queues are otherwise ordered by address, which no seed controls.
+    in_order = patch.object(watch.WatchQueue, "__hash__", lambda _: 0)
 
     def make() -> KeyValueStore:
         return DiskKeyValueStore() if on_disk and HOST.get().name != "n2" else KeyValueStore()
 
-    with steps_on_disk, patch.object(watch, "QUEUED_BYTES_MAX", queued_bytes_max), deletes_in_steps:
+    with steps_on_disk, patch.object(watch, "QUEUED_BYTES_MAX", queued_bytes_max), deletes_in_steps, in_order:
         return recorder.run(_run(make, random, recorder, seconds, lease_reads=seed % 3 == 1), seed)
 
 
