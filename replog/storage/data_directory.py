@@ -42,7 +42,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from types import MethodType
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
 from replog import wal
 from replog.config import ClusterConfig, NodeConfig
@@ -310,8 +310,8 @@ class DiskStorage:
             case RepairStep():
                 with storage_errors(f"{self.directory}: repairing"):
                     change.run()
-            case Write():
-                for each in changes_in(change):
+            case _:  # a `Write` or a proxy of one. Anything else must raise, not pass as durable
+                for each in changes_in(cast("Write", change)):
                     _OWN_PERSIST(self, each)  # an override has seen the whole write
 
     def resume(self, write: Write) -> None:

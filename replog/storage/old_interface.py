@@ -57,7 +57,7 @@ def as_write(change: Change) -> Write:
 
 def changes_in(write: Write) -> Iterator[Change]:
     """The inverse of `as_write`. An application may combine several changes."""
-    fields = asdict(write)
+    fields = {name: getattr(write, name) for name in Write.__struct_fields__}
     if write.reclaimed is not None:
         yield replace(write.reclaimed, history=fields.pop("history"))
     if write.is_restored:

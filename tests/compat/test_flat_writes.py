@@ -8,10 +8,12 @@ from replog.storage.data_directory import DiskStorage, persist_change
 from replog.storage.interface import AppliedMark, Reclaimed, Write
 from replog.storage.old_interface import as_write, changes_in
 from replog.storage.process_runs import PeerRun, Run
+from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import VOTERS, frames_of
 from replog.testing.disks.storage_script import open_storage
 from replog.types import EntryId, HardState, SnapshotMeta
+from tests.simulation.disks.support import cluster_of, virtual, whole
 
 HISTORY, RUN, MARK = HistoryRecord(epoch=2), Run(1, (5,)), AppliedMark(EntryId(1, 2))
 RECLAIMED = Reclaimed(incarnation=3, term=4, maybe_promised=5, run=RUN, history=HISTORY)
@@ -59,3 +61,32 @@ def test_a_replaced_persist_sees_each_write_once(where, monkeypatch):
 
     assert seen == [Write(**ENTRIES), Write(applied=MARK)]
     assert storage.last_index == 2
+
+
+def test_a_proxy_of_a_write_is_written():
+    class Proxy:
+        def __getattr__(self, name):
+            return getattr(Write(**ENTRIES), name)
+
+    storage = open_storage(MemoryFileSystem())
+
+    storage.persist(Proxy())
+
+    assert storage.last_index == 2
+
+
+def test_anything_else_is_not_reported_as_durable():
+    with pytest.raises(AttributeError):
+        open_storage(MemoryFileSystem()).persist([Write(**ENTRIES)])
+
+
+@virtual
+async def test_a_patched_persist_gets_writes_from_a_quorum_recovery(monkeypatch):
+    async with cluster_of(count=1) as cluster:
+        await whole(cluster)
+    disk, seen, original = cluster.disks["n1"], set(), DiskStorage.persist
+    monkeypatch.setattr(DiskStorage, "persist", lambda self, write: seen.add(type(write)) or original(self, write))
+
+    execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=disk), fs=disk)
+
+    assert seen == {Write}
