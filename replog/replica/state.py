@@ -79,6 +79,8 @@ class ReplicatedState:
             if applier.is_stalled and self.records.queued:  # see `Auditor.may_apply`
                 yield WriteRecords()
                 applier.apply_some()
+                if self.records.queued:  # this turn writes them, so the next need not wait for an input
+                    applier.is_stalled = False
         except Exception as error:
             self.auditor.after_turn()
             yield from replies

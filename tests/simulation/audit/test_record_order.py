@@ -8,12 +8,13 @@ import pytest
 from replog.node.driver.owner import Owner
 from replog.replica.audit.auditor import Auditor
 from replog.replica.replica import Replica
+from replog.replica.state import ReplicatedState
 from replog.storage.outcomes import OutcomesFile
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
 from tests.simulation.audit.support import Counters, as_custom, as_object
-from tests.simulation.disks.support import until, virtual, whole
+from tests.simulation.disks.support import FAST, until, virtual, whole
 
 
 @virtual
@@ -55,17 +56,21 @@ async def a_result_follows_its_mark():
         assert marked == [True], "too late"
 
 
+def as_durable(rule):
+    return type("Durable", (type(as_custom(rule)),), {"durable_index": lambda _self: 0})()
+
+
 async def a_durable_machine_applies_late_commands_after_their_record():
     recorded, late_disks = [], []
 
-    def as_durable(_rule):
+    def as_observed(_rule):
         def rule(amount):
             recorded.extend(OutcomesFile(disk, "data").standing()[0] > 0 for disk in late_disks)
             return amount
 
-        return type("Durable", (type(as_custom(rule)),), {"durable_index": lambda _self: 0})()
+        return as_durable(rule)
 
-    async with Counters(as_durable) as cluster:
+    async with Counters(as_observed) as cluster:
         name = (await whole(cluster))[-1]
         cluster.kill(name)
         await cluster.add(1, 2)
@@ -90,3 +95,25 @@ def test_a_record_precedes_what_relies_on_it(scenario):
     run(scenario(), seed=1)
     with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="too late"):
         run(scenario(), seed=1)
+
+
+async def a_durable_machine_catches_up():
+    async with Counters(as_durable, cluster_options=FAST | {"state_digest_entries": 2}) as cluster:
+        name, clock = (await whole(cluster))[-1], asyncio.get_running_loop().time
+        await cluster.add(1)
+        cluster.kill(name)
+        for _ in range(20):
+            await cluster.add(1, 1, 1)
+            await asyncio.sleep(0.3)
+        began = clock()
+        await cluster.start(name)
+
+        assert await cluster.total(name) == 61
+        assert clock() - began < 5 * FAST["tick_ms"] / 1000, "too slow"
+
+
+def test_a_record_does_not_delay_commands_until_the_next_tick():
+    run(a_durable_machine_catches_up(), seed=1)
+    mutant = edit(ReplicatedState.apply_some, "applier.is_stalled = False", "pass")
+    with edited(mutant), pytest.raises(AssertionError, match="too slow"):
+        run(a_durable_machine_catches_up(), seed=1)
