@@ -7,6 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from replog.replica.messages import AuditReport, SnapshotChunk
+from replog.replica.snapshots.requester import SnapshotRequester
+from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.repair.scene import OPTIONS, Commands, Scene
@@ -58,7 +60,7 @@ class Victim:
             await self.scene.write(1)
             if self.repair.repaired:
                 break
-        assert self.repair.repaired == 1, self.donors
+        assert self.repair.repaired == 1, f"not repaired by {self.donors}"
         await self.scene.check_everything_is_served()
 
 
@@ -100,7 +102,8 @@ async def test_a_peer_outside_the_majority_is_not_asked():
 
         await victim.recover_under_load(15)
 
-        assert not victim.scene.cluster.nodes[outsider]._group.owner.replica.state.snapshots.streams.chunks_sent
+        streams = victim.scene.cluster.nodes[outsider]._group.owner.replica.state.snapshots.streams
+        assert not streams.chunks_sent, "unsafe: an unverified donor"
 
 
 @pytest.mark.long
@@ -123,3 +126,25 @@ async def test_both_repairs_give_way_to_a_leader_that_is_not_a_donor():
         await victim.recover_under_load(20)
 
         assert victim.donors[-1] == leader
+
+
+SECOND_REQUESTER = (
+    edit(SnapshotRequester.want, "not self._divergence.donors", "True"),
+    edit(
+        SnapshotRequester.want,
+        "self._request(",
+        "vars(self).setdefault('second', SnapshotRequester(self._node_id, self._core, self._divergence))._request(",
+    ),
+)
+
+
+@pytest.mark.parametrize(
+    ("test", "symptom"),
+    [
+        (test_a_peer_outside_the_majority_is_not_asked, "unsafe|not repaired"),
+        pytest.param(test_the_two_repairs_share_one_slow_transfer, "not repaired", marks=pytest.mark.long),
+    ],
+)
+def test_repairs_that_each_choose_a_donor_are_detected(test, symptom):
+    with edited(*SECOND_REQUESTER), pytest.raises(AssertionError, match=symptom):
+        test()

@@ -6,9 +6,10 @@ import pytest
 
 from replog import wal
 from replog.codec import ENTRY_HEAD_BYTES
-from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.truncation_bound import possible_end
+from replog.storage import truncation_bound
+from replog.storage.entry_frames import EntryFrameCodec, find_entry
 from replog.testing.disks.memory_files import MemoryFileSystem
+from replog.testing.mutants.planting import edit, edited
 from replog.types import EntryKind
 from replog.wal.format.header import Header, encode_header
 from replog.wal.segment import segment_name
@@ -25,4 +26,16 @@ def test_the_last_intact_entry_is_found(encoding, length, last_byte):
     segment = encode_header(Header(encoding, wal.ChecksumType.CRC32, 1)) + frames + bytes(100)
     files = MemoryFileSystem({f"wal/{segment_name(1)}": segment[:512] + bytes(512) + segment[1024:]})
 
-    assert possible_end(files, "wal", wal.WalOptions()) == 4
+    assert truncation_bound.possible_end(files, "wal", wal.WalOptions()) == 4, "wrong bound"
+
+
+@pytest.mark.parametrize(
+    ("mutant", "length", "last_byte"),
+    [
+        (edit(find_entry, "position >= start", "position >= start and data[position]"), 256, 1),
+        (edit(truncation_bound.possible_end, "rest + bytes(codec.check_bytes)", "rest"), 100, 0),
+    ],
+)
+def test_a_search_that_skips_zeros_is_detected(mutant, length, last_byte):
+    with edited(mutant), pytest.raises(AssertionError, match="wrong bound"):
+        test_the_last_intact_entry_is_found(wal.LengthEncoding.UINT32, length, last_byte)
