@@ -17,7 +17,7 @@ from enum import IntEnum
 from hashlib import sha256
 from typing import Any, Final
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 
 from replog.sqlite.database import RECORD_TABLE, RefusedSQL
 
@@ -173,7 +173,7 @@ def unpack(decoder: msgpack.Decoder[Any], data: bytes) -> Any:
     try:
         if data[:1] == FORMAT:
             return decoder.decode(data[17:])
-    except (ValueError, RecursionError):
+    except (DecodeError, ValueError, RecursionError):
         pass
     raise sqlite3.InterfaceError("not a request of the SQL service in format 1; use replog.sqlite.dbapi")
 

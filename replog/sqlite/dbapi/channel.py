@@ -14,6 +14,8 @@ from functools import partial
 from itertools import chain, count, islice
 from typing import Any, Final, TypeVar
 
+from msgspec import DecodeError
+
 from replog import errors
 from replog.blocking.client import ReplogClient
 from replog.blocking.node import Node
@@ -78,7 +80,7 @@ def _call(request: Callable[[], bytes]) -> SQLReply:
             data = thread.submit(request).result()
     try:
         return protocol.REPLIES.decode(data)
-    except ValueError:
+    except (DecodeError, ValueError):
         raise sqlite3.InterfaceError(_NOT_SQL) from None
 
 
