@@ -232,8 +232,9 @@ class Database:
     def _rows(self, cursor: sqlite3.Cursor) -> Rows:
         is_limited = cursor.description and (self._mode == "query" or self._cluster_version >= VERSION_6)
         bytes_max = self._query_bytes_max if self._mode == "query" else RESULT_BYTES_MAX
+        memory_bytes = self._memory_bytes / (1 if self._mode == "query" else 3)  # a dry run also encodes them
         try:
-            rows = fetch(cursor, bytes_max, self._memory_bytes) if is_limited else Rows(cursor.fetchall())
+            rows = fetch(cursor, bytes_max, memory_bytes) if is_limited else Rows(cursor.fetchall())
         except sqlite3.Error:
             if self._may_recurse:
                 cursor.execute("")  # an active statement would block the trial's savepoint

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
 from itertools import chain
 from operator import length_hint
+from sys import getsizeof
 from typing import Any, Final
 
 _ROW_BYTES: Final = 80
 _VALUE_BYTES: Final = 16
 """Roughly what a row and a value take in memory, beyond their contents."""
+_SMALL_ROW_BYTES: Final = 256
 _LARGE_ROW_BYTES: Final = 8 << 20
 
 
@@ -49,6 +52,8 @@ def fetch(cursor: sqlite3.Cursor, bytes_max: float, memory_bytes: float) -> Rows
         size += added
         if size > bytes_max:
             raise sqlite3.DataError(f"the result exceeds {bytes_max:,} bytes; read it in parts, with LIMIT")
-        if size > memory_bytes:
-            raise MemoryError
+        if memory_bytes != math.inf:  # a character may take four bytes
+            memory_bytes -= added if added < count * _SMALL_ROW_BYTES else sum(map(getsizeof, chain(*some)))
+            if memory_bytes < 0:
+                raise MemoryError
         count = min(2 * count, count_max) if added < 1 << 20 else max(count // 2, 1)

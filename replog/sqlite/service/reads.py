@@ -87,7 +87,9 @@ class Spools:
         digest, size, name = sha256(), 0, b""
         try:
             for row in rows:
-                if sum(map(length_hint, row)) > _VALUE_BYTES_MAX or len(encoded := encode(row)) > _VALUE_BYTES_MAX:
+                if PART_BYTES < (length := sum(map(length_hint, row))) <= _VALUE_BYTES_MAX:
+                    bytes(3 * length)  # raises MemoryError where msgspec would crash
+                if length > _VALUE_BYTES_MAX or len(encoded := encode(row)) > _VALUE_BYTES_MAX:
                     raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
                 digest.update(encoded)
                 if size >= PART_BYTES:

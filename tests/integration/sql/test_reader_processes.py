@@ -42,6 +42,13 @@ def test_a_read_ends_in_the_middle_of_a_function(end, message, auto, connect, ch
     assert column(auto, SLOW) == [50_000]
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a memory limit")
+def test_a_row_that_cannot_be_encoded_is_out_of_memory(auto, monkeypatch):
+    monkeypatch.setattr(readers.SpareMemory, "free_bytes", lambda _: 0)
+    with pytest.raises(sqlite3.OperationalError, match="out of memory"):
+        auto.execute("SELECT zeroblob(15e6)")
+
+
 def test_a_child_is_reused_replaced_and_stopped_with_its_node(node, auto, children):
     assert column(auto, SLOW) == column(auto, SLOW)
     first = children()

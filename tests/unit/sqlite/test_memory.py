@@ -44,8 +44,9 @@ def test_memory_limits_a_query_but_never_a_command(sql, tmp_path):
         assert machine.query(b"SELECT * FROM t") == b"4"
 
 
-def test_large_rows_after_small_ones_are_noticed_in_time():
-    sql = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT i, zeroblob((i > 600) * 1e6) FROM n"
+@pytest.mark.parametrize("value", ["zeroblob(1e6)", "char(128512) || hex(zeroblob(125000))"])
+def test_large_rows_after_small_ones_are_noticed_in_time(value):
+    sql = f"WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT i, iif(i > 600, {value}, 0) FROM n"
     with closing(sqlite3.connect(":memory:")) as db:
         cursor = db.execute(sql)
         with pytest.raises(MemoryError):
