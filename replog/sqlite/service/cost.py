@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence, Sized
+from enum import IntEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -21,6 +22,8 @@ _COPIED_BYTES_MAX: Final = 256 << 20
 _SCANNED_BYTES_MAX: Final = 1 << 30
 _TINY_BYTES: Final = 128 << 10
 """In a database of this size, a scan for each row still takes only seconds."""
+_FEW_KEYS: Final = 32
+_RESULT_FACTOR: Final = 16
 _ROW_BYTES_MIN: Final = 16
 _PATTERN_BYTES_MAX: Final = 1024
 _CONSTANT_BYTES_MAX: Final = 1024
@@ -38,6 +41,9 @@ _HARMLESS_WITH_CONSTANTS: Final = {("json_extract", 2), ("json_extract", 3), *((
 _GROWING: Final = {"hex", "quote", "json_array", "json_object", "json_quote", "json_set", "concat"}
 _READS_TABLE: Final = re.compile(r"(?i)(?<!DELETE )(?<!DISTINCT )\bFROM\b")
 _MAY_READ: Final = re.compile(r"(?i)\b(?:UPDATE|FROM)\b")
+_CHANGES_ROWS: Final = re.compile(r"(?i)\b(?:UPDATE|DELETE|REPLACE)\b")
+_LISTS: Final = re.compile(r"(?i)\bIN ?\([^)]*|\) ?, ?\(")
+"""Their commas separate keys or rows."""
 _VALUE: Final = r"""[xX]?(?:'[^']*')+|\?\d*|[:@$]\w+|0[xX]\w+|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"""
 _TOKENS: Final = re.compile(
     rf"""((?:\s|--[^\n]*|/\*.*?(?:\*/|\Z))+)|((?i:zero|random)(?i:blob) ?\(\d{{1,3}}\)|{_VALUE})"""
@@ -55,6 +61,15 @@ def shape_of(sql: str) -> str:
     return _JSON_EDITS.sub("coalesce", _APPENDS.sub("+", shape))
 
 
+class Scan(IntEnum):
+    """A loop over stored rows."""
+
+    KEY = 0
+    """Those with one key of an index. They are assumed to be few, or most writes would be slow."""
+    RANGE = 1
+    FULL = 2
+
+
 class Resources(NamedTuple):
     """The size of the database, and what the leader can spare."""
 
@@ -69,28 +84,32 @@ class Allowance(NamedTuple):
 
     total_bytes: int = -1
     """Of the values in all of its runs."""
-    scans: int = 0
-    """Its loops over a table or a part of an index. Any of them may reach the whole database."""
-    full_scans: int = 0
+    scans: tuple[Scan, ...] = ()
+    keys: int = 0
+    """How many keys of existing rows one run names."""
     stores: bool = False
+    returns: bool = False
 
     def covers(self, literal_bytes: int, bindings: Sequence[Sized], measure: Callable[[], Resources]) -> bool:
-        size = sum(map(len, bindings)) + max(0, literal_bytes) * len(bindings)
-        if size > self.total_bytes or not self.scans:
-            return size <= self.total_bytes
-        used, disk, temporary, memory = measure()
-        grown = used + self.stores * size * used // _ROW_BYTES_MIN
+        size, runs = sum(map(len, bindings)) + max(0, literal_bytes) * len(bindings), len(bindings)
+        if size > self.total_bytes:
+            return False
+        is_wide = max(self.scans, default=Scan.KEY) > Scan.KEY
+        if not (is_wide or self.keys * runs > _FEW_KEYS or (self.scans and self.returns)):
+            return True
+        used, disk, temporary, memory = measure()  # it may reach the whole database
+        grown = used + (is_wide and self.stores) * size * used // _ROW_BYTES_MIN
         return (
-            2 * used < min(temporary, memory)  # for the statement's journal, and a rollback
+            2 * used < temporary  # the statement's journal
+            and (_RESULT_FACTOR if self.returns else 2) * used < memory  # its rows, or a rollback
             and 2 * grown < disk
-            and used * (len(bindings) - 1) < _SCANNED_BYTES_MAX
-            and (not self.full_scans or self.scans == 1 or used * len(bindings) < _TINY_BYTES)
+            and (not is_wide or used * (runs - 1) < _SCANNED_BYTES_MAX)
+            and (Scan.FULL not in self.scans or len(self.scans) == 1 or used * runs < _TINY_BYTES)
         )
 
 
-def _scans(program: list[Instruction]) -> Iterator[bool]:
-    """For each loop over stored rows, whether it begins at the first."""
-    stored: dict[int, bool] = {}
+def _scans(program: list[Instruction]) -> Iterator[Scan]:
+    stored: dict[int, Scan] = {}
     start = skipped_to = 0
     for at, each in enumerate(program):
         if each.opcode == "Init":  # each trigger has its own addresses and cursors
@@ -100,15 +119,17 @@ def _scans(program: list[Instruction]) -> Iterator[bool]:
         elif each.opcode == "FkIfZero":  # it runs only while a foreign key is violated
             skipped_to = start + each.p2
         elif each.opcode in ("OpenRead", "OpenWrite", "ReopenIdx", "VOpen"):
-            stored[each.p1] = False
+            stored[each.p1] = Scan.RANGE
+        elif each.opcode == "IdxGT" and each.p1 in stored and program[at - 1][::3] == ("SeekGE", each.p3):
+            stored[each.p1] = Scan.KEY if program[at - 1].p4 == each.p4 else Scan.RANGE
         elif each.opcode in ("Rewind", "Last") and each.p1 in stored:
-            stored[each.p1] = True
+            stored[each.p1] = Scan.FULL
         elif each.opcode == "Clear" or (each.opcode in _LOOPS and each.p1 in stored and at >= skipped_to):
-            yield each.opcode != "Clear" and stored[each.p1]
+            yield Scan.RANGE if each.opcode == "Clear" else stored[each.p1]
 
 
 def allowance(shape: str, program: list[Instruction]) -> Allowance:
-    counts, scans = Counter(each.opcode for each in program), [*_scans(program)]
+    counts, scans = Counter(each.opcode for each in program), (*_scans(program),)
     texts = [shape, *(each.p4 for each in program if each.opcode == "Trace")]  # with the steps of triggers
     has_triggers = any(each.opcode == "Init" and each.p4 and "_replog_" not in each.p4 for each in program)
     total_bytes, doublings = _COPIED_BYTES_MAX // (len(program) or 1), counts["Concat"]  # each may copy all values
@@ -129,17 +150,13 @@ def allowance(shape: str, program: list[Instruction]) -> Allowance:
     if (
         not program
         or ((scans or counts["Rewind"]) and any(map(_READS_TABLE.search, texts)))  # a join
-        or (has_triggers and (len(scans) > 1 or any(scans)))  # it may scan for each row
-        or (scans and counts["ResultRow"])  # all rows are held in memory
+        or (has_triggers and (len(scans) > 1 or Scan.FULL in scans))  # it may scan for each row
         or (doublings and any(map(_MAY_READ.search, texts)))  # stored values may have any size
         or max(sources.values(), default=0) > _REPETITIONS_MAX
         or (has_triggers and counts["Program"] > _REPETITIONS_MAX)
         or max(constants, default=0) > _CONSTANT_BYTES_MAX
     ):
         return Allowance()
-    return Allowance(
-        total_bytes >> doublings,
-        len(scans),
-        sum(scans),
-        bool(counts["Insert"] + counts["IdxInsert"] + counts["VUpdate"]),
-    )
+    keys = any(map(_CHANGES_ROWS.search, texts)) * (1 + sum(each.count(",") for each in _LISTS.findall(shape)))
+    stores = bool(counts["Insert"] + counts["IdxInsert"] + counts["VUpdate"])
+    return Allowance(total_bytes >> doublings, scans, keys, stores, bool(counts["ResultRow"]))

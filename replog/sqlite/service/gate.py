@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from msgspec import Raw, Struct, msgpack
+from msgspec import DecodeError, Raw, Struct, msgpack
 
 from replog.errors import DiskFull
 from replog.sqlite.catalog import SchemaInfo, compiled
@@ -76,7 +76,7 @@ class WriteGate:
             return self._upload_bytes(payload) < 0.8 * free_bytes_in(self._temporary)
         try:
             write = _WRITES.decode(payload[17:])
-        except (ValueError, RecursionError):  # another command, or one that fails
+        except (DecodeError, ValueError, RecursionError):  # another command, or one that fails
             return True
         if write.version or (not write.upload and [each.seed for each in write.statements] == [self.tried_seed]):
             return True
@@ -89,7 +89,7 @@ class WriteGate:
             if not allowed.covers(len(each.sql) - len(shape), each.bindings, self._resources):
                 return False
             # The earlier parts of an `executemany` have the same SQL, but unknown values.
-            if write.upload and (allowed.scans or allowed.total_bytes < PART_BYTES):
+            if write.upload and (allowed.keys or allowed.scans or allowed.total_bytes < PART_BYTES):
                 return False
         return not (schema.has_virtual_tables and _REBUILD.search(payload))
 

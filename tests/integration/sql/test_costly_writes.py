@@ -67,7 +67,6 @@ def test_only_a_costly_write_has_a_dry_run(sql, runs, auto, statements_run):
         (TRIGGER.format("INSERT INTO other VALUES (new.v)"), INSERT_U, 1),
         (TRIGGER.format("DELETE FROM other WHERE v = new.v"), INSERT_U, 2),
         (TRIGGER.format("DELETE FROM t WHERE v > new.v"), INSERT_U, 1),
-        ("(v)", "DELETE FROM u RETURNING *", 2),
         ("(v)", "UPDATE u SET v = v || ',' || 2 WHERE v LIKE 'a%'", 1),
         ("(v)", "UPDATE u SET v = json_set(v, '$.a', 1) WHERE json_extract(v, '$.b') = 1", 1),
         ("(v)", "UPDATE u SET v = v || '' || v WHERE rowid = 1", 2),
@@ -106,16 +105,39 @@ NOTHING = cost.Resources(10**12, 0, 0, 0)
         ("UPDATE u SET v = ? WHERE v", [1], AMPLE._replace(memory_bytes=10**7), 2),
         ("DELETE FROM u WHERE v = ?", [1], AMPLE._replace(temporary_bytes=10**7), 2),
         ("DELETE FROM t WHERE id > ?", [1], AMPLE, 2),
+        ("DELETE FROM u WHERE v = ? RETURNING *", [1], AMPLE._replace(memory_bytes=10**8), 2),
+        ("UPDATE u SET v = 1 WHERE k = ?", [1], NOTHING, 1),
+        ("UPDATE u SET v = 1 WHERE k = ? RETURNING id", [1], AMPLE, 1),
+        ("UPDATE u SET v = 1 WHERE k = ? RETURNING id", [1], NOTHING, 2),
+        ("UPDATE u SET v = 1 WHERE k BETWEEN 0 AND ?", [1], NOTHING, 2),
+        ("DELETE FROM u WHERE id = ?", [1], NOTHING, 1),
+        ("INSERT INTO u (v) VALUES (?)", [1] * 200, NOTHING, 1),
+        ("UPDATE u SET v = 1 WHERE id = ?", [1] * 200, AMPLE, 1),
+        ("UPDATE u SET v = 1 WHERE id = ?", [1] * 200, NOTHING, 2),
+        (f"DELETE FROM u WHERE id IN (?{',1' * 40})", [1], NOTHING, 2),
     ],
 )
 def test_a_scan_is_cheap_if_the_leader_can_afford_all_rows(
     sql, values, resources, runs, auto, statements_run, monkeypatch
 ):
     auto.execute("CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT, v, t REFERENCES t ON DELETE CASCADE)")
-    monkeypatch.setattr(gate.WriteGate, "_resources", lambda _: resources, raising=False)
+    auto.executescript("ALTER TABLE u ADD k INTEGER REFERENCES u; CREATE INDEX k ON u (k)")
+    monkeypatch.setattr(gate.WriteGate, "_resources", lambda _: resources)
     statements_run.clear()
     auto.executemany(sql, zip(values))
     assert len(statements_run) == runs
+
+
+def test_the_errors_of_an_older_msgspec_do_not_stop_the_leader(auto, monkeypatch):
+    class DecodeError(Exception):
+        """Before version 0.21 it is no `ValueError`."""
+
+    def decode(_):
+        raise DecodeError
+
+    monkeypatch.setattr(gate, "DecodeError", DecodeError)
+    monkeypatch.setattr(gate, "_WRITES", SimpleNamespace(decode=decode))
+    assert auto._channel._propose(protocol.Hello()).status is Status.LOCKED
 
 
 def test_an_upload_that_could_not_be_discarded_is_refused(auto, monkeypatch):
