@@ -376,6 +376,8 @@ class SQLService(SQLiteStateMachine):
                     self._supervise(job, now)
             elif job.is_delivered or now - job.polled_at > _ABANDONED_SECONDS:
                 del self._jobs[key]
+                if key[0] not in self._deferred:
+                    job.work = None  # its callback refers to the job, and that cycle would keep the result
                 if job.reader:
                     job.reader.cancel("its client has gone")
             elif job.reader:

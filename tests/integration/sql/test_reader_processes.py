@@ -1,7 +1,10 @@
 """A slow read runs in a child process, whose end fails that read alone."""
 
+import gc
 import sqlite3
 import sys
+import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 
@@ -47,6 +50,23 @@ def test_a_row_that_cannot_be_encoded_is_out_of_memory(auto, monkeypatch):
     monkeypatch.setattr(readers.SpareMemory, "free_bytes", lambda _: 0)
     with pytest.raises(sqlite3.OperationalError, match="out of memory"):
         auto.execute("SELECT zeroblob(15e6)")
+
+
+def test_a_delivered_result_is_freed_without_the_garbage_collector(auto, monkeypatch):
+    freed, deliver = threading.Event(), machine._Job.deliver
+
+    def watched(job, work):
+        if work.result():
+            weakref.finalize(work, freed.set)
+        deliver(job, work)
+
+    monkeypatch.setattr(machine._Job, "deliver", watched)
+    gc.disable()
+    try:
+        assert column(auto, SLOW) == [50_000]
+        assert freed.wait(20)
+    finally:
+        gc.enable()
 
 
 def test_a_child_is_reused_replaced_and_stopped_with_its_node(node, auto, children):
