@@ -400,8 +400,8 @@ class BuiltInStateMachine(StateMachine):
     """What a command does depends only on the cluster version, and not on application code."""
     _replog_compares_results = True
     """False: only whether a command failed is compared, since the digest covers its effect."""
-    _replog_snapshot_copies = 2
-    """The copies of the state that a snapshot takes in memory: an encoder's buffer and result."""
+    _replog_decodes_snapshots = False
+    """A snapshot is verified by decoding it, which takes as much memory as the state."""
     _replog_copied_bytes = 0
     """Set by `screen`: how much stored data its commands may duplicate."""
 

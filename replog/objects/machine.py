@@ -477,8 +477,7 @@ class ObjectMachine(VersionedStateMachine):
 
     # -- snapshots --------------------------------------------------------------------------------
 
-    _replog_snapshot_copies = 3
-    """To verify it, the encoded state is decoded and encoded again."""
+    _replog_decodes_snapshots = True
 
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""

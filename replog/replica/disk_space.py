@@ -304,9 +304,11 @@ class SpaceGuard:
             return needed_bytes
         if space is None or not self._takes_snapshots:
             return 0
-        # While the snapshot is written, the measurement includes its copies.
-        copies = 1 if self._snapshots.is_writing else self._application.hooks._replog_snapshot_copies
-        return copies * (space.snapshot_bytes + self._snapshots.uncovered_bytes)
+        encoded_bytes = space.snapshot_bytes + self._snapshots.uncovered_bytes
+        if self._snapshots.is_writing:  # the measurement includes its copies
+            return encoded_bytes
+        decodes = self._application.hooks._replog_decodes_snapshots
+        return 2 * encoded_bytes + decodes * self.memory.decoded_bytes(encoded_bytes)  # a buffer and its result
 
     def _release_memory(self, applied_index: Index) -> None:
         # An application's deleted state may have cycles, and an idle process never collects them.

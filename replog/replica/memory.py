@@ -16,6 +16,9 @@ from replog.config import MIB, NodeConfig
 _MARGIN_SHARE: Final = 6
 _MARGIN_BYTES_MAX: Final = 1024 * MIB
 """Kept free for requests in flight, reads and deletions."""
+_EMPTY_NODE_BYTES: Final = 40 * MIB
+_DECODED_FACTOR_MAX: Final = 32
+"""Nested small containers take about this many times their encoding."""
 _CACHE_SHARE: Final = 32
 """The entry cache takes at most 1/n of the limit, since no deletion would free it."""
 
@@ -69,6 +72,11 @@ class Memory:
         """Whether this much more would leave a quarter of the margin, by a new measurement."""
         found = self._meter.measure() if self._meter is not None and self.limit_bytes else None
         return found is None or found[0] + size_bytes + 2 * self.unit_bytes <= found[1]
+
+    def decoded_bytes(self, encoded_bytes: int) -> int:
+        """Estimate a second copy of the state from the memory that the first one takes."""
+        live_bytes = self.used_bytes - self._reusable_bytes() - _EMPTY_NODE_BYTES
+        return max(encoded_bytes, min(live_bytes, _DECODED_FACTOR_MAX * encoded_bytes))
 
     def _reusable_bytes(self) -> int:
         if not self._peak_objects:

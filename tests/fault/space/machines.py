@@ -1,8 +1,8 @@
-"""State machines whose commands are `+value`, which adds a row, and `-n`, which keeps 1 in n."""
+"""State machines that grow. In raw ones `+value` adds a row, and `-n` keeps 1 in n."""
 
 import pickle
 
-from replog import BytesSnapshot, StateMachine
+from replog import BytesSnapshot, Replicated, StateMachine, command
 from replog.sqlite import SQLiteStateMachine
 
 
@@ -62,3 +62,17 @@ class Cycles(StateMachine):
         self.rows = []
         for value in pickle.load(source):
             self._add(value)
+
+
+class Records(Replicated):
+    def __init__(self):
+        self.rows: dict[str, dict[str, list[str]]] = {}
+
+    @command
+    def add(self, names: list[str]) -> int:
+        self.rows.update({name: {"tags": [name]} for name in names})
+        return len(self.rows)
+
+    @command(frees_space=True)
+    def clear(self) -> None:
+        self.rows.clear()

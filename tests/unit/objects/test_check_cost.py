@@ -104,4 +104,4 @@ def test_a_snapshot_takes_no_more_copies_than_a_node_reserves():
         copies = 1 + tracemalloc.get_traced_memory()[1] // sink.tell()
     finally:
         tracemalloc.stop()
-    assert copies == 3 == machine._replog_snapshot_copies
+    assert copies == 3
