@@ -42,8 +42,8 @@ _GROWING: Final = {"hex", "quote", "json_array", "json_object", "json_quote", "j
 _READS_TABLE: Final = re.compile(r"(?i)(?<!DELETE )(?<!DISTINCT )\bFROM\b")
 _MAY_READ: Final = re.compile(r"(?i)\b(?:UPDATE|FROM)\b")
 _CHANGES_ROWS: Final = re.compile(r"(?i)\b(?:UPDATE|DELETE|REPLACE)\b")
-_LISTS: Final = re.compile(r"(?i)\bIN ?\([^)]*|\) ?, ?\(")
-"""Their commas separate keys or rows."""
+_LIST: Final = re.compile(r"(?is)\bIN ?\(.*")
+_FURTHER_KEY: Final = re.compile(r"(?i)\bOR\b|\) ?, ?\(")
 _VALUE: Final = r"""[xX]?(?:'[^']*')+|\?\d*|[:@$]\w+|0[xX]\w+|(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"""
 _TOKENS: Final = re.compile(
     rf"""((?:\s|--[^\n]*|/\*.*?(?:\*/|\Z))+)|((?i:zero|random)(?i:blob) ?\(\d{{1,3}}\)|{_VALUE})"""
@@ -95,14 +95,15 @@ class Allowance(NamedTuple):
         if size > self.total_bytes:
             return False
         is_wide = max(self.scans, default=Scan.KEY) > Scan.KEY
-        if not (is_wide or self.keys * runs > _FEW_KEYS or (self.scans and self.returns)):
+        may_grow = self.stores and bool(self.scans) and (is_wide or size > runs * _CONSTANT_BYTES_MAX)
+        if not (is_wide or may_grow or self.keys * runs > _FEW_KEYS or (self.scans and self.returns)):
             return True
         used, disk, temporary, memory = measure()  # it may reach the whole database
-        grown = used + (is_wide and self.stores) * size * used // _ROW_BYTES_MIN
+        copied = size * used // _ROW_BYTES_MIN if self.scans else 0  # into every row
         return (
             2 * used < temporary  # the statement's journal
-            and (_RESULT_FACTOR if self.returns else 2) * used < memory  # its rows, or a rollback
-            and 2 * grown < disk
+            and (_RESULT_FACTOR * used + copied if self.returns else 2 * used) < memory  # its rows, or a rollback
+            and 2 * (used + may_grow * copied) < disk
             and (not is_wide or used * (runs - 1) < _SCANNED_BYTES_MAX)
             and (Scan.FULL not in self.scans or len(self.scans) == 1 or used * runs < _TINY_BYTES)
         )
@@ -157,6 +158,7 @@ def allowance(shape: str, program: list[Instruction]) -> Allowance:
         or max(constants, default=0) > _CONSTANT_BYTES_MAX
     ):
         return Allowance()
-    keys = any(map(_CHANGES_ROWS.search, texts)) * (1 + sum(each.count(",") for each in _LISTS.findall(shape)))
+    further = len(_FURTHER_KEY.findall(shape)) + "".join(_LIST.findall(shape)).count(",")
+    keys = 1 + further if any(map(_CHANGES_ROWS.search, texts)) else 0
     stores = bool(counts["Insert"] + counts["IdxInsert"] + counts["VUpdate"])
     return Allowance(total_bytes >> doublings, scans, keys, stores, bool(counts["ResultRow"]))
