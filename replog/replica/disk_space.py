@@ -305,8 +305,10 @@ class SpaceGuard:
         if space is None or not self._takes_snapshots:
             return 0
         encoded_bytes = space.snapshot_bytes + self._snapshots.uncovered_bytes
-        if self._snapshots.is_writing:  # the measurement includes its copies
-            return encoded_bytes
+        # While the snapshot is written, the measurement includes its copies.
+        return encoded_bytes if self._snapshots.is_writing else self._snapshot_memory(encoded_bytes)
+
+    def _snapshot_memory(self, encoded_bytes: int) -> int:
         decodes = self._application.hooks._replog_decodes_snapshots
         return 2 * encoded_bytes + decodes * self.memory.decoded_bytes(encoded_bytes)  # a buffer and its result
 
@@ -385,5 +387,6 @@ class SpaceGuard:
         if not self._copies_state:
             return self.memory.is_low and self._application.disk_machine is not None
         grown_bytes = self._snapshots.uncovered_bytes
-        has_grown = grown_bytes > space.snapshot_bytes // 4 + self.memory.unit_bytes
-        return self.memory.is_low or (has_grown and self.memory.surplus_bytes < 2 * grown_bytes)
+        least_bytes, needed_bytes = space.snapshot_bytes // 4, self._snapshot_memory(grown_bytes)
+        has_grown = grown_bytes > least_bytes and needed_bytes > 2 * (least_bytes + self.memory.unit_bytes)
+        return self.memory.is_low or (has_grown and self.memory.surplus_bytes < needed_bytes)

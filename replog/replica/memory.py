@@ -45,6 +45,8 @@ class Memory:
         self.headroom_bytes = math.inf
         """What the process may still grow before only a quarter of the margin is left."""
         self._meter = meter
+        self._other_bytes = 0
+        """What is not state, as of the start. It never rises, since a peak would hide state."""
         self._objects = self._peak_objects = self._peak_bytes = 0
         self.measure(0)
 
@@ -75,8 +77,9 @@ class Memory:
 
     def decoded_bytes(self, encoded_bytes: int) -> int:
         """Estimate a second copy of the state from the memory that the first one takes."""
-        live_bytes = self.used_bytes - self._reusable_bytes() - _EMPTY_NODE_BYTES
-        return max(encoded_bytes, min(live_bytes, _DECODED_FACTOR_MAX * encoded_bytes))
+        live_bytes, most_bytes = self.used_bytes - self._reusable_bytes(), _DECODED_FACTOR_MAX * encoded_bytes
+        self._other_bytes = min(live_bytes, self._other_bytes or max(_EMPTY_NODE_BYTES, live_bytes - most_bytes))
+        return max(encoded_bytes, min(most_bytes, live_bytes - self._other_bytes))
 
     def _reusable_bytes(self) -> int:
         if not self._peak_objects:

@@ -97,3 +97,10 @@ def test_the_margin_in_a_shared_cgroup_depends_on_what_the_others_leave(tree, ow
     (tree.directory / "statm").write_text(f"0 {own_mib * MIB // mmap.PAGESIZE} 0 0 0 0 0\n")
     found = Memory(tree.meter("/"))
     assert (found.is_low, found.used_bytes) == (is_low, own_mib * MIB)
+
+
+def test_the_memory_of_an_embedding_application_does_not_count_as_state():
+    found = Memory(None)
+    for used_mib, encoded_mib, decoded_mib in [(200, 0, 0), (200, 5, 5), (390, 1, 32), (260, 5, 60)]:
+        found.used_bytes = used_mib << 20
+        assert found.decoded_bytes(encoded_mib << 20) == decoded_mib << 20
