@@ -41,7 +41,7 @@ def screen(payloads: Sequence[bytes], versions: KeySpace) -> tuple[Sequence[byte
             if type(command) is Transaction:
                 check_limits(command)
             if _NIL in payload:
-                copied_bytes += copied_bytes_max(versions.live_bytes, command)
+                copied_bytes += copied_bytes_max(versions.estimated_bytes, command)
         except (InvalidCommand, RecursionError, LocalFailure, Unavailable):
             pass  # `apply` reports a bad command, or a store that cannot be read
         except TooManyOperations as error:

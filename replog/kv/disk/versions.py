@@ -104,6 +104,9 @@ class DiskVersions(KeySpace):
         self._garbage_bytes = 0
         """The size of what was freed since the files were last rewritten."""
         self._is_rewrite_urgent = False
+        self._put_bytes_max = INLINE_BYTES_MAX
+        """The largest put that this process has written or looked up."""
+        self._lookups_charged_until = 0.0
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -140,6 +143,8 @@ class DiskVersions(KeySpace):
             tables.live.set(key, encode(Current(position, revision, created, version, lease, len(put), inline)))
             if not inline:
                 tables.values.set(position, put)
+                if len(put) > self._put_bytes_max:
+                    self._put_bytes_max = len(put)
             if not row:
                 self._counts.add(key)
                 if previous:
@@ -213,6 +218,16 @@ class DiskVersions(KeySpace):
     def live_bytes(self, key: bytes) -> int:
         row = self._tables.live.get(key)
         return decode_current(row).size if row else 0
+
+    def estimated_bytes(self, key: bytes) -> int:
+        began = self._clock()
+        if self._lookups_charged_until > began + _STEP_SECONDS:
+            return self._put_bytes_max
+        size_bytes = self.live_bytes(key)
+        self._put_bytes_max = max(self._put_bytes_max, size_bytes)
+        # Charged twice, so that the lookups of all callers take at most half of the time.
+        self._lookups_charged_until = max(self._lookups_charged_until, began) + 2 * (self._clock() - began)
+        return size_bytes
 
     def step_timer(self) -> Callable[[], bool]:
         clock = self._clock
@@ -451,6 +466,7 @@ class Branch(DiskVersions):
         trunk._appended += self._appended
         trunk.size_bytes += self.size_bytes
         trunk.sum += self.sum
+        trunk._put_bytes_max = max(trunk._put_bytes_max, self._put_bytes_max)
 
 
 class _Frozen:

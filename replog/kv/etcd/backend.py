@@ -217,14 +217,22 @@ class Backend:
         """Propose a command and wait until this node has applied it."""
         payload = encode_command(command)
         if adds_data:
-            copied_bytes = copied_bytes_max(self.store.versions.live_bytes, command)
-            answer = decode_answer(await self.write(payload, copied_bytes))
+            answer = decode_answer(await self.write(payload, await self._copied_bytes(command)))
         else:
             if not isinstance(command, Alarm | AuthCommand):
                 self.check_not_corrupt()
             answer = decode_answer(await self.propose(payload))
         await self.until_known(None if isinstance(command, _WITHOUT_REVISION) else answer.revision)
         return answer
+
+    async def _copied_bytes(self, command: Command) -> int:
+        """From exact sizes, since an estimate could raise the NOSPACE alarm."""
+        sizes: dict[bytes, int] = {}
+        copied_bytes_max(lambda key: sizes.setdefault(key, 0), command)  # collects the keys
+        for key in sizes:
+            await self.query_time.wait()
+            sizes[key] = self.store.versions.live_bytes(key)
+        return copied_bytes_max(sizes.__getitem__, command) if sizes else 0
 
     async def until_known(self, revision: int | None) -> None:
         """Wait until this node has applied an acknowledged command; None if it has no revision.

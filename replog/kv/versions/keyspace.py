@@ -193,6 +193,10 @@ class KeySpace(ABC):
         found = self.live(key)
         return len(found.put) if found is not None else 0
 
+    def estimated_bytes(self, key: bytes) -> int:
+        """`live_bytes` for a caller that cannot pause. On a slow disk, the largest size known."""
+        return self.live_bytes(key)
+
     @property
     def quick_find(self) -> Callable[[bytes], Version | None]:
         """A faster `live` that may return a tombstone. Valid only until the next command."""

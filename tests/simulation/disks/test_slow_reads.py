@@ -158,6 +158,17 @@ async def a_transaction_of_puts(on):
     assert [each.previous.value for each in answer.result.results] == [NEW] * len(KEYS)
 
 
+async def an_etcd_transaction_of_puts(on):
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key, ignore_value=True)) for key in KEYS]
+    answer = await on.etcd.call("/etcdserverpb.KV/Txn", pb.TxnRequest(success=puts).SerializeToString(), 30.0)
+    assert len(pb.TxnResponse.FromString(answer).responses) == len(KEYS)
+
+
+async def puts_that_keep_their_values(on):
+    found = await asyncio.gather(*(on.node.propose_many([encode_command(Put(key, None))]) for key in KEYS))
+    assert len({answer for (answer,) in found}) == len(KEYS)
+
+
 async def a_transaction_of_deletions(on):
     answer = await on.store.transaction([], [Delete(key) for key in KEYS])
     assert [each.count for each in answer.result.results] == [1] * len(KEYS)
@@ -217,6 +228,8 @@ async def a_hash(on):
         a_range_by_value,
         a_range_by_revision,
         a_transaction_of_puts,
+        an_etcd_transaction_of_puts,
+        puts_that_keep_their_values,
         a_transaction_of_deletions,
         a_transaction_that_reads_its_writes,
         a_transaction_of_ranges_in_the_past,
@@ -263,6 +276,19 @@ async def test_the_loop_runs_while_deleted_keys_are_freed(is_physical):
             await on.etcd.call("/etcdserverpb.KV/Compact", compact.SerializeToString(), 30.0)
             await asyncio.sleep(0 if is_physical else 40)
             assert on.node.state_machine.versions.stored == 1
+
+
+@virtual
+async def test_kept_values_are_charged_although_the_disk_is_too_slow_to_look_them_up():
+    async with served() as on:
+        store, keeping = on.node.state_machine, [encode_command(Put(key, None)) for key in KEYS]
+        await on.store.transaction([], [Put(KEYS[-1], bytes(100_000))])
+        async with slow_disk(on.node, reads_min=1):
+            store.screen(keeping)
+            assert store._replog_copied_bytes > 100_000 + 119 * len(NEW)
+            await asyncio.sleep(0.1)
+            store.screen(keeping[:1])
+            assert store._replog_copied_bytes == len(encode_put(KEYS[0], NEW))
 
 
 @virtual
