@@ -307,7 +307,7 @@ class Backend:
                 method, call, streams.INTERNAL, f"{len(data)} bytes do not parse as {method.request.DESCRIPTOR.name}"
             )
             return
-        about = CallContext(call.stream.head.fields, call.stream.caller, call.stream.peer)
+        about = CallContext(call.head.fields, call.caller, call.peer)
         quota, client, size_bytes = self.call_quotas[method.waits], about.client, len(data)
         try:
             quota.take(client, size_bytes)
@@ -324,7 +324,7 @@ class Backend:
 
     async def _work(self, method: Rpc, call: UnaryCall, request: Message, about: CallContext) -> None:
         try:
-            response = await self.run(method, request, about, seconds_of(call.stream.timeout))
+            response = await self.run(method, request, about, seconds_of(call.timeout))
         except Refused as refused:
             call.fail(refused.status, refused.text)
         else:

@@ -134,7 +134,7 @@ class RequestBatcher:
         calls, self._putting, requests, self._requests = self._putting, [], self._requests, []
         api, commands = self._api, commands_of(requests)
         size_bytes = sum(map(len, commands))
-        is_early = not api.guard.knows_rights and any(api.guard.is_early_for(call.stream.caller) for call in calls)
+        is_early = not api.guard.knows_rights and any(api.guard.is_early_for(call.caller) for call in calls)
         if is_early or not self._is_open() or not self._fits_quota(size_bytes):
             commands = [b""] * len(calls)
         if not all(commands):
@@ -201,7 +201,7 @@ class RequestBatcher:
         if spans.active is not None and self._is_traced(spans.active, self._range_method, call, data):
             return
         key, guard = key_of(data), self._api.guard
-        is_early = not guard.knows_rights and guard.is_early_for(call.stream.caller)
+        is_early = not guard.knows_rights and guard.is_early_for(call.caller)
         if is_early or not key or NEEDS_LEADER in call.head.fields or not self._is_open():
             self._api.answer(self._range_method, call, data)
             return

@@ -9,13 +9,12 @@ from typing import Final
 from replog.net import streams
 from replog.net.grpc.status import POST_ONLY, status_block
 from replog.net.grpc.streaming import Converse, StreamingCall
-from replog.net.grpc.unary import Answer, PartialCall, Refusal, SmallCall, status_for
+from replog.net.grpc.unary import Answer, Refusal, UnaryCall, UnaryRequest, status_for
 from replog.net.http1 import Handle
 from replog.net.http1.messages import FROM_WEB_PAGE
-from replog.net.http2.fast_path import MakeSmall
 from replog.net.http2.headers import RequestHead
 from replog.net.http2.pages import PageRequest
-from replog.net.http2.streams import Http2Stream, Receiver
+from replog.net.http2.streams import Http2Stream, MakeSmall, Receiver
 
 REFUSAL_SECONDS_MAX: Final = 0.1
 """How long a refusal waits for the end of the request.
@@ -38,7 +37,6 @@ class GrpcMethods:
     ) -> None:
         """`otherwise` handles requests that are not gRPC."""
         self.unary = unary
-        self._small: dict[str, MakeSmall] = {path: (SmallCall, (answer, refusal)) for path, answer in unary.items()}
         self.streaming = streaming
         self._otherwise = otherwise
         self._message_bytes_max = message_bytes_max
@@ -58,9 +56,8 @@ class GrpcMethods:
         reason = self._refusal(stream.caller, stream.peer, head.path)
         if reason:
             return _RefusedCall(stream, status_block(status_for(stream.caller), reason, with_head=True))
-        answer = self.unary.get(head.path)
-        if answer is not None:
-            return PartialCall(stream, answer, self._message_bytes_max)
+        if head.path in self.unary:
+            return UnaryRequest(stream, (self.unary[head.path], self._refusal), self._message_bytes_max)
         converse = self.streaming.get(head.path)
         if converse is not None:
             return StreamingCall(stream, converse, self._message_bytes_max)
@@ -70,9 +67,10 @@ class GrpcMethods:
 
     def find_small(self, head: RequestHead) -> MakeSmall | None:
         """The fast-path handler for `head`, or None if it needs `serve`."""
-        if head.method != "POST" or "origin" in head.fields:
+        if head.method != "POST" or "origin" in head.fields or head.path not in self.unary:
             return None
-        return self._small.get(head.path) if _is_grpc(head.fields.get("content-type", "")) else None
+        is_grpc = _is_grpc(head.fields.get("content-type", ""))
+        return (UnaryCall, (self.unary[head.path], self._refusal)) if is_grpc else None
 
 
 def _is_grpc(content_type: str) -> bool:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import ClassVar, Final, Protocol
+from functools import lru_cache
+from typing import Final
 
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
-from replog.net.http2.fast_path import ResponseTemplate, SmallRequest
-from replog.net.http2.headers import RequestHead
-from replog.net.http2.streams import Http2Stream, Receiver
+from replog.net.http2 import wire
+from replog.net.http2.streams import NO_RECEIVER, Http2Stream, Receiver, SmallRequest
 from replog.net.streams import Refused
 from replog.security.callers import Principal
 from replog.text.loggers import named_logger
@@ -23,44 +22,13 @@ _unpack_prefix: Final = PREFIX.unpack_from
 
 Answer = Callable[["UnaryCall", bytes], None]
 """The handler of a unary method. It raises `Refused`, or ends the `UnaryCall` now or later."""
-
-
-class UnaryCall(Protocol):
-    """A unary call, as its handler sees it."""
-
-    on_cancelled: Callable[[], object] | None
-    """Called if the client cancels the call."""
-
-    @property
-    def stream(self) -> Http2Stream | SmallRequest:
-        """What is known of the request."""
-
-    @property
-    def head(self) -> RequestHead:
-        """That of `stream`."""
-
-    @property
-    def is_over(self) -> bool:
-        """The call was answered or cancelled."""
-
-    def reply(self, message: bytes) -> None:
-        """Answer the call."""
-
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        """As `reply` with the concatenation of `parts`, without copying a large message."""
-
-    def fail(self, status: int, text: str) -> None:
-        """End the call without a reply."""
-
-
 Refusal = Callable[[Principal, str, str], str]
 """Takes the caller, its address and the path. Returns why it is refused; empty if it is not."""
 
 
-class SmallCall(SmallRequest):
-    """A unary call on the fast path. `method` is its handler and its authorization check."""
+class UnaryCall(SmallRequest):
+    """A unary call, as its handler sees it. `method` is that handler and its access check."""
 
-    envelope: ClassVar[ResponseTemplate] = ResponseTemplate(HEAD, partial(PREFIX.pack, 0), DONE)
     method: tuple[Answer, Refusal]
 
     def take(self, data: bytes, begin: int, end: int) -> bool:
@@ -82,31 +50,68 @@ class SmallCall(SmallRequest):
         try:
             answer(self, message)
         except Exception as error:  # noqa: BLE001 - it is logged
-            _fail_with(self, error)
+            self.fail_with(error)
         return True
 
-    @property
-    def stream(self) -> SmallRequest:
-        return self
-
-    @property
-    def is_over(self) -> bool:
-        return self.is_sent
-
-    def fail(self, status: int, text: str) -> None:
-        self.refuse(status_block(status, text, with_head=True))
+    def reply(self, message: bytes) -> None:
+        if self.is_over:
+            return
+        connection, number = self.connection, self.number
+        size, prefix, before_data = _response_parts(len(message))
+        if (
+            size > self.window
+            or size > connection.send_window
+            or size > connection.frame_bytes_max
+            or connection.is_blocked
+        ):
+            self._send([prefix + message])
+            return
+        self.is_over = True
+        connection.send_window -= size
+        parts = _BEFORE_HEAD, before_data, prefix + message + _BEFORE_TRAILERS, DONE
+        connection.end_small(number, number.to_bytes(4).join(parts))
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        if not self.is_sent:
-            self.is_sent = True
-            _send_parts(self.to_stream(), parts)
+        """As `reply` with the concatenation of `parts`, without copying a large message."""
+        if not self.is_over:
+            self._send([PREFIX.pack(0, sum(map(len, parts))), *parts])
+
+    def _send(self, parts: Sequence[bytes]) -> None:
+        self.is_over, stream = True, self.to_stream()
+        stream.begin(HEAD)
+        for part in parts:
+            stream.write(part)
+        stream.finish(DONE)
+
+    def fail(self, status: int, text: str) -> None:
+        """End the call without a reply."""
+        if not self.is_over:
+            self.is_over = True
+            self.to_stream().refuse(status_block(status, text, with_head=True))
+
+    def fail_with(self, error: Exception) -> None:
+        """End the call with what its handler has raised."""
+        if isinstance(error, Refused):
+            self.fail(error.status, error.text)
+        else:
+            logger.error("internal error: %s", self.head.path[:100], exc_info=error)
+            self.fail(streams.INTERNAL, "internal error; see the node's log")
 
 
-def _send_parts(stream: Http2Stream, parts: Sequence[bytes]) -> None:
-    stream.begin(HEAD)
-    for part in (PREFIX.pack(0, sum(map(len, parts))), *parts):
-        stream.write(part)
-    stream.finish(DONE)
+def _frame_begins(size: int, kind: int, flags: int) -> bytes:
+    """A frame header up to its stream id, so that responses can be encoded in advance."""
+    return (size & 0xFFFFFF).to_bytes(3) + bytes((kind, flags))  # a larger response needs a `Http2Stream`
+
+
+_BEFORE_HEAD: Final = _frame_begins(len(HEAD), wire.HEADERS, wire.END_HEADERS)
+_BEFORE_TRAILERS: Final = _frame_begins(len(DONE), wire.HEADERS, wire.END_HEADERS | wire.END_STREAM)
+
+
+@lru_cache(maxsize=4096)
+def _response_parts(message_bytes: int) -> tuple[int, bytes, bytes]:
+    """The size of the data, its prefix, and the bytes between the first two stream ids."""
+    size = PREFIX_BYTES + message_bytes
+    return size, PREFIX.pack(0, message_bytes), HEAD + _frame_begins(size, wire.DATA, 0)
 
 
 def status_for(caller: Principal) -> int:
@@ -114,61 +119,23 @@ def status_for(caller: Principal) -> int:
     return streams.UNAUTHENTICATED if caller.identity is None else streams.PERMISSION_DENIED
 
 
-def _fail_with(call: UnaryCall, error: BaseException) -> None:
-    """End `call` with what its handler has raised."""
-    if isinstance(error, Refused):
-        call.fail(error.status, error.text)
-    else:
-        logger.error("internal error: %s", call.head.path[:100], exc_info=error)
-        call.fail(streams.INTERNAL, "internal error; see the node's log")
+class UnaryRequest(Receiver):
+    """Receives a request that the fast path cannot take, such as a fragmented or compressed one.
 
+    Once it is complete, a `UnaryCall` replaces the stream.
+    """
 
-class PartialCall(Receiver):
-    """A unary call off the fast path, such as one with a fragmented or compressed request."""
-
-    __slots__ = ("_answer", "_message_bytes_max", "_messages", "_request", "is_over", "on_cancelled", "stream")
-
-    def __init__(self, stream: Http2Stream, answer: Answer, message_bytes_max: int) -> None:
-        self.stream = stream
-        self.is_over = False
-        self.on_cancelled: Callable[[], object] | None = None
-        self._answer = answer
+    def __init__(self, stream: Http2Stream, method: tuple[Answer, Refusal], message_bytes_max: int) -> None:
+        self._stream = stream
+        self._method = method
         self._message_bytes_max = message_bytes_max
         self._request: bytes | None = None
         self._messages: Messages | None = None
         """Created only if the request does not arrive in one frame."""
 
-    @property
-    def head(self) -> RequestHead:
-        return self.stream.head
-
-    def reply(self, message: bytes) -> None:
-        if not self.is_over:
-            self._finish()
-            self.stream.answer(HEAD, PREFIX.pack(0, len(message)) + message, DONE)
-
-    def reply_in_parts(self, parts: Sequence[bytes]) -> None:
-        if not self.is_over:
-            self._finish()
-            _send_parts(self.stream, parts)
-
-    def fail(self, status: int, text: str) -> None:
-        if not self.is_over:
-            self._finish()
-            self.stream.refuse(status_block(status, text, with_head=True))
-
-    def _finish(self) -> None:
-        self.is_over = True
-        if self._messages is not None:
-            self._messages.clear()
-
-    # -- Receiver ---------------------------------------------------------------------------------
-
     def data(self, data: bytes) -> None:
-        stream = self.stream
+        stream = self._stream
         stream.consumed(len(data))
-        if self.is_over:
-            return
         messages = self._messages
         if messages is None:
             length = len(data) - PREFIX_BYTES
@@ -184,18 +151,23 @@ class PartialCall(Receiver):
         try:
             messages.feed(data)
         except Refused as refused:
-            self.fail(refused.status, refused.text)
+            self._fail(refused.status, refused.text)
             return
         if len(messages) > 1:
-            self.fail(streams.UNIMPLEMENTED, "more than one request in a unary call")
+            self._fail(streams.UNIMPLEMENTED, "more than one request in a unary call")
 
     def end(self) -> None:
-        if self.is_over:
-            return
+        stream, (answer, _) = self._stream, self._method
+        stream.receiver = NO_RECEIVER  # break the cycle
+        call = stream.connection.streams[stream.number] = UnaryCall(
+            self._method, stream.connection, stream.number, stream.head, stream.timeout, stream.window, stream.opened_at
+        )
+        call.is_received = True
         try:
-            self._answer(self, self._take_request())
+            answer(call, self._take_request())
         except Exception as error:  # noqa: BLE001 - it is logged
-            _fail_with(self, error)
+            self.gone()
+            call.fail_with(error)
 
     def _take_request(self) -> bytes:
         request, self._request, messages = self._request, None, self._messages
@@ -208,10 +180,12 @@ class PartialCall(Receiver):
         return request
 
     def late(self) -> None:
-        self.fail(streams.DEADLINE_EXCEEDED, "request timeout: the request is incomplete")
+        self._fail(streams.DEADLINE_EXCEEDED, "request timeout: the request is incomplete")
 
     def gone(self) -> None:
-        if not self.is_over:
-            self._finish()
-            if self.on_cancelled is not None:
-                self.on_cancelled()
+        if self._messages is not None:
+            self._messages.clear()
+
+    def _fail(self, status: int, text: str) -> None:
+        self.gone()
+        self._stream.refuse(status_block(status, text, with_head=True))

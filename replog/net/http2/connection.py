@@ -21,7 +21,6 @@ from hpack.exceptions import HPACKError
 
 from replog.errors import Busy
 from replog.net.http2 import wire
-from replog.net.http2.fast_path import FindSmall, MakeSmall, SmallRequest
 from replog.net.http2.headers import (
     HEADERS_BYTES_MAX,
     NO_TABLE,
@@ -31,7 +30,7 @@ from replog.net.http2.headers import (
     RequestHead,
 )
 from replog.net.http2.limits import STREAMS_MAX, FloodBudget, StreamLimit
-from replog.net.http2.streams import STREAM_WINDOW, Http2Stream, Serve, StreamIds
+from replog.net.http2.streams import STREAM_WINDOW, FindSmall, Http2Stream, MakeSmall, Serve, SmallRequest, StreamIds
 from replog.net.http2.wire import PREFACE, ConnectionFault, ErrorCode, StreamFault, frame
 from replog.net.scheduling import SHORT_BYTES_MAX
 from replog.net.slots import ConnectionSlot
@@ -91,8 +90,8 @@ _SERVER_SETTINGS: Final = wire.write_settings(
 class Http2(asyncio.Protocol):
     """An HTTP/2 server connection. It holds its slot while any stream is open."""
 
-    def __init__(self, serve: Serve, slot: ConnectionSlot, find_small: FindSmall | None = None) -> None:
-        """`find_small` selects requests for the fast path. Without it, `serve` gets them all."""
+    def __init__(self, serve: Serve, slot: ConnectionSlot, find_small: FindSmall) -> None:
+        """`find_small` selects requests for the fast path. `serve` gets the others."""
         self.slot = slot
         self._loop = asyncio.get_running_loop()
         """Cached, because `get_running_loop` makes a system call in Python 3.11."""
@@ -191,7 +190,8 @@ class Http2(asyncio.Protocol):
         self._stream_limit.give_back()
         streams, self.streams = self.streams, {}
         for stream in streams.values():
-            stream.unconsumed()
+            if isinstance(stream, Http2Stream):
+                stream.unconsumed()
             stream.gone()
 
     def pause_writing(self) -> None:
@@ -397,10 +397,7 @@ class Http2(asyncio.Protocol):
             if number >= self._ids.next and number & 1:
                 self._begin(flags, number, block)
                 return
-            stream = self.streams.get(number)
-            if isinstance(stream, SmallRequest) and not stream.is_received:
-                stream = self.as_stream(stream)
-            if isinstance(stream, Http2Stream) and not stream.is_received:
+            if (stream := self._receiving(number)) is not None:
                 self._reader.trailers(block)
                 if not flags & wire.END_STREAM:
                     raise StreamFault(number, ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
@@ -471,18 +468,19 @@ class Http2(asyncio.Protocol):
     def _match_small(self, block: bytes) -> tuple[bytes, MakeSmall, RequestHead, str] | None:
         """Update and return `_last_small` if this header block qualifies for the fast path."""
         known = self._reader.known(block)
-        if known is None or self._find_small is None:
-            return None
-        make = self._find_small(known[0])
-        if make is None:
+        if known is None or (make := self._find_small(known[0])) is None:
             return None
         self._last_small = block, make, *known
         return self._last_small
 
-    def as_stream(self, request: SmallRequest) -> Http2Stream:
-        """Move `request` off the fast path, and create its receiver."""
-        stream = request.to_stream()
-        stream.receiver = self._serve(stream)
+    def _receiving(self, number: int) -> Http2Stream | None:
+        """The stream, if it is open and its request is incomplete. It leaves the fast path."""
+        stream = self.streams.get(number)
+        if stream is None or stream.is_received:
+            return None
+        if isinstance(stream, SmallRequest):
+            stream = stream.to_stream()
+            stream.receiver = self._serve(stream)
         return stream
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
@@ -493,10 +491,7 @@ class Http2(asyncio.Protocol):
         self._receive_window -= size
         if self._receive_window < 0:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA exceeds the connection's flow control window")
-        stream = self.streams.get(number)
-        if isinstance(stream, SmallRequest) and not stream.is_received:
-            stream = self.as_stream(stream)
-        if not isinstance(stream, Http2Stream) or stream.is_received:
+        if (stream := self._receiving(number)) is None:
             self.consumed(size)
             self._check_late_frame(number, "data")
             return
@@ -694,10 +689,9 @@ class Http2(asyncio.Protocol):
         """Remove a stream that is closed in both directions or was reset."""
         if self.streams.pop(stream.number, None) is None:
             return
-        self._sendable.pop(stream, None)  # type: ignore[arg-type]  # a `SmallRequest` is never there
-        unconsumed = stream.unconsumed()
-        if unconsumed:
-            self.consumed(unconsumed)
+        if isinstance(stream, Http2Stream):
+            self._sendable.pop(stream, None)
+            self.consumed(stream.unconsumed())
         if not self.streams:
             self._on_idle()
 
@@ -763,8 +757,9 @@ class Http2(asyncio.Protocol):
                 self.send(frame(wire.PING, 0, 0, bytes(8)))
         self._has_received = False
         self._start_keepalive()
-        for stream in [*self.streams.values()]:
-            stream.check_stall(_STALLED_CHECKS_MAX, is_busy=is_busy, is_sending=is_sending)
+        for number, each in [*self.streams.items()]:
+            if isinstance(stream := self._receiving(number) or each, Http2Stream):
+                stream.check_stall(_STALLED_CHECKS_MAX, is_busy=is_busy, is_sending=is_sending)
 
     # -- shutdown ---------------------------------------------------------------------------------
 

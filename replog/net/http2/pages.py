@@ -104,7 +104,7 @@ class PageRequest(Receiver):
         if self._stream.head.method == "HEAD":
             self._stream.refuse(head)
         else:
-            self._stream.answer(head, response.body, None)
+            self._stream.answer(head, response.body)
 
     def _forget_body(self) -> None:
         self._stream.slot.grow(-len(self._body))

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
+
+from msgspec import Struct
 
 from replog.errors import Busy
 from replog.net.http2 import wire
@@ -33,12 +35,14 @@ class StreamHost(Protocol):
     send_window: int
     frame_bytes_max: int
     bulk_bytes: int
+    streams: dict[int, Http2Stream | SmallRequest]
 
     def send(self, data: bytes | memoryview) -> None: ...
     def send_for(self, stream: Http2Stream) -> None: ...
     def takes_more(self) -> bool: ...
     def consumed(self, size: int) -> None: ...
     def forget(self, stream: Http2Stream) -> None: ...
+    def end_small(self, number: int, frames: bytes) -> None: ...
     def reset(self, number: int, code: ErrorCode) -> None: ...
 
 
@@ -73,7 +77,7 @@ NO_RECEIVER: Final = Receiver()
 class Http2Stream:
     """A request. Its `receiver` responds with `answer`, or with `begin`, `write` and `finish`."""
 
-    _connection: StreamHost
+    connection: StreamHost
     number: int
     head: RequestHead
     timeout: str
@@ -103,16 +107,16 @@ class Http2Stream:
 
     @property
     def slot(self) -> ConnectionSlot:
-        return self._connection.slot
+        return self.connection.slot
 
     @property
     def peer(self) -> str:
         """The remote address, for messages."""
-        return self._connection.slot.peer
+        return self.connection.slot.peer
 
     @property
     def caller(self) -> Principal:
-        return self._connection.slot.caller
+        return self.connection.slot.caller
 
     # -- input, called by the connection ----------------------------------------------------------
 
@@ -130,7 +134,7 @@ class Http2Stream:
             self.consumed(size - len(data))
         if data:
             if not self.is_received and not self.receiver.is_streaming:
-                self._connection.bulk_bytes += len(data)
+                self.connection.bulk_bytes += len(data)
             self.receiver.data(data)
 
     def receive_end(self) -> None:
@@ -138,7 +142,7 @@ class Http2Stream:
             raise StreamFault(self.number, ErrorCode.PROTOCOL_ERROR, "less data than content-length")
         self.is_received = True
         if self.is_sent:
-            self._connection.forget(self)
+            self.connection.forget(self)
         else:
             self.receiver.end()
 
@@ -161,10 +165,10 @@ class Http2Stream:
         """Return `size` bytes to the receive windows."""
         if self._is_over:
             return
-        self._connection.consumed(size)
+        self.connection.consumed(size)
         self._taken += size
         if self._taken >= STREAM_WINDOW // 2 and not self.is_received:
-            self._connection.send(frame(wire.WINDOW_UPDATE, 0, self.number, wire.U32.pack(self._taken)))
+            self.connection.send(frame(wire.WINDOW_UPDATE, 0, self.number, wire.U32.pack(self._taken)))
             self._receive_window += self._taken
             self._taken = 0
 
@@ -189,42 +193,34 @@ class Http2Stream:
 
     # -- the response -----------------------------------------------------------------------------
 
-    def answer(self, head: bytes, data: bytes, trailers: bytes | None) -> None:
-        """Send a whole response. `head` and `trailers` are encoded header blocks."""
-        connection, size = self._connection, len(data)
+    def answer(self, head: bytes, data: bytes) -> None:
+        """Send a whole response without trailers. `head` is an encoded header block."""
+        connection, size = self.connection, len(data)
         if self.is_sent:
             return
-        if (
-            size > self.window
-            or size > connection.send_window
-            or size > connection.frame_bytes_max
-            or connection.is_blocked
-        ):
+        if connection.is_blocked or size > min(self.window, connection.send_window, connection.frame_bytes_max):
             self.begin(head)
             self.write(data)
-            self.finish(trailers)
+            self.finish(None)
             return
         self.window -= size
         connection.send_window -= size
-        frames = frame(wire.HEADERS, wire.END_HEADERS, self.number, head)
-        frames += frame(wire.DATA, wire.END_STREAM if trailers is None else 0, self.number, data)
-        if trailers is not None:
-            frames += frame(wire.HEADERS, wire.END_HEADERS | wire.END_STREAM, self.number, trailers)
-        connection.send(frames)
+        connection.send(frame(wire.HEADERS, wire.END_HEADERS, self.number, head))
+        connection.send(frame(wire.DATA, wire.END_STREAM, self.number, data))
         self._sent()
 
     def refuse(self, head: bytes) -> None:
         """Send a response that consists of headers only."""
         if not self.is_sent:
             ending = wire.END_HEADERS | wire.END_STREAM
-            self._connection.send(frame(wire.HEADERS, ending, self.number, head))
+            self.connection.send(frame(wire.HEADERS, ending, self.number, head))
             self._sent()
 
     def begin(self, head: bytes) -> None:
         """Send the response's headers; data follows."""
         if not self.is_sent:
-            self._connection.floods.responses += 1
-            self._connection.send(frame(wire.HEADERS, wire.END_HEADERS, self.number, head))
+            self.connection.floods.responses += 1
+            self.connection.send(frame(wire.HEADERS, wire.END_HEADERS, self.number, head))
 
     def write(self, data: bytes) -> bool:
         """Send `data` under flow control.
@@ -240,7 +236,7 @@ class Http2Stream:
                 self._waiting = deque()
             self._waiting.append(memoryview(data))
             self._waiting_bytes += len(data)
-            self._connection.send_for(self)
+            self.connection.send_for(self)
             if self._waiting_bytes and not self._count_waiting():
                 self.reset(ErrorCode.ENHANCE_YOUR_CALM)
                 return False
@@ -248,7 +244,7 @@ class Http2Stream:
 
     def write_if_free(self, data: bytes) -> bool:
         """Send a small frame, such as a watch event, if that needs no queueing."""
-        connection, size = self._connection, len(data)
+        connection, size = self.connection, len(data)
         if (
             not 0 < size <= _SMALL_BYTES
             or self.is_sent
@@ -278,7 +274,7 @@ class Http2Stream:
     def reset(self, code: ErrorCode) -> None:
         """Reset the stream, unless it is already complete."""
         if not self.is_sent or not self.is_received:
-            self._connection.reset(self.number, code)
+            self.connection.reset(self.number, code)
 
     def can_send(self) -> bool:
         """Whether data is queued and the stream's window is open."""
@@ -286,7 +282,7 @@ class Http2Stream:
 
     def send_waiting(self) -> int:
         """Send one quantum of queued data, as far as the windows allow. Returns its size."""
-        connection, waiting = self._connection, self._waiting
+        connection, waiting = self.connection, self._waiting
         assert waiting is not None
         share = left = min(self.window, connection.send_window, _SHARE_BYTES, self._waiting_bytes)
         if share <= 0:
@@ -330,20 +326,72 @@ class Http2Stream:
     def _send_trailers(self) -> None:
         ending, self._trailers = self._trailers, None
         assert ending is not None
-        self._connection.send(ending)
+        self.connection.send(ending)
         self._sent()
 
     def _sent(self) -> None:
         """The response is complete. The rest of the request, if any, is no longer needed."""
         self.is_sent = True
-        self._connection.floods.responses += 1
+        self.connection.floods.responses += 1
         if self.is_received:
-            self._connection.forget(self)
+            self.connection.forget(self)
             self.receiver = NO_RECEIVER  # break the cycle, so that both are freed immediately
         else:
-            self._connection.reset(self.number, ErrorCode.NO_ERROR)
+            self.connection.reset(self.number, ErrorCode.NO_ERROR)
 
 
+class SmallRequest(Struct, eq=False):
+    """The fast path: a request without the queues of a `Http2Stream`.
+
+    It suffices if the body and the response each fit in one frame, as those of most calls do.
+    """
+
+    method: Any
+    """The handler, for the subclass to interpret."""
+    connection: StreamHost
+    number: int
+    head: RequestHead
+    timeout: str
+    window: int
+    opened_at: float
+    is_received: bool = False
+    """The body has arrived, and `take` has accepted it."""
+    is_over: bool = False
+    """The request was answered or cancelled."""
+    on_cancelled: Callable[[], object] | None = None
+    """Called if the client cancels the request."""
+
+    @property
+    def peer(self) -> str:
+        """The remote address, for messages."""
+        return self.connection.slot.peer
+
+    @property
+    def caller(self) -> Principal:
+        return self.connection.slot.caller
+
+    def take(self, data: bytes, begin: int, end: int) -> bool:
+        """Handle the complete body `data[begin:end]`. Returns False if it needs a `Http2Stream`."""
+        raise NotImplementedError
+
+    def to_stream(self) -> Http2Stream:
+        """Replace this request with a `Http2Stream`, which has queues and flow control."""
+        stream = self.connection.streams[self.number] = Http2Stream(
+            self.connection, self.number, self.head, self.timeout, self.window, self.opened_at, self.is_received
+        )
+        return stream
+
+    def gone(self) -> None:
+        if not self.is_over:
+            self.is_over = True
+            if self.on_cancelled is not None:
+                self.on_cancelled()
+
+
+MakeSmall = tuple[type[SmallRequest], Any]
+"""The class of a request, and its `method`."""
+FindSmall = Callable[[RequestHead], MakeSmall | None]
+"""Selects the fast path for a request's headers, or returns None."""
 Serve = Callable[[Http2Stream], Receiver]
 """Creates the receiver for a request whose headers have arrived."""
 

@@ -52,14 +52,13 @@ class JoinService:
         }
 
     async def _answer(self, handler: _Handler, call: UnaryCall, request: pb.JoinRequest) -> None:
-        stream = call.stream
-        origin = stream.peer, stream.caller, stream.head.path
+        origin = call.peer, call.caller, call.head.path
         try:
             sender = Profile.decode(request.sender)
         except MalformedMessage as error:
             call.fail(streams.INVALID_ARGUMENT, f"MalformedMessage: {error}")
             return
-        identity = stream.caller.identity
+        identity = call.caller.identity
         if identity is not None and identity.name != sender.node_id:
             refusal = f"the certificate is that of {identity.name}, not of {sender.node_id}"
             self._audit.refused(*origin, refusal)

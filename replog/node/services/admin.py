@@ -74,11 +74,10 @@ class AdminService:
 
         def audit(call: UnaryCall, result: str) -> None:
             if reply_type in (pb.AdminReply, pb.BackupBeginReply):  # the others only report or continue
-                stream = call.stream
-                self._audit.called(stream.peer, stream.caller, stream.head.path, result)
+                self._audit.called(call.peer, call.caller, call.head.path, result)
 
         async def work(call: UnaryCall, request: _Request) -> None:
-            seconds = seconds_of(call.stream.timeout)
+            seconds = seconds_of(call.timeout)
             try:
                 async with asyncio.timeout(seconds):
                     reply = await answer(request, seconds * _ANSWER_SHARE if seconds is not None else None)

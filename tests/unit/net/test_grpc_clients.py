@@ -106,7 +106,7 @@ async def test_a_client_that_gives_up_is_heard(site: ServedSite, channel: grpc.a
         assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     cancelled = unary(channel, "Keep")(b"")
     watching = conversation(channel, "Watch")()
-    while all(call.stream.timeout for call in site.calls) or not site.conversations:
+    while all(call.timeout for call in site.calls) or not site.conversations:
         await asyncio.sleep(0.001)
     cancelled.cancel()
     watching.cancel()
@@ -133,10 +133,10 @@ async def test_metadata_reaches_the_method(site: ServedSite, channel: grpc.aio.C
     call.reply(b"")
     await waiting
 
-    assert call.stream.head.fields["x-text"] == "a b, c"
-    assert call.stream.head.fields["x-bytes-bin"].startswith("AAECAwQF")
-    assert call.stream.head.fields["x-twice"] == "1, 2"
-    assert call.stream.timeout
+    assert call.head.fields["x-text"] == "a b, c"
+    assert call.head.fields["x-bytes-bin"].startswith("AAECAwQF")
+    assert call.head.fields["x-twice"] == "1, 2"
+    assert call.timeout
 
 
 async def test_much_metadata_fails_its_own_call_only(site: ServedSite, channel: grpc.aio.Channel) -> None:

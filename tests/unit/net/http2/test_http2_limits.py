@@ -10,8 +10,8 @@ from weakref import WeakSet
 
 import pytest
 
+from replog.net.grpc.unary import _response_parts
 from replog.net.http2 import limits
-from replog.net.http2.fast_path import ResponseTemplate
 from replog.net.http2.wire import ErrorCode
 from tests.performance.calls import CallCounter
 from tests.unit.net.http2.frames_of_http2 import (
@@ -380,8 +380,7 @@ async def test_a_stream_of_parts_goes_as_fast_as_its_client_reads() -> None:
 
 
 def test_what_stands_around_answers_is_kept_for_only_so_many_sizes() -> None:
-    envelope = ResponseTemplate(b"head", lambda size: size.to_bytes(5), b"trailers")
-    first, *_ = map(envelope.parts, range(4_097))
+    first, *_ = map(_response_parts, range(4_097))
 
-    assert list(envelope.by_size) == [4_096]
-    assert envelope.parts(0) == first
+    assert _response_parts.cache_info().currsize == 4_096
+    assert _response_parts(0) == first
