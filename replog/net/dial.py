@@ -21,7 +21,7 @@ from replog.errors import ReplogError
 from replog.net.certificates import Certificates
 from replog.net.frames import FramedConnection
 from replog.net.scheduling import HandshakeQueue
-from replog.net.tls import TlsProtocol, TlsTransport
+from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
 from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
@@ -233,31 +233,25 @@ async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> lis
     return found.result()
 
 
-async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: str) -> TlsTransport:
-    secured: asyncio.Future[TlsTransport] = asyncio.get_running_loop().create_future()
+async def _secured(below: asyncio.Transport, context: ssl.SSLContext, address: str) -> TlsLayer:
+    secured: asyncio.Future[TlsLayer] = asyncio.get_running_loop().create_future()
 
     def failed(error: Exception) -> None:
         if not secured.done():
             secured.set_exception(_no_tls(address, error))
 
-    def ready(transport: TlsTransport) -> None:
+    def ready(transport: TlsLayer) -> None:
         if not secured.done():
             secured.set_result(transport)
 
-    layer = TlsProtocol(
-        context,
-        _handshakes.setdefault(asyncio.get_running_loop(), HandshakeQueue()),
-        ready,
-        failed,
-        server_hostname=CERTIFIED_NAME,  # a node is identified by its certificate, not its address
-        server_side=False,
-    )
-    switch_protocol(below, layer)
+    queue = _handshakes.setdefault(asyncio.get_running_loop(), HandshakeQueue())
+    # A node is identified by its certificate, not its address.
+    switch_protocol(below, TlsLayer(context, queue, ready, failed, server_hostname=CERTIFIED_NAME))
     return await secured
 
 
 def _checked(
-    transport: TlsTransport, trust: TrustStore, before: TrustStore, address: str, node: NodeId | None
+    transport: TlsLayer, trust: TrustStore, before: TrustStore, address: str, node: NodeId | None
 ) -> Credential:
     """Verify the peer's certificate and identity. Raises `CertificateRejected`.
 

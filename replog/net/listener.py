@@ -24,7 +24,7 @@ from replog.net.http1 import Handle, Http1, Upgrade
 from replog.net.http2.wire import PREFACE
 from replog.net.scheduling import HandshakeQueue
 from replog.net.slots import ConnectionSlot, ConnectionSlots
-from replog.net.tls import TlsProtocol, TlsTransport
+from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
 from replog.security.audit import AuditLog
 from replog.security.callers import ANONYMOUS, TRUSTED, Principal
@@ -178,12 +178,12 @@ class Listener:
                 return Http1(self._handle, self._upgrades, slot)
             context = certificates.for_server()
             ready, failed = partial(self._secured, slot, certificates.trust), partial(self._not_secured, slot)
-            return TlsProtocol(context, self._handshakes, ready, failed)
+            return TlsLayer(context, self._handshakes, ready, failed)
         if self._http2 is not None and PREFACE.startswith(first[: len(PREFACE)]):
             return self._http2(slot) if len(first) >= len(PREFACE) else None
         return Http1(self._handle, self._upgrades, slot)
 
-    def _secured(self, slot: ConnectionSlot, before: TrustStore, transport: TlsTransport) -> None:
+    def _secured(self, slot: ConnectionSlot, before: TrustStore, transport: TlsLayer) -> None:
         """Authenticate the client after the TLS handshake, and select the protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)

@@ -3,7 +3,7 @@
 asyncio's own cannot inspect the first bytes before it starts, cannot ration handshakes, and does
 not run on the simulator's network. This one drives an `ssl.SSLObject` directly:
 
-    TCP transport  <-->  TlsProtocol (SSLObject)  <-->  TlsTransport  <-->  the protocol above
+    TCP transport  <-->  TlsLayer (SSLObject)  <-->  the protocol above
 
 A handshake takes 0.3 to 2 ms on the loop that also sends heartbeats, so only a few run per
 iteration (`HandshakeQueue`).
@@ -36,87 +36,28 @@ _PLAIN_BYTES_MAX: Final = 256 * 1024
 """Decrypted per loop iteration."""
 
 
-class TlsTransport(asyncio.Transport):
-    """The transport of the protocol above. Flow control is delegated to the transport below."""
+class TlsLayer(asyncio.Protocol, asyncio.Transport):
+    """One end of a TLS connection: the protocol of the transport below, and a transport itself.
 
-    def __init__(self, below: asyncio.Transport, layer: TlsProtocol) -> None:
-        super().__init__()
-        self._below = below
-        self._layer = layer
-        # Bound directly, to save a call per message.
-        self.write = layer.encrypt  # type: ignore[method-assign]
-        self.is_closing = below.is_closing  # type: ignore[method-assign]
-
-    def writelines(self, list_of_data: Any) -> None:
-        # Each write makes its own record, which costs more than this copy.
-        self.write(b"".join(list_of_data))
-
-    def write_eof(self) -> None:
-        """Stop writing. Unlike with TCP, further input is discarded."""
-        self._layer.send_close_notify()
-        self._below.write_eof()
-
-    def can_write_eof(self) -> bool:
-        return self._below.can_write_eof()
-
-    def close(self) -> None:
-        self._layer.send_close_notify()
-        self._below.close()
-
-    def abort(self) -> None:
-        self._below.abort()
-
-    def pause_reading(self) -> None:
-        self._layer.pause()
-
-    def resume_reading(self) -> None:
-        self._layer.resume()
-
-    def is_reading(self) -> bool:
-        return not self._layer.is_paused
-
-    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        assert isinstance(protocol, asyncio.Protocol)
-        self._layer.above = protocol
-
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        assert self._layer.above is not None
-        return self._layer.above
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        self._below.set_write_buffer_limits(high, low)
-
-    def get_write_buffer_size(self) -> int:
-        return self._below.get_write_buffer_size()
-
-    def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._below.get_write_buffer_limits()
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Adds `ssl_object` to the information of the transport below."""
-        if name == "ssl_object":
-            return self._layer.tls
-        return self._below.get_extra_info(name, default)
-
-
-class TlsProtocol(asyncio.Protocol):
-    """One end of a TLS connection.
-
-    `ready` is called after the handshake with the transport for the protocol above, and has to set
-    that protocol (`TlsTransport.set_protocol`, then its `connection_made`). `failed` is called
-    instead when the handshake fails, or the connection ends before.
+    `ready` is called after the handshake, and has to set the protocol above (`set_protocol`, then
+    its `connection_made`). `failed` is called instead when the handshake fails, or the connection
+    ends before.
     """
+
+    _below: asyncio.Transport
 
     def __init__(
         self,
         context: ssl.SSLContext,
         handshakes: HandshakeQueue,
-        ready: Callable[[TlsTransport], None],
+        ready: Callable[[TlsLayer], None],
         failed: Callable[[Exception], None],
         *,
         server_hostname: str | None = None,
-        server_side: bool = True,
     ) -> None:
+        """`server_hostname` makes this the client's end."""
+        super().__init__()
+        server_side = server_hostname is None
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.tls = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_side, server_hostname=server_hostname
@@ -127,11 +68,10 @@ class TlsProtocol(asyncio.Protocol):
         self._is_between_records = False
         """All input has been delivered, and the protocol above is not paused."""
         self.above: asyncio.Protocol | None = None
-        self.is_paused = False
+        self._is_paused = False
         self._handshakes = handshakes
         self._ready = ready
         self._failed: Callable[[Exception], None] | None = failed
-        self._below: asyncio.Transport | None = None
         self._is_open = False
         """The handshake is done."""
         self._is_waiting = False
@@ -153,6 +93,7 @@ class TlsProtocol(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._below = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
+        self.is_closing = transport.is_closing  # type: ignore[method-assign]  # saves a call per message
         self._step_later()
 
     def data_received(self, data: bytes) -> None:
@@ -186,7 +127,6 @@ class TlsProtocol(asyncio.Protocol):
         return self._is_kept_open
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._below = None
         self._pause_timeout()
         if self.above is not None:
             self.above.connection_lost(self._error or error)
@@ -208,12 +148,11 @@ class TlsProtocol(asyncio.Protocol):
             self._is_waiting = True
             self._pause_timeout()
             self._handshakes.add(self._step)
-            if self._below is not None:
-                self._below.pause_reading()  # buffer nothing while queued
+            self._below.pause_reading()  # buffer nothing while queued
 
     def _step(self) -> None:
         self._is_waiting = False
-        if self._below is None or self._below.is_closing():
+        if self._failed is None or self.is_closing():
             return
         if not self._has_started and peer_has_closed(self._below):
             self._below.abort()  # serving clients that gave up would make the others time out too
@@ -233,12 +172,11 @@ class TlsProtocol(asyncio.Protocol):
             self._flush()  # the alert, which tells the other end why
             self._fail(error)
             close_gracefully(self._below, _CLOSE_SECONDS_MAX)
-            self._below = None
             return
         self._is_open = True
         self._flush()
         self._failed = None
-        self._ready(TlsTransport(self._below, self))
+        self._ready(self)
         self._decrypt()
 
     def _fail(self, error: Exception) -> None:
@@ -248,8 +186,7 @@ class TlsProtocol(asyncio.Protocol):
 
     def _on_timeout(self) -> None:
         self._fail(TimeoutError(f"TLS handshake timed out after {HANDSHAKE_SECONDS_MAX:g} s"))
-        if self._below is not None:
-            self._below.abort()
+        self._below.abort()
 
     def _pause_timeout(self) -> None:
         if self._deadline is not None:
@@ -258,41 +195,77 @@ class TlsProtocol(asyncio.Protocol):
             self._deadline.cancel()
             self._deadline = None
 
-    # -- data -------------------------------------------------------------------------------------
+    # -- asyncio.Transport, for the protocol above -------------------------------------------------
 
-    def encrypt(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        below = self._below
-        if below is None or below.is_closing() or self._has_sent_close_notify or not data:
+    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
+        if self.is_closing() or self._has_sent_close_notify or not data:
             return
         if len(data) > _SENT_BYTES_MAX:
             for at in range(0, len(data), _SENT_BYTES_MAX):
-                self.encrypt(memoryview(data)[at : at + _SENT_BYTES_MAX])
+                self.write(memoryview(data)[at : at + _SENT_BYTES_MAX])
             return
         try:
             self._write(data)
         except ssl.SSLError as error:
             self._break(error)
             return
-        below.write(self._outgoing.read())
+        self._below.write(self._outgoing.read())
 
-    def send_close_notify(self) -> None:
-        if self._below is None or self._below.is_closing() or not self._is_open or self._has_sent_close_notify:
+    def writelines(self, list_of_data: Any) -> None:
+        # Each write makes its own record, which costs more than this copy.
+        self.write(b"".join(list_of_data))
+
+    def write_eof(self) -> None:
+        """Stop writing. Unlike with TCP, further input is discarded."""
+        self._send_close_notify()
+        self._below.write_eof()
+
+    def can_write_eof(self) -> bool:
+        return self._below.can_write_eof()
+
+    def close(self) -> None:
+        self._send_close_notify()
+        self._below.close()
+
+    def abort(self) -> None:
+        self._below.abort()
+
+    def _send_close_notify(self) -> None:
+        if self.is_closing() or self._has_sent_close_notify:
             return
         self._has_sent_close_notify = self._discards_input = True
         with contextlib.suppress(ssl.SSLError, OSError):  # do not wait for the other end's close_notify
             self.tls.unwrap()
         self._flush()
 
-    def pause(self) -> None:
-        self.is_paused, self._is_between_records = True, False
-        if self._below is not None and not self._below.is_closing():
+    def pause_reading(self) -> None:
+        self._is_paused, self._is_between_records = True, False
+        if not self.is_closing():
             self._below.pause_reading()
 
-    def resume(self) -> None:
-        self.is_paused = False
-        if self._below is not None and not self._below.is_closing():
+    def resume_reading(self) -> None:
+        self._is_paused = False
+        if not self.is_closing():
             self._below.resume_reading()
             self._decrypt_later()  # what was read before the pause
+
+    def is_reading(self) -> bool:
+        return not self._is_paused
+
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        assert isinstance(protocol, asyncio.Protocol)
+        self.above = protocol
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        self._below.set_write_buffer_limits(high, low)
+
+    def get_write_buffer_size(self) -> int:
+        return self._below.get_write_buffer_size()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self.tls if name == "ssl_object" else self._below.get_extra_info(name, default)
+
+    # -- reading -----------------------------------------------------------------------------------
 
     def _decrypt_later(self) -> None:
         if not self._is_reading_later:
@@ -306,7 +279,7 @@ class TlsProtocol(asyncio.Protocol):
     def _decrypt(self) -> bool:
         """Deliver complete records to the protocol above. Returns whether more may be buffered."""
         self._is_between_records = False
-        if self.above is None or self.is_paused or self._discards_input:
+        if self.above is None or self._is_paused or self._discards_input:
             return False
         pieces, size, is_more = [], 0, False
         try:
@@ -337,7 +310,7 @@ class TlsProtocol(asyncio.Protocol):
             self._break(self._error)
         elif self._has_ended:
             self._is_kept_open = bool(above.eof_received())
-            if not self._is_kept_open and self._below is not None:
+            if not self._is_kept_open:
                 self._below.close()
 
     def _not_read(self, error: ssl.SSLError) -> None:
@@ -351,11 +324,10 @@ class TlsProtocol(asyncio.Protocol):
             self._error = error
 
     def _flush(self) -> None:
-        if self._outgoing.pending and self._below is not None:
+        if self._outgoing.pending and not self.is_closing():
             self._below.write(self._outgoing.read())
 
     def _break(self, error: Exception) -> None:
         """Abort after a TLS error, such as a corrupt record or an alert."""
         self._error, self._discards_input, self._is_between_records = error, True, False
-        if self._below is not None:
-            self._below.abort()  # the protocol above is notified in the next iteration
+        self._below.abort()  # the protocol above is notified in the next iteration

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from replog.net.certificates import Certificates
 from replog.net.scheduling import HandshakeQueue
-from replog.net.tls import TlsProtocol, TlsTransport
+from replog.net.tls import TlsLayer
 from tests.certificates import Authority
 
 HEAD_BYTES = 5
@@ -55,8 +55,8 @@ class Connection(asyncio.Protocol):
         incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.other = certificates.for_client().wrap_bio(incoming, self.outgoing, server_hostname="localhost")
         self.wire = Wire(incoming)
-        self.layer = TlsProtocol(certificates.for_server(), HandshakeQueue(), self._ready, self._failed)
-        self.transport: TlsTransport
+        self.layer = TlsLayer(certificates.for_server(), HandshakeQueue(), self._ready, self._failed)
+        self.transport: TlsLayer
         self.received = b""
         self.ends: list[object] = []
 
@@ -75,7 +75,7 @@ class Connection(asyncio.Protocol):
         self.other.write(data)
         return self.outgoing.read()
 
-    def _ready(self, transport: TlsTransport) -> None:
+    def _ready(self, transport: TlsLayer) -> None:
         self.transport = transport
         transport.set_protocol(self)
 
