@@ -32,10 +32,9 @@ _LENGTH_BYTES: Final = LENGTH.size
 _PAYLOAD: Final = slice(_LENGTH_BYTES, None)
 _GOODBYE: Final = struct.Struct("<IHH")
 CONTROL_MIN: Final = 0xFFFFFFFD
-_PING: Final = LENGTH.pack(0xFFFFFFFF)
-_PONG: Final = LENGTH.pack(0xFFFFFFFE)
 _PING_NUMBER: Final = 0xFFFFFFFF
-_PONG_NUMBER: Final = 0xFFFFFFFE
+_PING: Final = LENGTH.pack(_PING_NUMBER)
+_PONG: Final = LENGTH.pack(0xFFFFFFFE)
 _TEXT_BYTES_MAX: Final = 1_000
 _PAYLOADS_PER_ITERATION_MAX: Final = 1_024
 """Further payloads are deferred to the next loop iteration, with reading paused."""
@@ -105,8 +104,6 @@ class FramedConnection(asyncio.Protocol):
         self._is_owed = False
         """Data was written since the last ping, so the other end must show activity."""
         self._silent_checks = 0
-        self._is_pinged = False
-        """The current read contains a ping."""
         self._pong_sent_at = 0.0
         self._progress = SendProgress()
         self._paused_at = 0.0
@@ -292,8 +289,7 @@ class FramedConnection(asyncio.Protocol):
 
         Raises `MalformedMessage` or `Refused`; the earlier frames are in `payloads` by then.
         """
-        at, end, controls = 0, len(data), 0
-        self._is_pinged = False
+        at, end, controls, is_pinged = 0, len(data), 0, False
         self._needed = _LENGTH_BYTES
         while end - at >= _LENGTH_BYTES:
             (length,) = LENGTH.unpack_from(data, at)
@@ -302,10 +298,10 @@ class FramedConnection(asyncio.Protocol):
                 controls += 1
                 if controls > _CONTROLS_PER_READ_MAX + self._piled_up_max:
                     raise MalformedMessage(f"more than {_CONTROLS_PER_READ_MAX} pings in one read")
-                at = self._control(length, data, begin)
-                if at < 0:
-                    at = begin - _LENGTH_BYTES
+                if length == CONTROL_MIN:
+                    self._needed = _close_frame_bytes(data, at)
                     break
+                at, is_pinged = begin, is_pinged or length == _PING_NUMBER
                 continue
             if not 0 < length <= self._payload_bytes_max:
                 raise MalformedMessage(f"invalid frame length {length}; allowed: 1 to {self._payload_bytes_max}")
@@ -319,29 +315,9 @@ class FramedConnection(asyncio.Protocol):
                 break
         if controls > _CONTROLS_PER_READ_MAX:
             self._piled_up_max -= controls - _CONTROLS_PER_READ_MAX
-        if self._is_pinged and self._transport is not None and not self.is_blocked:
+        if is_pinged and self._transport is not None and not self.is_blocked:
             self._transport.write(_PONG)  # one pong answers all pings
         return at
-
-    def _control(self, number: int, data: bytes, begin: int) -> int:
-        """Handle a control frame. Returns the offset after it, or -1 if it is incomplete."""
-        if number == _PING_NUMBER:
-            self._is_pinged = True
-            return begin
-        if number == _PONG_NUMBER:
-            return begin
-        head = begin - _LENGTH_BYTES
-        if len(data) < head + _GOODBYE.size:
-            self._needed = _GOODBYE.size
-            return -1
-        _, status, length = _GOODBYE.unpack_from(data, head)
-        end = head + _GOODBYE.size + length
-        if length > _TEXT_BYTES_MAX:
-            raise MalformedMessage(f"close frame too large: {length} bytes; the limit is {_TEXT_BYTES_MAX}")
-        if len(data) < end:
-            self._needed = end - head
-            return -1
-        raise Refused(status, data[end - length : end].decode(errors="replace"))
 
     # -- keepalive --------------------------------------------------------------------------------
 
@@ -377,6 +353,19 @@ class FramedConnection(asyncio.Protocol):
             self._is_owed = False
         self._has_received = False
         self._schedule_check()
+
+
+def _close_frame_bytes(data: bytes, at: int) -> int:
+    """The size that the close frame at `at` needs. Once it is complete, raises it as `Refused`."""
+    begin = at + _GOODBYE.size
+    if len(data) < begin:
+        return _GOODBYE.size
+    _, status, length = _GOODBYE.unpack_from(data, at)
+    if length > _TEXT_BYTES_MAX:
+        raise MalformedMessage(f"close frame too large: {length} bytes; the limit is {_TEXT_BYTES_MAX}")
+    if len(data) < begin + length:
+        return _GOODBYE.size + int(length)
+    raise Refused(status, data[begin : begin + length].decode(errors="replace"))
 
 
 class FrameStream:

@@ -62,7 +62,6 @@ class Http1(asyncio.Protocol):
         self._body = bytearray()
         """Charged to the slot."""
         self._deadline: asyncio.TimerHandle | None = None
-        self._deadline_seconds = 0.0
         self._progress = SendProgress()
         self._answering: asyncio.Task[None] | None = None
         self._is_idle = True
@@ -377,14 +376,13 @@ class Http1(asyncio.Protocol):
         if seconds is not None:
             if self._transport is not None and self._transport.get_write_buffer_size():
                 self._progress.check(self._transport)
-            self._deadline_seconds = seconds
-            self._deadline = asyncio.get_running_loop().call_later(seconds, self._on_timeout)
+            self._deadline = asyncio.get_running_loop().call_later(seconds, self._on_timeout, seconds)
 
-    def _on_timeout(self) -> None:
+    def _on_timeout(self, seconds: float) -> None:
         if self._transport is None:
             return
         if self._progress.check(self._transport) or self._is_queued:  # the latter delay is ours
-            self._end_within(self._deadline_seconds)
+            self._end_within(seconds)
             return
         if self._is_blocked or not self._is_idle:  # an idle timeout is not a missed deadline
             self._slot.count_timeout()

@@ -150,9 +150,8 @@ class Http2(asyncio.Protocol):
         self._stream_limit = StreamLimit(slot)
         self._block: tuple[int, int, bytearray] | None = None
         """Stream id, flags and bytes of a header block that awaits a CONTINUATION."""
-        self._has_settings = False
         self._deadline: asyncio.TimerHandle | None = None
-        """Timeout for the client's first SETTINGS."""
+        """Timeout for the client's first SETTINGS; None once they have arrived."""
         self._is_draining = False
         self._last_accepted = 0
         """The stream id in the first GOAWAY. A later GOAWAY must not name a higher one."""
@@ -340,7 +339,7 @@ class Http2(asyncio.Protocol):
         block = self._block
         if block is not None and (kind != wire.CONTINUATION or stream != block[0]):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "expected a CONTINUATION frame")
-        if not self._has_settings and (kind != wire.SETTINGS or flags & wire.ACK):
+        if self._deadline is not None and (kind != wire.SETTINGS or flags & wire.ACK):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame must be SETTINGS")
         match kind:
             case wire.DATA:
@@ -542,7 +541,7 @@ class Http2(asyncio.Protocol):
     def _on_settings(self, flags: int, stream: int, payload: bytes) -> None:
         if stream:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "SETTINGS must be on stream 0")
-        if self._has_settings:
+        if self._deadline is None:
             self.floods.charge(_SETTINGS_COST)
         if flags & wire.ACK:
             if payload:
@@ -550,10 +549,9 @@ class Http2(asyncio.Protocol):
             self._reader.settings_acknowledged()
             return
         wanted = wire.read_settings(payload)
-        if not self._has_settings:
-            self._has_settings = True
-            assert self._deadline is not None
+        if self._deadline is not None:
             self._deadline.cancel()
+            self._deadline = None
         before = self.stream_window
         self.stream_window = wanted.get(wire.INITIAL_WINDOW_SIZE, before)
         self.frame_bytes_max = min(wanted.get(wire.MAX_FRAME_SIZE, self.frame_bytes_max), FRAME_BYTES_MAX)
@@ -750,8 +748,7 @@ class Http2(asyncio.Protocol):
             self._silent_checks += 1
             if self._silent_checks >= _SILENT_CHECKS_MAX:
                 logger.debug("%s: keepalive timeout, %d bytes unsent", self.slot.peer, self._progress.backlog_bytes)
-                self.slot.count_timeout()
-                transport.abort()
+                self.slot.abort_on_timeout()
                 return
             if not self.is_blocked:
                 self.send(frame(wire.PING, 0, 0, bytes(8)))

@@ -58,7 +58,6 @@ class RequestHead:
 
     method: str = ""
     path: str = ""
-    scheme: str = ""
     authority: str = ""
     fields: Mapping[str, str] = field(default_factory=dict)
     """The regular headers. Values of a repeated name are joined by commas."""
@@ -148,11 +147,9 @@ class HeaderReader:
         decoder = self._decoder
         if _MANY_TABLE_SIZES.match(block):
             raise HPACKError("more than 8 dynamic table size updates")
-        if len(block) > HEADERS_BYTES_MAX:
-            if decoder.header_table_size:  # the skipped part might update the table
-                raise OversizedHeaderListError(f"header block too large: {len(block)} bytes")
-            raise BadHeaders(f"header block too large: {len(block)} bytes", ErrorCode.ENHANCE_YOUR_CALM)
         try:
+            if len(block) > HEADERS_BYTES_MAX:
+                raise OversizedHeaderListError(f"header block too large: {len(block)} bytes")  # noqa: TRY301 - as hpack does
             return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in decoder.decode(block, True)]
         except OversizedHeaderListError as error:
             if decoder.header_table_size:
@@ -203,7 +200,6 @@ def validate(pairs: Iterable[tuple[str, str]]) -> RequestHead:
     return RequestHead(
         method=pseudo[":method"],
         path=pseudo[":path"],
-        scheme=pseudo[":scheme"],
         authority=pseudo.get(":authority", ""),
         fields=fields,
         length=_length(fields.get("content-length")),
