@@ -77,9 +77,10 @@ class Listener:
         self._http2 = http2
         self._certificates = certificates
         self._audit = self.slots.audit = audit if audit is not None else AuditLog()
-        self._authenticator = (
-            ClientAuthenticator(certificates, self.slots, self._audit) if certificates is not None else None
-        )
+        self._trust = certificates.trust if certificates is not None else None
+        """The trust store at the last `poll`."""
+        self._next_end = math.inf
+        """No certificate of an open connection expires before this time."""
         self._handshakes = HandshakeQueue()
         self._address = ""
         self._servers: list[asyncio.Server] = []
@@ -129,12 +130,32 @@ class Listener:
                 same.listen(_BACKLOG)
 
     def poll(self, removed: Collection[NodeId] = ()) -> None:
-        """Close connections whose certificate is no longer valid. Call this periodically.
+        """Close connections whose certificate is no longer valid. Call this often; it is cheap.
 
-        `removed` are the nodes that have left the cluster since the last call.
+        `removed` nodes have left the cluster since the last call. Their client connections close.
         """
-        if self._authenticator is not None:
-            self._authenticator.poll(removed)
+        if self._certificates is None:
+            return
+        now, trust = time.time(), self._certificates.trust
+        if trust is self._trust and now < self._next_end and not removed:
+            return
+        self._trust, self._next_end = trust, math.inf
+        for slot in self.slots:
+            if slot.credential is None:
+                continue
+            credential, before = slot.credential
+            flaw = trust.flaw(credential, before, now)
+            if not flaw and _is_client_among(slot, removed):
+                flaw = "no longer a member of the cluster"
+            if flaw:
+                self._audit.refused(slot.peer, slot.caller, "stay connected", flaw)
+                slot.credential = None
+                if trust.revokes(credential):
+                    slot.transport.abort()
+                else:
+                    slot.end(GRACE_SECONDS)
+            else:
+                self._next_end = min(self._next_end, trust.ends(credential))
 
     async def stop(self, grace_seconds: float = 0.5) -> None:
         """Stop accepting, and let open connections finish their requests.
@@ -187,8 +208,8 @@ class Listener:
         """Authenticate the client after the TLS handshake, and select the protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)
-        if certificate and self._authenticator is not None:
-            self._authenticator.admit(slot, certificate, before)
+        if certificate and self._certificates is not None:
+            self._authenticate(slot, certificate, before, self._certificates.trust)
         if slot.caller.identity is None:
             self.slots.mark_anonymous(slot)
         agreed = tls.selected_alpn_protocol()
@@ -198,6 +219,32 @@ class Listener:
             switch_protocol(transport, Http1(self._handle, self._upgrades, slot))
         else:
             switch_protocol(transport, _ProtocolDetector(self, slot))
+
+    def _authenticate(self, slot: ConnectionSlot, certificate: bytes, before: TrustStore, trust: TrustStore) -> None:
+        """Set the caller of `slot` from `certificate` (DER), which the handshake verified.
+
+        `before` is the trust store at the start of the handshake, which the client can prolong.
+        A client with a revoked certificate is treated as anonymous.
+        """
+        try:
+            identity, credential = parse_peer_certificate(certificate)
+        except ValueError as error:
+            self._audit.refused(slot.peer, slot.caller, "connect", f"the certificate cannot be read: {error}")
+            return
+        flaw = trust.flaw(credential, before, time.time())
+        if flaw:
+            self._audit.refused(slot.peer, Principal(identity), "connect", flaw)
+            slot.set_caller(Principal(flaw=flaw))
+            return
+        slot.set_caller(Principal(identity))
+        if identity is None:
+            self._audit.refused(
+                slot.peer, slot.caller, "connect", "the certificate identifies neither a node nor a client"
+            )
+            return
+        slot.credential = credential, trust
+        self._next_end = min(self._next_end, trust.ends(credential))
+        self._audit.session(slot.peer, slot.caller)
 
     def _not_secured(self, slot: ConnectionSlot, error: Exception) -> None:
         logger.debug("%s: TLS handshake failed: %s", slot.peer, error)
@@ -270,82 +317,6 @@ def _format_address(peername: Any) -> str:
         host, port = peername[:2]
         return f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}"
     return str(peername or "unknown")
-
-
-class ClientAuthenticator:
-    """Authenticates connections by their client certificates, and keeps rechecking them.
-
-    A client with a revoked certificate is treated as anonymous. An open connection is closed when
-    its certificate expires or is revoked; the client can reconnect with a new one.
-    """
-
-    def __init__(
-        self,
-        certificates: Certificates,
-        slots: ConnectionSlots,
-        audit: AuditLog,
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._certificates = certificates
-        self._slots = slots
-        self._audit = audit
-        self._clock = clock
-        self._trust = certificates.trust
-        """The trust store at the last check."""
-        self._next_end = math.inf
-        """No certificate of an open connection expires before this time."""
-
-    def admit(self, slot: ConnectionSlot, certificate: bytes, before: TrustStore) -> None:
-        """Set the caller of `slot` from `certificate` (DER), which the handshake verified.
-
-        `before` is the trust store at the start of the handshake, which the client can prolong.
-        """
-        try:
-            identity, credential = parse_peer_certificate(certificate)
-        except ValueError as error:
-            self._audit.refused(slot.peer, slot.caller, "connect", f"the certificate cannot be read: {error}")
-            return
-        trust = self._certificates.trust
-        flaw = trust.flaw(credential, before, self._clock())
-        if flaw:
-            self._audit.refused(slot.peer, Principal(identity), "connect", flaw)
-            slot.set_caller(Principal(flaw=flaw))
-            return
-        slot.set_caller(Principal(identity))
-        if identity is None:
-            self._audit.refused(
-                slot.peer, slot.caller, "connect", "the certificate identifies neither a node nor a client"
-            )
-            return
-        slot.credential = credential, trust
-        self._next_end = min(self._next_end, trust.ends(credential))
-        self._audit.session(slot.peer, slot.caller)
-
-    def poll(self, removed: Collection[NodeId] = ()) -> None:
-        """Close connections whose certificate is no longer valid. This is cheap to call often.
-
-        Nodes that were `removed` also lose their client connections.
-        """
-        now, trust = self._clock(), self._certificates.trust
-        if trust is self._trust and now < self._next_end and not removed:
-            return
-        self._trust, self._next_end = trust, math.inf
-        for slot in self._slots:
-            if slot.credential is None:
-                continue
-            credential, before = slot.credential
-            flaw = trust.flaw(credential, before, now)
-            if not flaw and _is_client_among(slot, removed):
-                flaw = "no longer a member of the cluster"
-            if flaw:
-                self._audit.refused(slot.peer, slot.caller, "stay connected", flaw)
-                slot.credential = None
-                if trust.revokes(credential):
-                    slot.transport.abort()
-                else:
-                    slot.end(GRACE_SECONDS)
-            else:
-                self._next_end = min(self._next_end, trust.ends(credential))
 
 
 def _is_client_among(slot: ConnectionSlot, nodes: Collection[NodeId]) -> bool:
