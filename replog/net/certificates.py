@@ -103,17 +103,11 @@ class Certificates:
         if left > timedelta(days=description.WARNING_DAYS) or now < self._warned_at + _WARNING_SECONDS:
             return
         self._warned_at = now
-        path, when = self._files.certificate, description.remaining(left)
+        path, when = self._files.certificate, f"{description.remaining(left)} ({description.shown(self.valid_until)})"
         if left > timedelta():
-            logger.warning("%s expires %s (%s): %s", path, when, description.shown(self.valid_until), _RENEW)
+            logger.warning("%s expires %s: %s", path, when, _RENEW)
         else:
-            logger.error(
-                "%s expired %s (%s), so peers and clients reject it: %s",
-                path,
-                when,
-                description.shown(self.valid_until),
-                _RENEW,
-            )
+            logger.error("%s expired %s, so peers and clients reject it: %s", path, when, _RENEW)
 
     def _read_changed(self) -> None:
         stamps = self._stamps()

@@ -53,12 +53,14 @@ _DNS_NAME: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63}
 
 
 class Authority:
-    """Issues, renews and revokes certificates. Use `create` or `open` to get one."""
+    """Issues and renews certificates. Use `create` or `open` to get one."""
 
     def __init__(self, directory: str, keys: Sequence[Key], certificates: Sequence[x509.Certificate]) -> None:
         self.directory = directory
         self._keys = list(keys)
         self._certificates = list(certificates)
+        self._issued = Path(directory, "issued.txt")
+        self._revoked = str(Path(directory, REVOKED_FILE))
 
     @classmethod
     def create(cls, directory: str, *, days: float = AUTHORITY_DAYS) -> Authority:
@@ -128,7 +130,7 @@ class Authority:
         own, _ = self._renewable(files)
         left = own.not_valid_after_utc - datetime.now(UTC)
         is_good = left > min(RENEWED_BEFORE, _length(own) / 3)
-        self.distribute_revoked(directory)
+        add_revoked(files.revoked, read_revoked(self._revoked))
         if is_good and self.is_current_in(directory):
             return False
         self.renew(directory)
@@ -227,14 +229,7 @@ class Authority:
         write_certificates(files.certificate, [certificate])
         return files
 
-    # -- revocation -------------------------------------------------------------------------------
-
-    def revoke(self, mark: str, comment: str) -> None:
-        """Revoke the key hash or serial number `mark`, with `comment` as a comment.
-
-        The list is distributed by `distribute_revoked` and on renewal.
-        """
-        add_revoked(self._revoked, {mark: f"{mark}  {comment}"})
+    # -- records, for `replog.security.revocation` -------------------------------------------------
 
     def key_of(self, serial: str) -> str | None:
         """The mark of the key that was signed under this serial number; None: it is not known."""
@@ -249,18 +244,6 @@ class Authority:
 
     def _read_issued(self) -> str:
         return self._issued.read_text(encoding="ascii", errors="replace") if self._issued.exists() else ""
-
-    @property
-    def _issued(self) -> Path:
-        return Path(self.directory) / "issued.txt"
-
-    def distribute_revoked(self, directory: str) -> None:
-        """Merge the CA's revocation list into the one in `directory`."""
-        add_revoked(CertificateFiles.in_directory(directory).revoked, read_revoked(self._revoked))
-
-    @property
-    def _revoked(self) -> str:
-        return str(Path(self.directory) / REVOKED_FILE)
 
     # -- CA rotation ------------------------------------------------------------------------------
 

@@ -36,13 +36,10 @@ class Description:
     """Why it cannot be used as it is; empty: it can."""
 
 
-def describe(files: CertificateFiles, now: datetime | None = None) -> Description:
+def describe(files: CertificateFiles) -> Description:
     """Raises `ConfigError` when a file cannot be read."""
-    own, authorities = read_certificates(files.certificate), read_certificates(files.authority)
-    certificate, identity = own[0], identity_in(own[0])
-    signer = signer_of(own, authorities)
-    ends = [each.not_valid_after_utc for each in (*own, *([signer] if signer is not None else []))]
-    now = now or datetime.now(UTC)
+    certificate, ends = read_certificates(files.certificate)[0], valid_until(files)
+    identity, now = identity_in(certificate), datetime.now(UTC)
     problems: list[str] = []
     try:
         if not fits(read_keys(files.key)[0], certificate):
@@ -57,10 +54,10 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
         problems.append(problem)
     if problem := client_problem(certificate):
         problems.append(problem)
-    if signer is None:
+    if not is_signed(files):
         problems.append(f"it was not signed by the CA in {files.authority}")
-    if min(ends) <= now:
-        problems.append(f"it expired on {shown(min(ends))}")
+    if ends <= now:
+        problems.append(f"it expired on {shown(ends)}")
     if certificate.not_valid_before_utc > now:
         problems.append(
             f"it is not valid before {shown(certificate.not_valid_before_utc)}; is this machine's clock right?"
@@ -69,7 +66,7 @@ def describe(files: CertificateFiles, now: datetime | None = None) -> Descriptio
         identity=identity,
         hosts=_hosts(certificate),
         valid_from=certificate.not_valid_before_utc,
-        valid_until=min(ends),
+        valid_until=ends,
         authority=certificate.issuer.rfc4514_string(),
         problems=tuple(problems),
     )

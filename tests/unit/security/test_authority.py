@@ -148,7 +148,8 @@ def test_what_another_authority_has_signed_is_not_renewed(authority: Authority, 
 
 
 def test_what_was_revoked_is_not_renewed(authority: Authority, tmp_path: Path) -> None:
-    authority.revoke(serial_of(authority.certify_node(str(tmp_path / "n1"), "n1")), "")
+    serial = serial_of(authority.certify_node(str(tmp_path / "n1"), "n1"))
+    Path(authority.directory, "revoked.txt").write_text(serial)
 
     with pytest.raises(ConfigError, match="not revoked"):
         authority.renew(str(tmp_path / "n1"))
