@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
@@ -46,6 +46,7 @@ class Gate:
 
     def __init__(self, owner: _Owner) -> None:
         cluster = owner.replica.config.cluster
+        self.on_poll: Callable[[], None] = lambda: None
         self._owner = owner
         self._replica = owner.replica
         self._is_stopping = False
@@ -172,6 +173,7 @@ class Gate:
         """Wake waiters, and end streams if the gate has closed. Called each tick and at the end."""
         self._polled.set()
         self._polled.clear()
+        self.on_poll()
         if self.refusal() is None:
             self._grace_ends, self._is_closed = None, False
             return

@@ -187,8 +187,6 @@ class Group:
         )
         persister = Persister(replica.storage, self.config.sync_mode, writer, self.clock)
         own = (self.observations.observe, log_events(self.config.node_id), observe)
-        if self.objects is not None:
-            observers = (*observers, self.objects.observe)
         self.owner = Owner(
             replica,
             transport,
@@ -203,6 +201,8 @@ class Group:
         if (waiters := self.query_waiters) is not None:
             waiters.joined, waiters.left = self.owner.commit_waiters.join, self.owner.commit_waiters.leave
             self.owner.after_restore = waiters.poll
+        if self.objects is not None:
+            self.objects.start(self.owner)
         return self.owner
 
     def start(self) -> None:
@@ -213,8 +213,6 @@ class Group:
         self._task.add_done_callback(lambda _: self.mark_ended())
         self.scrubber = Scrubber(self.owner, self._threads)
         self.scrubber.start()
-        if self.objects is not None:
-            self.objects.start(self)
 
     async def until_replayed(self) -> None:
         """Wait until all that was known to be committed at startup is applied, or the node ends.

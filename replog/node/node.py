@@ -214,7 +214,7 @@ class Node(ObjectAccess):
         try:
             await self._joiner.stop()
             if self._group.objects is not None:
-                await self._group.objects.stop()
+                self._group.objects.stop()
             if self._shipper is not None:
                 await self._shipper.stop()
             if self._group.is_running:
@@ -403,9 +403,9 @@ class Node(ObjectAccess):
         self._group.running()
         if (objects := self._group.objects) is None:
             raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
-        if not (reads or objects.announced.is_set()):
-            await within(timeout, objects.announced.wait(), reads=True)
-        self._objects_ready = objects.announced.is_set()
+        if not (reads or objects.is_announced):
+            await within(timeout, objects.may_call.wait(), reads=True)
+        self._objects_ready = objects.is_announced
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs

@@ -12,15 +12,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replog.errors import NodeStopped
-from replog.net.scheduling import BackgroundBudget, cancel_and_wait
+from replog.net.scheduling import BackgroundBudget
+from replog.node.driver.owner import Owner
 from replog.node.driver.running import RunningGroup
 from replog.node.gate import Gate
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
-from replog.raft.events import LeaderChanged, SnapshotInstalled
 from replog.replica.application import as_exception
-from replog.replica.effects import Observe
 from replog.system.interrupts import reraise_if_interrupt
 from replog.types import NodeId
 
@@ -39,11 +38,11 @@ class NodeObjects:
 
     def __init__(self, node_id: NodeId, machine: ObjectMachine) -> None:
         self.machine = machine
-        self.announced = asyncio.Event()
-        """Set once the cluster knows which commands this node supports."""
+        self.is_announced = False
+        """The cluster knows which commands this node supports."""
+        self.may_call = asyncio.Event()
+        """Set once that is so, and while the node would refuse a call anyway."""
         self._node_id = node_id
-        self._changed = asyncio.Event()
-        """The announcements may have changed, or the node may have ended."""
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
         self._by_key: dict[WaitKey | None, dict[asyncio.Future[object], None]] = {}
         """The waiters other than idle workers, by key. Those under None depend on any change."""
@@ -64,37 +63,31 @@ class NodeObjects:
         self._next_poll: asyncio.TimerHandle | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         """Runs while there are waiters."""
-        self._group: RunningGroup | None = None
-        self._task: asyncio.Task[None] | None = None
         for each in machine.hosted.values():
             assert each.instance._replog is not None
             each.instance._replog.on_notify = self._notify
         machine.changed = self._poll
-        machine.announced = self._changed.set
 
-    def start(self, group: RunningGroup) -> None:
-        self._group = group
-        self._task = asyncio.get_running_loop().create_task(
-            self._follow_announcements(group), name=f"replog-objects-{self._node_id}"
-        )
+    def start(self, owner: Owner) -> None:
+        self._owner = owner
+        owner.gate.on_poll = self._check_announced  # a snapshot can bring the announcement too
+        self.machine.announced = self._check_after_turn
+        self._check_announced()
 
-    async def stop(self) -> None:
-        await cancel_and_wait(self._task)
+    def stop(self) -> None:
+        self._end_waiting(NodeStopped(f"{self._node_id} is stopping"))
 
-    def observe(self, observed: Observe) -> None:
-        if any(isinstance(event, LeaderChanged | SnapshotInstalled) for event in observed.events):
-            self._changed.set()
+    def _check_after_turn(self) -> None:
+        """A replay may pass an outdated announcement."""
+        if not self.may_call.is_set():
+            asyncio.get_running_loop().call_soon(self._check_announced)
 
-    async def _follow_announcements(self, group: RunningGroup) -> None:
-        try:
-            while not group.ended.is_set():
-                self._changed.clear()
-                if self.machine.is_announced(self._node_id):
-                    self.announced.set()
-                await self._changed.wait()
-        finally:
-            self.announced.set()  # release its waiters
-            self._end_waiting(NodeStopped(f"{self._node_id} is stopping"))
+    def _check_announced(self) -> None:
+        self.is_announced = self.is_announced or self.machine.is_announced(self._node_id)
+        if self.is_announced or isinstance(self._owner.gate.refusal(), NodeStopped):
+            self.may_call.set()
+        else:
+            self.may_call.clear()
 
     # -- waiting ----------------------------------------------------------------------------------
 
@@ -179,9 +172,8 @@ class NodeObjects:
 
     def _poll_now(self) -> None:
         self._next_poll = None
-        assert self._group is not None
         try:
-            may_read = _may_read(self._group.started().gate)
+            may_read = _may_read(self._owner.gate)
         except NodeStopped as error:
             self._end_waiting(error)
             return
@@ -191,7 +183,7 @@ class NodeObjects:
             self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies no waiter
             if not self._waiting:
                 return
-            self._polls_at = began + self._group.cluster.tick_ms / 1000
+            self._polls_at = began + self._owner.replica.config.cluster.tick_ms / 1000
             self._poll_later()
             return
         if not self._left:
