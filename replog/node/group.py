@@ -1,8 +1,8 @@
 """`Group`: one replica with its storage, state machine, owner task and callers.
 
 Lifecycle: `open` recovers, `connect` creates the owner, `start` runs it, `end` stops it, and
-`close` releases what `open` opened. In between, `Node` and the services call it; the services see
-it as `replog.node.services.interfaces.ServedGroup`. It knows nothing of listeners or connections.
+`close` releases what `open` opened. In between, `Node` and the services call it. It knows nothing
+of listeners or connections.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 Waiter = Any
-"""An opaque handle for a waiting caller, such as a future."""
+"""Opaque to the replica. The driver calls a future's `done`, `set_result` and `set_exception`."""
 Result = bytes | CommandError
 
 

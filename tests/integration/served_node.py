@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from replog.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import DeadlineExceeded, NotLeader, ReplogError
-from replog.node.services.interfaces import WaitsForResults
 from replog.node.services.log import ClientService
+from replog.replica.effects import Waiter
 from replog.rpc.methods import CLIENT_PROTOCOL, SESSION
 from replog.server.local_files import free_ports
 from replog.types import CommandError, Index, Numbers, Page
@@ -89,9 +89,9 @@ class ServedNode:
         self.gate = OpenGate()
         self.service = ClientService(self)
 
-    # -- ServedGroup ------------------------------------------------------------------------------
+    # -- Group ------------------------------------------------------------------------------------
 
-    def propose_for(self, waiter: WaitsForResults, commands: Sequence[bytes], numbers: Numbers | None) -> None:
+    def propose_for(self, waiter: Waiter, commands: Sequence[bytes], numbers: Numbers | None) -> None:
         try:
             self._check_leads()
             results = self.answer(commands)
@@ -178,7 +178,7 @@ class ServedNode:
             raise NotLeader(*self.hint)
 
     @staticmethod
-    async def _answer_later(hold: asyncio.Event, waiter: WaitsForResults, results: list[bytes | CommandError]) -> None:
+    async def _answer_later(hold: asyncio.Event, waiter: Waiter, results: list[bytes | CommandError]) -> None:
         await hold.wait()
         if not waiter.done():
             waiter.set_result(results)

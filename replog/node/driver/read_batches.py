@@ -19,9 +19,8 @@ from replog.errors import ReplogError
 from replog.net.scheduling import TaskBudget
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail
-from replog.node.services.interfaces import Queryable
 from replog.replica.application import Answer, Steps, first_answers_of, start_answers
-from replog.statemachine import forwarded_hook
+from replog.statemachine import StateMachine, forwarded_hook
 from replog.types import Index
 
 UNSPLIT_BATCH_MAX: Final = 512
@@ -35,7 +34,7 @@ class EmbeddedQueries:
     Invariant: the open batch, if any, is in the inbox's current list of reads.
     """
 
-    def __init__(self, state_machine: Queryable, inbox: Inbox, pass_gate: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, state_machine: StateMachine, inbox: Inbox, pass_gate: Callable[[], Awaitable[None]]) -> None:
         """`pass_gate` returns when the state may be read, or raises."""
         self._state_machine = state_machine
         self._pass_gate = pass_gate

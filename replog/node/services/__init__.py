@@ -1,4 +1,4 @@
 """The services of a node: `log` for applications, `admin` for operators, and gRPC `health`.
 
-`interfaces` lists what they need of the node.
+They call `replog.node.group.Group`, except for what `interfaces` lists.
 """

@@ -21,7 +21,7 @@ from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import Tasks
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import Refused, Stream, StreamBroken
-from replog.node.services.interfaces import ServedGroup
+from replog.node.group import Group
 from replog.node.services.roles import Roles
 from replog.node.services.session import ServedStream, Shared
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER
@@ -42,7 +42,7 @@ class ClientService:
     Call `close` before stopping the listener, so that sessions end gracefully.
     """
 
-    def __init__(self, group: ServedGroup, roles: Roles | None = None) -> None:
+    def __init__(self, group: Group, roles: Roles | None = None) -> None:
         self.malformed = 0
         self.deadlines_missed = 0
         self._sessions_refused = 0

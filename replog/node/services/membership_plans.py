@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from replog.config import check_address, check_name
 from replog.errors import (
@@ -34,6 +34,7 @@ from replog.errors import (
     UnknownNode,
 )
 from replog.node.services.interfaces import ServedForOperators
+from replog.node.status import NodeStatus
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.types import Index, NodeId
 from replog.validation.arguments import WrongArgument, check_number, check_timeout, check_type
@@ -86,7 +87,7 @@ class MembershipPlan:
             status = self._node.status()
             settled = not status.membership.is_joint and status.membership_index <= status.committed_index
             if settled or status.role != "leader":
-                return max(entry.index, int(status.membership_index))
+                return max(entry.index, status.membership_index)
             await self._pause("the change is made, but the cluster is still in joint consensus")
 
     async def first_errors(self, added: Sequence[NodeId]) -> list[str]:
@@ -216,7 +217,7 @@ class MembershipPlan:
         membership = self._leading().membership
         return node_id in membership.nodes and not membership.is_voter(node_id)
 
-    def _answered_since(self, began: float, status: Any, node_id: NodeId) -> bool:
+    def _answered_since(self, began: float, status: NodeStatus, node_id: NodeId) -> bool:
         """Whether the node has responded since `began`, so that its known incarnation is current.
 
         A follower counts as active for one election timeout after each response, so one that is
@@ -237,7 +238,7 @@ class MembershipPlan:
     def _remaining(self) -> float:
         return max(0.0, self._deadline - self._clock())
 
-    def _leading(self) -> Any:
+    def _leading(self) -> NodeStatus:
         """The leader's status. Raises `NotLeader` on other nodes."""
         status = self._node.status()
         if status.role != "leader":

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from replog.node.services.interfaces import ServedGroup
+from replog.node.group import Group
 from replog.node.services.request_metrics import OperationCounts, RequestCounts
 from replog.rpc import client_pb2 as pb
 from replog.tracing import spans
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class OpenRequests:
     """The requests of one session that have no final reply yet."""
 
-    def __init__(self, group: ServedGroup, counts: RequestCounts) -> None:
+    def __init__(self, group: Group, counts: RequestCounts) -> None:
         self._group = group
         self._counts = counts
         self._open: dict[int, tuple[OperationCounts, float | None, int]] = {}

@@ -26,7 +26,7 @@ from replog.net.quotas import Quota
 from replog.net.scheduling import Tasks
 from replog.net.streams import Stream
 from replog.node.deadlines import within
-from replog.node.services.interfaces import ServedGroup
+from replog.node.group import Group
 from replog.node.services.replies import ReplyWriter, Results
 from replog.node.services.roles import Roles, in_session
 from replog.node.staleness import has_caught_up
@@ -50,7 +50,7 @@ _ONLY_BYTES: Final = {bytes}
 class SessionProposals:
     """The proposals of one session. `tasks` are forwarding to the leader or encoding replies."""
 
-    def __init__(self, group: ServedGroup, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter) -> None:
+    def __init__(self, group: Group, budget: Quota, roles: Roles, stream: Stream, replies: ReplyWriter) -> None:
         """The bytes of commands are charged to `budget`, under the caller of `stream`."""
         self._group = group
         self._budget = budget

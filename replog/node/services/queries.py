@@ -17,7 +17,7 @@ from typing import Final
 from replog.config import KIB, MIB
 from replog.errors import CallerError, DeadlineExceeded, ReplogError
 from replog.net.scheduling import TaskBudget
-from replog.node.services.interfaces import ServedGroup
+from replog.node.group import Group
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
 from replog.replica.application import Steps, first_answers_of
@@ -34,7 +34,7 @@ _ERROR_BYTES: Final = 8 * KIB
 class SessionQueries:
     """The queries of one session."""
 
-    def __init__(self, group: ServedGroup, time: TaskBudget, until_drained: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, group: Group, time: TaskBudget, until_drained: Callable[[], Awaitable[bool]]) -> None:
         """`until_drained` waits while the client is not reading, and returns whether it waited."""
         self._group = group
         self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)

@@ -19,8 +19,8 @@ from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
+from replog.node.group import Group
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
-from replog.node.services.interfaces import ServedGroup
 from replog.node.services.open_requests import OpenRequests
 from replog.node.services.proposals import SessionProposals
 from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
@@ -74,7 +74,7 @@ READ_SECONDS_MAX: Final = 30.0
 class Shared:
     """What all sessions of a node share."""
 
-    def __init__(self, group: ServedGroup, roles: Roles) -> None:
+    def __init__(self, group: Group, roles: Roles) -> None:
         cluster, limits = group.cluster, WireLimits.of(group.cluster)
         self.group = group
         self.roles = roles
