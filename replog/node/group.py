@@ -36,6 +36,7 @@ from replog.errors import (
     Unavailable,
     UnknownCall,
 )
+from replog.net.scheduling import Tasks
 from replog.node.change_feed import ChangeFeed
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
@@ -43,10 +44,10 @@ from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.read_batches import EmbeddedQueries
 from replog.node.driver.ticker import Ticker
+from replog.node.driver.waiters import error_of, pass_on
 from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.gate import Gate
 from replog.node.objects import NodeObjects
-from replog.node.reproposals import Reproposer
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.objects.machine import ObjectMachine, no_object
@@ -66,7 +67,19 @@ from replog.storage.interface import Storage
 from replog.system.memory import MemoryMeter
 from replog.text.escaping import quote
 from replog.transport.interface import PeerSender
-from replog.types import EntryId, Index, NodeId, Numbers, Page, PageOfEpoch, SnapshotMeta, Time
+from replog.types import (
+    NO_NUMBERS,
+    CommandError,
+    EntryId,
+    Index,
+    NodeId,
+    Numbers,
+    Page,
+    PageOfEpoch,
+    Refusal,
+    SnapshotMeta,
+    Time,
+)
 from replog.validation.arguments import SECONDS_MAX, check_seconds
 
 _T = TypeVar("_T")
@@ -105,7 +118,7 @@ class Group:
         self._storage: Storage | None = None
         self._task: asyncio.Task[None] | None = None
         self._client: ReplogClient | None = None
-        self.reproposer = Reproposer(self.propose_numbered, self.forwarder)
+        self._retries = Tasks()
         self._context = copy_context()
         """The context of `open`, so that the node's connections inherit no caller's variables."""
         self.reads_here = 0
@@ -196,7 +209,7 @@ class Group:
             (*own, *(guarded(each, self._failures) for each in observers)),
             self._threads,
         )
-        self.owner.propose_again = self.reproposer.begin
+        self.owner.propose_again = self._retry_each
         self.queries = EmbeddedQueries(self.state_machine, inbox, self.owner.gate.wait)
         if (waiters := self.query_waiters) is not None:
             waiters.joined, waiters.left = self.owner.commit_waiters.join, self.owner.commit_waiters.leave
@@ -267,7 +280,8 @@ class Group:
                 self.owner.close()
             if self._client is not None:  # it may have been created meanwhile
                 await self._client.close()
-            await self.reproposer.settle()
+            if self._retries:  # the stop has ended them
+                await asyncio.wait(self._retries)
 
     async def close(self) -> None:
         """Close the storage. Every step runs even if another fails."""
@@ -465,7 +479,30 @@ class Group:
 
     async def propose_again(self, commands: Sequence[bytes], interrupted: Interrupted, waiter: Waiter) -> list[Result]:
         """Retry a `propose_local` or `propose_for` whose `waiter` got `interrupted`."""
-        return await self.reproposer.many_again(commands, interrupted, interrupted.numbers_of(waiter))
+        results = await self.propose_numbered(commands, interrupted.numbers_of(waiter), interrupted)
+        for result in results:
+            if isinstance(result, Refusal):  # the result of `apply` is lost, or there will be none
+                raise result.error
+        return results
+
+    async def propose_elsewhere(self, command: bytes, error: Exception | None = None, waiter: Waiter = None) -> bytes:
+        """Propose a single command that this node cannot append, or whose `waiter` got `error`."""
+        if isinstance(error, Interrupted):
+            (result,) = await self.propose_again([command], error, waiter)
+        elif (forwarder := await self.forwarder()) is not None:
+            return await forwarder.propose(command)
+        else:
+            (result,) = await self.propose_numbered([command], NO_NUMBERS)
+        if isinstance(result, CommandError):
+            raise error_of(result)
+        return result
+
+    def _retry_each(self, waiters: Sequence[Waiter], commands: Sequence[bytes], error: Exception) -> None:
+        """Hide a leader change from the callers of single commands, who hold plain futures."""
+        for waiter, command in zip(waiters, commands, strict=True):
+            if not waiter.done():
+                retry = self.propose_elsewhere(command, error, waiter)
+                pass_on(self._retries.start(retry, "replog-second-attempt"), waiter)
 
     async def forwarder(self) -> ReplogClient | None:
         """A client for forwarding to the leader. Raises `Unavailable`.

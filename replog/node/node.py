@@ -273,11 +273,11 @@ class Node(ObjectAccess):
         if len(command) > owner.inbox.command_bytes_max:  # otherwise the last turn has made these checks
             owner.replica.check_size(command)
             if not owner.replica.core.is_leader or owner.disk.stalls:
-                return await self._group.reproposer.elsewhere(command)
+                return await self._group.propose_elsewhere(command)
             if owner.inbox.is_full:
                 await owner.inbox.wait_for_capacity()
                 if self._group.running().disk.stalls:
-                    return await self._group.reproposer.elsewhere(command)
+                    return await self._group.propose_elsewhere(command)
         return await owner.inbox.add(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:

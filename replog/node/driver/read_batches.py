@@ -10,15 +10,15 @@ first half's next round is then in flight while the second half runs.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from threading import get_ident
 from typing import Final
 
 from replog.client.futures import set_results
 from replog.errors import ReplogError
-from replog.net.scheduling import TaskBudget
+from replog.net.scheduling import TaskBudget, Tasks
 from replog.node.driver.inbox import Inbox
-from replog.node.driver.waiters import fail
+from replog.node.driver.waiters import fail, pass_on
 from replog.replica.application import Answer, Steps, first_answers_of, start_answers
 from replog.statemachine import StateMachine, forwarded_hook
 from replog.types import Index
@@ -47,30 +47,17 @@ class EmbeddedQueries:
         self._add_future: Callable[[asyncio.Future[bytes]], None]
         """Both add to the open batch."""
         self._time = TaskBudget()
-        self._finishing: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
 
     async def finish(self, steps: Steps) -> bytes:
         """Run a long query to completion. All such queries share one time budget."""
         await self._time.wait()
         return await self._time.finish(steps)
 
-    def _finish_for(self, future: asyncio.Future[bytes], steps: Steps) -> None:
-        """As `finish`, in the background. It stops if `future` is cancelled."""
-
-        async def resolve() -> None:
-            try:
-                answer: Answer = await self.finish(steps)
-            except Exception as error:  # noqa: BLE001 - it belongs to the caller
-                answer = error
-            self._resolve([future], [answer])
-
-        task = self._spawn(resolve())
-        future.add_done_callback(lambda _: task.cancel())
-
     def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
         """The read is confirmed and its index applied: run the queries."""
         if len(requests) > 1 and forwarded_hook(self._state_machine, "_queries_on_loop"):
-            self._answer_in_portions(requests, futures)
+            self._tasks.start(self._answer_in_portions(requests, futures))
             return
         answers = start_answers(self._state_machine, requests)
         half = max(UNSPLIT_BATCH_MAX, (len(answers) + 1) // 2)
@@ -90,30 +77,20 @@ class EmbeddedQueries:
             elif isinstance(answer, bytes):
                 future.set_result(answer)
             else:
-                self._finish_for(future, answer)
+                pass_on(self._tasks.start(self.finish(answer)), future)
 
-    def _answer_in_portions(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
+    async def _answer_in_portions(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
         """Answer a confirmed batch within the time budget. The state only advances meanwhile."""
-
-        async def resolve() -> None:
-            done = 0
-            try:
-                while done < len(requests):
-                    await self._time.wait()
-                    await self._pass_gate()
-                    answers = first_answers_of(self._state_machine, requests[done : done + _PORTION_MAX])
-                    self._resolve(futures[done : done + len(answers)], answers)
-                    done += len(answers)
-            except ReplogError as error:
-                self._resolve(futures[done:], [error] * (len(futures) - done))
-
-        self._spawn(resolve())
-
-    def _spawn(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(work)
-        self._finishing.add(task)
-        task.add_done_callback(self._finishing.discard)
-        return task
+        done = 0
+        try:
+            while done < len(requests):
+                await self._time.wait()
+                await self._pass_gate()
+                answers = first_answers_of(self._state_machine, requests[done : done + _PORTION_MAX])
+                self._resolve(futures[done : done + len(answers)], answers)
+                done += len(answers)
+        except ReplogError as error:
+            fail(futures[done:], error)
 
     def ask(self, request: bytes) -> asyncio.Future[bytes]:
         """A future for the result, which is computed once the leader has confirmed the read.

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
+from typing import Any
 
 from replog.errors import CommandFailed
 from replog.replica.effects import Result, Waiter
@@ -31,7 +33,22 @@ def error_of(result: CommandError) -> Exception:
     return result.error if isinstance(result, Refusal) else CommandFailed(result.kind, result.message)
 
 
-def fail(waiters: Sequence[Waiter], error: Exception) -> None:
+def fail(waiters: Sequence[Waiter], error: BaseException) -> None:
     for future in waiters:
         if not future.done():
             future.set_exception(error)
+
+
+def pass_on(task: asyncio.Task[Any], future: asyncio.Future[Any]) -> None:
+    """Give `future` the outcome of `task`. Cancelling either cancels the other."""
+
+    def settle(_: object) -> None:
+        if task.cancelled():
+            future.cancel()
+        elif (error := task.exception()) is not None:
+            fail([future], error)
+        else:
+            answer([future], task.result())
+
+    task.add_done_callback(settle)
+    future.add_done_callback(lambda _: task.cancel())
