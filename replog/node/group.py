@@ -401,10 +401,7 @@ class Group:
         return await self._request(None, lambda inputs, waiter: inputs.changes.append((append, waiter)))
 
     async def take_snapshot(self, timeout: float | None = None) -> SnapshotMeta | None:
-        taken: list[SnapshotMeta | None] = await self._request(
-            timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter)
-        )
-        return taken[0]
+        return await self._request(timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter))
 
     async def _request(self, timeout: float | None, add: Callable[[Inputs, asyncio.Future[_T]], None]) -> _T:
         if timeout is not None:
@@ -413,7 +410,7 @@ class Group:
         future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
         add(owner.inbox.inputs, future)
         owner.inbox.wake()
-        return await (within(timeout, future, reads=True) if timeout is not None else future)
+        return await (future if timeout is None else within(timeout, future, reads=True))
 
     # -- writing ----------------------------------------------------------------------------------
 

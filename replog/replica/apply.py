@@ -17,7 +17,7 @@ from replog.cluster_version import VERSION_6
 from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, decode_recovery
 from replog.errors import UnknownCall
 from replog.replica.application import Application
-from replog.replica.effects import Reply, ReplyGroup, Result
+from replog.replica.effects import Reply, Resolve, Result
 from replog.replica.log.entries import EntriesUnreadable, EntrySource
 from replog.replica.pending import PendingProposals
 from replog.replica.sessions.format import VERSIONS, decode_changes
@@ -93,7 +93,7 @@ class Applier:
         self._entries = entries
         self.unapplied_entries = 0
         """The number of committed entries that wait."""
-        self.replies: list[Reply | ReplyGroup] = []
+        self.replies: list[Reply | Resolve] = []
         """Those that `apply_some` has completed, also if it raises. Its caller takes them."""
         self._committed_index = applied_index
         self._begun: EntryFrames | None = None

@@ -136,15 +136,8 @@ class Reply(Struct, frozen=True):
     """If true, no result is a `CommandError`."""
 
 
-class ReplyGroup(Struct, frozen=True):
-    """The results of a group of applied commands with a single waiter."""
-
-    waiter: Waiter
-    results: list[Result]
-
-
 class Resolve(Struct, frozen=True):
-    """Resolve all waiters with `value`: a read index, or the result of a request."""
+    """Resolve all waiters with `value`: a read index, a group's results, or a request's result."""
 
     waiters: Sequence[Waiter]
     value: Any
@@ -174,6 +167,4 @@ class Observe(Struct, frozen=True):
 
 SlowEffect = Persist | DiskWork | RestoreState | KeepState
 """The turn waits for these."""
-Effect = (
-    SlowEffect | WriteRecords | Send | TakeSnapshot | Flush | Reply | ReplyGroup | Resolve | Fail | SetPeers | Observe
-)
+Effect = SlowEffect | WriteRecords | Send | TakeSnapshot | Flush | Reply | Resolve | Fail | SetPeers | Observe

@@ -11,7 +11,7 @@ from msgspec import Struct
 from replog.errors import OutcomeUnknown, ReplogError, Unavailable
 from replog.raft.core import RaftCore
 from replog.raft.ready import ReadReady
-from replog.replica.effects import Fail, Reply, ReplyGroup, Resolve, Result, Waiter
+from replog.replica.effects import Fail, Reply, Resolve, Result, Waiter
 from replog.replica.inputs import CommandGroup
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.types import EntryId, Index, Numbers
@@ -78,23 +78,21 @@ class PendingProposals:
             count = len(commands)
             self.runs.append(_Run(index, index + count, waiter, numbers, commands if type(waiter) is list else (), []))
 
-    def applied(
-        self, first_index: Index, results: list[Result], *, are_bytes: bool = False
-    ) -> list[Reply | ReplyGroup]:
+    def applied(self, first_index: Index, results: list[Result], *, are_bytes: bool = False) -> list[Reply | Resolve]:
         """The replies that are complete now that the commands from `first_index` on gave `results`.
 
         `are_bytes`: whether no result is an error.
         """
         runs, base = self.runs, first_index - 1
         last_index = base + len(results)
-        replies: list[Reply | ReplyGroup] = []
+        replies: list[Reply | Resolve] = []
         while runs and (run := runs[0]).after_index < last_index:
             assert run.after_index >= base
             part = results[run.after_index - base : run.last_index - base]
             if run.last_index <= last_index:
                 runs.popleft()
                 replies.append(
-                    Reply(run.waiter, part, are_bytes) if run.commands else ReplyGroup(run.waiter, run.results + part)
+                    Reply(run.waiter, part, are_bytes) if run.commands else Resolve([run.waiter], run.results + part)
                 )
             elif run.commands:
                 count = len(part)

@@ -34,7 +34,6 @@ from replog.replica.effects import (
     Observe,
     Persist,
     Reply,
-    ReplyGroup,
     Resolve,
     RestoreState,
     Send,
@@ -305,8 +304,6 @@ class Owner:
                     return effect
             elif type(effect) is Reply:
                 (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)
-            elif type(effect) is ReplyGroup:
-                answer((effect.waiter,), effect.results)
             elif type(effect) is Resolve:
                 answer(effect.waiters, effect.value)
             elif type(effect) is DiskWork:
@@ -386,8 +383,8 @@ class Owner:
             fail(effect.waiters, effect.error)
         unknown = OutcomeUnknown("the node stopped before the result was known; the command may be committed")
         unknown.__cause__ = error
-        if isinstance(self._effect, (Reply, ReplyGroup, Resolve)):
-            fail([self._effect.waiter] if isinstance(self._effect, ReplyGroup) else self._effect.waiters, unknown)
+        if isinstance(self._effect, Reply | Resolve):
+            fail(self._effect.waiters, unknown)
         fail(self.replica.take_unstarted().all_waiters(), error)
         # The turn has reached these writes, so they may be in the log, or with `propose_again`.
         taken = self._taken

@@ -387,7 +387,7 @@ class Snapshots:
     def _answer_waiters(self, error: Exception | None) -> Iterator[Effect]:
         waiters, self._waiters = self._waiters, []
         if waiters:
-            yield Resolve(waiters, [self.meta]) if error is None else Fail(waiters, error)
+            yield Resolve(waiters, self.meta) if error is None else Fail(waiters, error)
 
     # -- sending ----------------------------------------------------------------------------------
 

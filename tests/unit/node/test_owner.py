@@ -259,7 +259,7 @@ async def test_a_leader_sends_heartbeats_during_a_slow_compaction(monkeypatch) -
         beats = {each.target for each in sent.messages if isinstance(each, Heartbeat)}
         gate.set()
 
-        assert await taken == [leader.storage.newest_snapshot()]
+        assert await taken == leader.storage.newest_snapshot()
         assert beats == {"n2", "n3"}
 
 

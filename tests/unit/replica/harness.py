@@ -16,7 +16,6 @@ from replog.replica.effects import (
     Fail,
     Persist,
     Reply,
-    ReplyGroup,
     Resolve,
     RestoreState,
     Send,
@@ -115,8 +114,6 @@ class LocalNode:
                             self.inputs.snapshots_done.append((self.storage.write_snapshot(meta, writer), None))
                     case Reply(waiters, results):
                         self.answers.update(zip(waiters, results, strict=True))
-                    case ReplyGroup(waiter, group):
-                        self.answers[waiter] = group
                     case Resolve(waiters, value):
                         self.answers.update(dict.fromkeys(waiters, value))
                     case Fail(waiters, error):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.replica.effects import Reply, ReplyGroup
+from replog.replica.effects import Reply, Resolve
 from replog.replica.pending import Interrupted, PendingProposals
 from replog.types import Numbers
 
@@ -33,7 +33,7 @@ def test_a_group_is_answered_once_and_whole() -> None:
     pending.add(0, Numbers(), [([b""] * 3, "group", None)])
 
     assert list(pending.applied(1, [b"1", b"2"])) == []
-    assert list(pending.applied(3, [b"3"])) == [ReplyGroup("group", [b"1", b"2", b"3"])]
+    assert list(pending.applied(3, [b"3"])) == [Resolve(["group"], [b"1", b"2", b"3"])]
 
 
 def test_one_batch_of_results_serves_many_runs_and_skips_what_nobody_waits_for() -> None:
@@ -43,7 +43,7 @@ def test_one_batch_of_results_serves_many_runs_and_skips_what_nobody_waits_for()
 
     replies = list(pending.applied(1, [b"1", b"2", b"3", b"4", b"5", b"6"]))
 
-    assert replies == [Reply(["b"], [b"2"]), ReplyGroup("group", [b"4", b"5"])]
+    assert replies == [Reply(["b"], [b"2"]), Resolve(["group"], [b"4", b"5"])]
 
 
 def test_who_is_interrupted_learns_the_numbers_of_what_he_has_proposed() -> None:

@@ -107,5 +107,5 @@ def test_a_snapshot_that_is_asked_for_while_one_is_written_has_what_was_applied_
     leader.turn()
 
     taken: dict[Any, Any] = leader.answers
-    assert taken["first"][0].index == first.meta.index
-    assert taken["second"][0].index == leader.replica.applied_index > first.meta.index
+    assert taken["first"].index == first.meta.index
+    assert taken["second"].index == leader.replica.applied_index > first.meta.index
