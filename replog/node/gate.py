@@ -34,7 +34,6 @@ class _Owner(Protocol):
     """What the gate needs of `replog.node.driver.owner.Owner`."""
 
     replica: Replica
-    restored: asyncio.Event
     has_ended: bool
     failure: Exception | None
 
@@ -129,10 +128,10 @@ class Gate:
         """
         if self.refusal() is None:
             return
-        clock = asyncio.get_running_loop().time
+        replica, clock = self._replica, asyncio.get_running_loop().time
         ends = clock() + self._election_seconds
         while self._is_behind() and clock() < ends:
-            if self._replica.core.leader is not None or self._replica.has_work or not self._owner.restored.is_set():
+            if replica.core.leader is not None or replica.has_work or replica.state.snapshots.restoring is not None:
                 ends = clock() + self._election_seconds
             await self._polled.wait()
         self.check()

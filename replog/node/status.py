@@ -201,7 +201,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
     errors = _peer_errors(replica, transport)
     tick_seconds = replica.config.cluster.tick_ms / 1000
     staleness = owner.staleness_seconds()
-    core = replica.core.status()
+    core, windows = replica.core.status(), owner.windows.by_node
     leader, address = replica.not_leader().leader, replica.not_leader().address
     repairs = _repairs(replica, core.membership)
     admission, history = replica.admission, replica.admission.history
@@ -219,7 +219,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         persisted_index=core.persisted_index,
         first_index=core.first_index,
         last_index=core.last_index,
-        snapshot_index=replica.state.snapshots.meta.index if replica.state.snapshots.meta is not None else 0,
+        snapshot_index=replica.state.snapshots.index,
         log_bytes=replica.storage.size_bytes,
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
@@ -229,7 +229,9 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         membership=core.membership,
         membership_index=core.membership_index,
         peers=core.peers,
-        acknowledgement_seconds=owner.acknowledgement_seconds([peer.node for peer in core.peers]),
+        acknowledgement_seconds={
+            peer.node: window.acknowledgement_seconds for peer in core.peers if (window := windows.get(peer.node))
+        },
         snapshot_progress=replica.state.snapshots.progress(),
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,

@@ -39,6 +39,7 @@ from replog.errors import (
     ReplogError,
     SnapshotCorrupt,
 )
+from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.losses import Losses
 from replog.node.backup.verifier import Verifier
@@ -93,8 +94,7 @@ class Shipper:
                     if self._tenure is not None and not self._tenure.hurry(index):
                         break
                     await asyncio.sleep(_POLL_SECONDS / 10)
-        self._task.cancel()
-        await asyncio.wait([self._task])
+        await cancel_and_wait(self._task)
 
     async def upload_rest(self) -> None:
         """Upload the applied entries that the store lacks. Call it after the owner has stopped."""
@@ -150,9 +150,7 @@ class Shipper:
                 await asyncio.sleep(_POLL_SECONDS)
         finally:
             self._tenure = None
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+            await cancel_and_wait(*tasks)
 
     async def _check_store(self, worker: Worker) -> None:
         """Notice an outage, a loss or this node's wrong credentials before the node is elected."""
@@ -249,18 +247,14 @@ class _Tenure:
             began = self._group.clock()
             if not await self._attempt("upload", self._ship_once):
                 self._snapshot, began = "", self._group.clock()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(began + self._config.backup_interval_seconds - self._group.clock()):
-                    await self._is_due.wait()
+            await sleep_unless(self._is_due, began + self._config.backup_interval_seconds - self._group.clock())
 
     async def maintain(self) -> None:
         """Separate from `ship`, so that a long snapshot upload does not delay the log."""
         config = self._config
         seconds = min(config.backup_retention_seconds / 4, config.backup_verify_seconds)
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(MAINTENANCE_SECONDS_MAX, seconds)):
-                    await self._is_maintenance_due.wait()
+            await sleep_unless(self._is_maintenance_due, min(MAINTENANCE_SECONDS_MAX, seconds))
             self._is_maintenance_due.clear()
             if self._snapshot:
                 await self._attempt("snapshot", self._renew_snapshot)

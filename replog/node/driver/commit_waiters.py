@@ -7,7 +7,6 @@ a waiter, so a follower that has one says so in its replies, and is notified imm
 from __future__ import annotations
 
 import asyncio
-from types import TracebackType
 from typing import Final
 
 from replog.node.driver.inbox import Inbox
@@ -47,7 +46,5 @@ class CommitWaiters:
     def __enter__(self) -> None:
         self.join()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.leave()

@@ -7,8 +7,10 @@ commit, without a timer. All calls are on the loop, so it needs no lock.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from typing import Final
 
 from replog.client.futures import make_ahead
@@ -128,7 +130,7 @@ class Inbox:
         if not (taken.payloads or taken.groups):
             return taken
         if sum(map(len, taken.payloads)) > self.turn_bytes_max:
-            count = _fitting([len(payload) for payload in taken.payloads], self.turn_bytes_max)
+            count = _fitting(map(len, taken.payloads), self.turn_bytes_max)
             rest.payloads, rest.waiters = taken.payloads[count:], taken.waiters[count:]
             del taken.payloads[count:], taken.waiters[count:]
         if len(taken.groups) > 1:
@@ -155,32 +157,18 @@ class Inbox:
         """
         messages = self.inputs.messages
         del messages[:-_OLD_MESSAGES_MAX]
-        del messages[: -_fitting([size_of(each) for each in reversed(messages)], _OLD_MESSAGES_BYTES_MAX)]
+        del messages[: -_fitting(map(size_of, reversed(messages)), _OLD_MESSAGES_BYTES_MAX)]
 
     def take_requests(self) -> Inputs:
         """Remove all inputs that have waiters, which the caller must fail.
 
         Messages and ticks stay. Blocked callers are woken.
         """
-        self.inputs = self.close()
-        return self.inputs.take_requests()
-
-    def close(self) -> Inputs:
-        """Remove all inputs. The caller must fail their waiters.
-
-        Blocked callers are woken, and find that the node has stopped.
-        """
-        taken, self.inputs = self.inputs, Inputs()
         self._grouped = 0
         self._unblock()
-        return taken
+        return self.inputs.take_requests()
 
 
-def _fitting(sizes: list[int], bytes_max: int) -> int:
+def _fitting(sizes: Iterable[int], bytes_max: int) -> int:
     """How many of `sizes`, from the front, sum up to at most `bytes_max`; at least one."""
-    total = 0
-    for count, size in enumerate(sizes):
-        total += size
-        if total > bytes_max and count:
-            return count
-    return len(sizes)
+    return bisect_right([*accumulate(sizes)], bytes_max) or 1

@@ -35,7 +35,6 @@ from replog.replica.effects import (
     Persist,
     Reply,
     Resolve,
-    RestoreState,
     Send,
     SetPeers,
     SlowEffect,
@@ -102,9 +101,6 @@ class Owner:
         self._stopping = False
         self._name = replica.config.node.node_id
         self.disk = DiskMonitor(replica, transport, persister, inbox, self._fail)
-        self.restored = asyncio.Event()
-        """Cleared while a snapshot replaces the state. The state machine must not be read then."""
-        self.restored.set()
         self.has_ended = False
         """The inbox is no longer drained. Set before callers are failed, so that an immediate retry
         is refused.
@@ -139,7 +135,7 @@ class Owner:
         is_alone = self._is_idle and len(messages) == 1 and self.inbox.waiter is not None
         if is_alone and type(first) in _OF_ROUNDS and self._step(self.replica.read_rounds.receive, first):
             return
-        self.windows.received(messages, self.ticker.seconds)
+        self.windows.received(messages, self.ticker.clock)
         self.inbox.inputs.messages += messages
         for message in messages:
             if not self.replica.core.can_wait(message):
@@ -175,7 +171,7 @@ class Owner:
     def on_tick(self, due: int) -> None:
         """`due` ticks have passed since the last call."""
         if self.has_ended:
-            self.inbox.close()  # peers keep sending until the node is stopped
+            self.inbox.inputs = Inputs()  # peers keep sending until the node is stopped
             return
         cluster = self.replica.config.cluster
         if due >= cluster.election_timeout_ticks_min:
@@ -202,14 +198,6 @@ class Owner:
         if fresh is None:
             return math.inf
         return (self.ticker.now_ticks() + 1 - fresh) * self.replica.config.cluster.tick_ms / 1000
-
-    def acknowledgement_seconds(self, nodes: Sequence[NodeId]) -> dict[NodeId, float]:
-        """Recent mean time from sending an append to its acknowledgement, by node.
-
-        Nodes that were not measured yet are left out.
-        """
-        windows = self.windows.by_node
-        return {node: windows[node].acknowledgement_seconds for node in nodes if node in windows}
 
     # -- the owner --------------------------------------------------------------------------------
 
@@ -298,7 +286,7 @@ class Owner:
                 self.replica.state.records.write()
             if type(effect) is Send:
                 self._transport.send(effect.messages)
-                self.windows.sent(effect.messages, self.ticker.seconds)
+                self.windows.sent(effect.messages, self.ticker.clock)
             elif type(effect) is Persist:
                 if not self.persister.persist_inline(effect.change):
                     return effect
@@ -306,14 +294,9 @@ class Owner:
                 (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)
             elif type(effect) is Resolve:
                 answer(effect.waiters, effect.value)
-            elif type(effect) is DiskWork:
-                if not self.persister.is_inline():
-                    return effect
+            elif type(effect) is DiskWork and self.persister.is_inline():
                 effect.work()
-            elif type(effect) is RestoreState:
-                self.restored.clear()
-                return effect
-            elif type(effect) is KeepState:
+            elif isinstance(effect, SlowEffect):
                 return effect
             else:
                 self._carry_out(effect)
@@ -331,7 +314,6 @@ class Owner:
             await self.snapshots.keep(effect)
         else:
             await self.snapshots.restore(effect.meta)
-            self.restored.set()
             self.after_restore()
 
     def stop(self) -> None:
@@ -372,7 +354,6 @@ class Owner:
         self.has_ended = True
         self._is_idle = False
         self.inbox.admit(-1)
-        self.restored.set()
         error = NodeStopped("the node has stopped" if self.failure is None else f"the node has failed: {self.failure}")
         error.__cause__ = self.failure
         if self.failure is not None:
@@ -390,7 +371,7 @@ class Owner:
         taken = self._taken
         fail([*taken.waiters, *(each[1] for each in (*taken.groups, *taken.changes))], unknown)
         fail(taken.all_waiters(), error)
-        fail(self.inbox.close().all_waiters(), error)
+        fail(self.inbox.take_requests().all_waiters(), error)
         self.gate.poll()
         if self.after_turn is not None:
             self.after_turn()

@@ -22,6 +22,7 @@ from concurrent.futures import Executor
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+from replog.client.futures import set_error, set_result
 from replog.config import KIB
 from replog.errors import DiskFull
 from replog.replica.flow_control import TURN_BYTES_MIN
@@ -67,7 +68,7 @@ class Persister:
         self.persists = 0
         self.persisted_bytes = 0
         self.inline_persists = 0
-        self.on_duration: Callable[[float], None] | None = None
+        self.on_duration: Callable[[float], None] = lambda _seconds: None
         self.on_large_write: Callable[[int, float], None] = lambda _size_bytes, _seconds: None
         self.is_flushing: Callable[[], bool] | None = None
         """Whether the state machine is writing its files. None if it has none."""
@@ -142,8 +143,7 @@ class Persister:
             self.typical_seconds *= _TYPICAL_STEP
         else:
             self.typical_seconds = max(_TYPICAL_SECONDS_MIN, self.typical_seconds / _QUICK_STEP)
-        if self.on_duration is not None:
-            self.on_duration(seconds)
+        self.on_duration(seconds)
 
 
 class OneThread(Executor):
@@ -180,18 +180,9 @@ class OneThread(Executor):
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             done, function, arguments = job
-            result, error = None, None
             try:
                 result = function(*arguments)
-            except BaseException as raised:  # noqa: BLE001 - re-raised on the loop, through the future
-                error = raised
-            self._loop.call_soon_threadsafe(_settle, done, result, error)
-
-
-def _settle(done: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
-    if done.done():
-        return
-    if error is None:
-        done.set_result(result)
-    else:
-        done.set_exception(error)
+            except BaseException as error:  # noqa: BLE001 - re-raised on the loop, through the future
+                self._loop.call_soon_threadsafe(set_error, done, error)
+            else:
+                self._loop.call_soon_threadsafe(set_result, done, result)

@@ -6,6 +6,7 @@ import asyncio
 from concurrent.futures import Executor
 
 from replog.errors import LocalFailure, ReplogError, SnapshotCorrupt, StateCorrupt, StateMachineFailed
+from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import Inbox
 from replog.replica.effects import Flush, KeepState, TakeSnapshot
 from replog.replica.replica import Replica
@@ -24,16 +25,13 @@ class SnapshotThreads:
         self._inbox = inbox
         self._threads = threads
         self._name = replica.config.node.node_id
-        self._snapshots: set[asyncio.Task[None]] = set()
+        self._snapshots = Tasks()
         self.local_failure: LocalFailure | None = None
         """A flush has raised it, so no other may follow."""
 
     def take(self, effect: TakeSnapshot | Flush) -> None:
         """Start writing a snapshot. Its outcome is posted to the inbox."""
-        work = self._flush(effect) if isinstance(effect, Flush) else self._take_snapshot(effect)
-        task = asyncio.get_running_loop().create_task(work)
-        self._snapshots.add(task)
-        task.add_done_callback(self._snapshots.discard)
+        self._snapshots.start(self._flush(effect) if isinstance(effect, Flush) else self._take_snapshot(effect))
 
     async def keep(self, effect: KeepState) -> None:
         """Raises `LocalFailure`, except for corrupt files, which are about to be replaced."""

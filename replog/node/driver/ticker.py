@@ -23,23 +23,19 @@ class Ticker:
     def __init__(self, tick_ms: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._seconds = tick_ms / 1000
         self._on_tick: Callable[[int], None] = lambda _: None
-        self._clock = clock
+        self.clock = clock
         self._start = clock()
         self._reported = 0
         self._handle: asyncio.TimerHandle | None = None
 
     def now_ticks(self) -> int:
         """Ticks of monotonic time since the ticker was made."""
-        return int((self._clock() - self._start) / self._seconds)
+        return int((self.clock() - self._start) / self._seconds)
 
     def now(self) -> tuple[int, int]:
         """Ticks and milliseconds of monotonic time since the ticker was made."""
-        seconds = self._clock() - self._start
+        seconds = self.clock() - self._start
         return int(seconds / self._seconds), int(seconds * 1000)
-
-    def seconds(self) -> float:
-        """Monotonic time since the ticker was made."""
-        return self._clock() - self._start
 
     def start(self, on_tick: Callable[[int], None]) -> None:
         """`on_tick` gets how many ticks are due, at least 1."""
@@ -52,7 +48,7 @@ class Ticker:
             self._handle = None
 
     def _arm(self) -> None:
-        now = self._clock() - self._start
+        now = self.clock() - self._start
         due = (int(now / self._seconds) + 1) * self._seconds
         self._handle = asyncio.get_running_loop().call_later(max(due - now, _TIMER_SECONDS_MIN), self._fire)
 
