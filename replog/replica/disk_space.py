@@ -32,19 +32,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from replog.config import MIB, ClusterConfig, NodeConfig
+from replog.config import MIB
 from replog.errors import DiskFull, ReplogError, Unavailable
-from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
-from replog.replica.agenda import Agenda
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import DiskWork, Effect, Send
 from replog.replica.inputs import Inputs
 from replog.replica.memory import Memory
 from replog.replica.messages import LowSpace, Message, SnapshotChunk
 from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import Storage
-from replog.storage.repairs import RepairJournal, RepairKind
+from replog.storage.repairs import RepairKind
 from replog.storage.space import DirectorySpace, Space
 from replog.types import EntryFrames, EntryKind, Index, NodeId, Term
 
@@ -58,18 +56,9 @@ _REST_FACTOR: Final = 4
 
 
 class SpaceGuard:
-    def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        storage: Storage,
-        memory: Memory,
-        state: ReplicatedState,
-        agenda: Agenda,
-        journal: RepairJournal,
-    ) -> None:
-        files = data_directory_of(storage)
+    def __init__(self, context: ReplicaContext, memory: Memory, state: ReplicatedState) -> None:
+        config = context.config
+        files = data_directory_of(context.storage)
         self.understands: Callable[[NodeId], bool] = lambda _node: False
         """Whether a peer knows `LowSpace`."""
         self.measured: Space | None = None
@@ -85,14 +74,14 @@ class SpaceGuard:
         self._node_id = config.node_id
         self._takes_snapshots = bool(config.snapshot_entries or config.snapshot_bytes)
         self._reserves_for_state = config.disk_reserve_for_state
-        self._heartbeat_ticks = cluster.heartbeat_ticks
-        self._patience_ticks = cluster.election_timeout_ticks_min
-        self._core = core
+        self._heartbeat_ticks = context.cluster.heartbeat_ticks
+        self._patience_ticks = context.cluster.election_timeout_ticks_min
+        self._core = context.core
         self._directory = files.space if files else None
         self._snapshots = state.snapshots
         self._application = state.application
-        self._agenda = agenda
-        self._report = journal.report
+        self._agenda = context.agenda
+        self._report = context.journal.report
         self._now_ticks = 0
         self._heartbeat_tick = 0
         self._surplus_bytes = math.inf

@@ -13,13 +13,11 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Final
 
-from replog.config import NodeConfig
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
-from replog.raft.core import RaftCore
+from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail
 from replog.replica.inputs import CommandGroup
-from replog.replica.log.entries import Entries
 from replog.replica.sessions.format import SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
@@ -28,19 +26,18 @@ _PAUSE_MS: Final = 1_000
 
 
 class Proposals:
-    def __init__(
-        self, config: NodeConfig, core: RaftCore, log: Entries, state: ReplicatedState, space: SpaceGuard
-    ) -> None:
+    def __init__(self, context: ReplicaContext, state: ReplicatedState, space: SpaceGuard) -> None:
+        config = context.config
         self._unapplied_entries_max = config.unapplied_entries_max
         self._group_bytes_max = config.uncommitted_bytes_max
         """The limit on one group, which is held in memory several times over."""
         self._batch_bytes_max = config.append_bytes_max
         """The limit on groups that are merged into a batch, so that it fits one message."""
-        self._core = core
-        self._entries = log
+        self._core = context.core
+        self._entries = context.log
         self._applier = state.applier
         self._quarantine = state.quarantine
-        self._clock = log.clock
+        self._clock = context.log.clock
         self._space = space
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""

@@ -27,9 +27,9 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, Unavailable
 from replog.raft.events import Event
 from replog.raft.messages import AppendEntries, CoreMessage, Heartbeat
-from replog.replica.agenda import Agenda
 from replog.replica.application import Application
 from replog.replica.clock import grace_ms
+from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, Fail, Fenced, MessageRejected, Observe, Persist, Resolve, Send
 from replog.replica.inputs import Inputs
@@ -59,7 +59,7 @@ from replog.replica.start import initial_applied_index, start_core
 from replog.replica.state import ReplicatedState
 from replog.storage.changes import AppliedMark
 from replog.storage.interface import Storage
-from replog.storage.repairs import RepairJournal, RepairKind
+from replog.storage.repairs import RepairKind
 from replog.types import Index, NodeId, Term, Time
 
 
@@ -93,10 +93,8 @@ class Replica:
         self.config = config
         self.storage = storage
         self.application = application
-        self.repairs = journal = RepairJournal(node.node_id)
         self.rejected_messages = 0
         """The number of peer messages that violated the protocol."""
-        self._agenda = agenda = Agenda()
         self._unstarted: Inputs | None = None
         """The inputs of the current turn, until it reaches their proposals and other requests."""
         self._is_fence_reported = self._wants_commits = False
@@ -105,17 +103,19 @@ class Replica:
         applied_index, memory = initial_applied_index(storage, application), Memory(meter)
         self.core = core = start_core(cluster, node, found, applied_index, draw_timeout)
         self.log = log = Entries(cluster, memory.fitted(node), storage, application.sessions.time)
-        self.state = state = ReplicatedState(cluster, node, core, log, application, applied_index)
-        self.space = space = SpaceGuard(cluster, node, core, storage, memory, state, agenda, journal)
-        self._proposals = Proposals(node, core, log, state, space)
-        self.peers = peers = Peers(cluster, node, core, log, state, self._proposals, agenda, journal, random_bits)
+        context = ReplicaContext(cluster, node, core, log)
+        self.repairs, self._agenda = context.journal, context.agenda
+        self.state = state = ReplicatedState(context, application, applied_index)
+        self.space = space = SpaceGuard(context, memory, state)
+        self._proposals = Proposals(context, state, space)
+        self.peers = peers = Peers(context, state, self._proposals, random_bits)
         self.admission, space.understands = peers.admission, peers.knows_version_4
-        self.corruption = CorruptionRepair(node.node_id, cluster, core, log, state, peers, agenda, journal)
-        self.receiver = IncomingSnapshots(node.node_id, core, storage, state, space, self.corruption, self._deliver)
+        self.corruption = CorruptionRepair(context, state, peers)
+        self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)
         self.read_rounds = ReadRounds(core, state, peers.admission)
-        self._preferred_leader = PreferredLeader(cluster, node, core, agenda, may_request=self._may_lead)
+        self._preferred_leader = PreferredLeader(context, may_request=self._may_lead)
         if application.start_problem:
-            journal.report(RepairKind.STATE_REBUILT, f"{application.start_problem}.")
+            self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start_problem}.")
 
     def reconfigure(self, config: NodeConfig) -> None:
         """Adopt the settings that can change while the node runs."""

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ApplicationOutdated
-from replog.raft.core import RaftCore
 from replog.replica.application import Application
 from replog.replica.applied_commands import AppliedCommands
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine, StateRepair
 from replog.replica.audit.records import AuditRecords
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, RestoreState, WriteRecords
-from replog.replica.log.entries import Entries, EntriesUnreadable
+from replog.replica.log.entries import EntriesUnreadable
 from replog.replica.pending import PendingReads
 from replog.replica.read_floor import ReadFloor
 from replog.replica.snapshots.policy import Snapshots
@@ -28,19 +27,12 @@ from replog.types import INDEX_MAX, Index, SnapshotMeta
 class ReplicatedState:
     """Invariant: the applied index is at most the core's commit index."""
 
-    def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        log: Entries,
-        application: Application,
-        applied_index: Index,
-    ) -> None:
+    def __init__(self, context: ReplicaContext, application: Application, applied_index: Index) -> None:
         """Tells `core` what the node's records show to be committed."""
-        storage, node_id = log.storage, config.node_id
+        cluster, core, log = context.cluster, context.core, context.log
+        storage, node_id = context.storage, context.node_id
         found = storage.recovered
-        self._config = config
+        self._config = context.config
         self._core = core
         self._log = log
         self.application = application
@@ -52,16 +44,14 @@ class ReplicatedState:
         self.records = records = AuditRecords(data_directory_of(storage), is_enabled=bool(cluster.state_digest_entries))
         self.repair = StateRepair(node_id, core, records, applied_index)
         self.requester = SnapshotRequester(node_id, core, self.repair)
-        self.auditor = applier.audit = Auditor(
-            node_id, cluster, core, found, records, application, applier, self.repair
-        )
+        self.auditor = applier.audit = Auditor(context, records, applier, self.repair)
         log.timeline.committed_index = core.committed_index
         self.quarantine = Quarantine(node_id, core, self.repair, self.reads)
         if (held := application.durable_index()) > found.last_index:
             self.quarantine.state_ahead = held
         if application.is_state_missing:
             self.quarantine.await_snapshot(application.start_problem)
-        self.snapshots = Snapshots(cluster, config, core, log, applier, self.quarantine, self.auditor)
+        self.snapshots = Snapshots(context, applier, self.quarantine, self.auditor)
 
     # -- applying ---------------------------------------------------------------------------------
 

@@ -25,9 +25,7 @@ from typing import Final
 
 from replog import history
 from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7
-from replog.config import ClusterConfig, NodeConfig
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
-from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
 from replog.replica.admission.announcer import Announcer
@@ -35,6 +33,7 @@ from replog.replica.admission.directories import Directories
 from replog.replica.admission.readmission import Readmission
 from replog.replica.admission.table import Contact, FieldMismatch, HistoryRelation, Rule
 from replog.replica.claims import Claim, Sample
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable
 from replog.replica.log.sampling import Sampler
@@ -61,21 +60,19 @@ class Admission:
 
     def __init__(
         self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        log: Entries,
+        context: ReplicaContext,
         announcer: Announcer,
         memberships: Iterable[Membership],
         random_bits: Callable[[], int],
     ) -> None:
         """`memberships`: those that are on the disk, oldest first."""
+        core, log = context.core, context.log
         found = log.storage.recovered
         self.sampler = Sampler(core, log)
-        self.directories = Directories(core, config.node_id, found, memberships)
-        self.readmission = Readmission(cluster, config, core, found, self.directories, announcer.is_connected)
-        self._cluster = cluster
-        self._node_id = config.node_id
+        self.directories = Directories(core, context.node_id, found, memberships)
+        self.readmission = Readmission(context, self.directories, announcer.is_connected)
+        self._cluster = context.cluster
+        self._node_id = context.node_id
         self._core = core
         self._storage = log.storage
         self._timeline = log.timeline
@@ -83,7 +80,7 @@ class Admission:
         self._random_bits = random_bits
         self._run = found.run
         self._now_ticks = 0
-        self._founding_tick = BOOTSTRAP_TIMEOUTS * cluster.election_timeout_ticks_max
+        self._founding_tick = BOOTSTRAP_TIMEOUTS * context.cluster.election_timeout_ticks_max
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
         self._age_ms = table.ESTABLISHED_MS if record.is_established else log.recovered_time

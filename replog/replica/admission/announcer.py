@@ -15,26 +15,22 @@ from collections.abc import Callable
 
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_5
 from replog.codec import encode_cluster_version
-from replog.config import NodeConfig
 from replog.errors import ReplogError
 from replog.history import History
-from replog.raft.core import RaftCore
+from replog.replica.context import ReplicaContext
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.state import ReplicatedState
-from replog.storage.interface import Storage
 from replog.types import Index, NodeId, Term
 
 
 class Announcer:
     """Tracks what the peers advertise, and appends announcements while this node is the leader."""
 
-    def __init__(
-        self, config: NodeConfig, core: RaftCore, storage: Storage, state: ReplicatedState, proposals: Proposals
-    ) -> None:
-        self._config = config
-        self._core = core
-        self._storage = storage
+    def __init__(self, context: ReplicaContext, state: ReplicatedState, proposals: Proposals) -> None:
+        self._config = context.config
+        self._core = context.core
+        self._storage = context.storage
         self._application = application = state.application
         self._applier = state.applier
         self._auditor = state.auditor
@@ -45,7 +41,7 @@ class Announcer:
         """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
         if application.versioned is not None:
-            self._commands[config.node_id] = application.versioned.known_commands()
+            self._commands[context.node_id] = application.versioned.known_commands()
         self._is_due = True
         """Something has changed, or the applied state was not up to date at the last check."""
         self._term: Term = 0

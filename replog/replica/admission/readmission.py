@@ -39,15 +39,13 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from replog.config import ClusterConfig, NodeConfig
 from replog.errors import MembershipRefused, NotLeader, TryLater
-from replog.raft.core import RaftCore
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.directories import Directories
 from replog.replica.claims import Attestation, Claim
+from replog.replica.context import ReplicaContext
 from replog.storage.changes import Reclaimed
 from replog.storage.corruption.lost_hard_state import TERMS_SKIPPED
-from replog.storage.interface import Recovered
 from replog.storage.process_runs import Run
 from replog.types import INDEX_MAX, NodeId
 
@@ -87,18 +85,13 @@ class Readmission:
     """Both sides: the members that take a node back, and the node that returns."""
 
     def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        found: Recovered,
-        directories: Directories,
-        is_connected: Callable[[NodeId], bool],
+        self, context: ReplicaContext, directories: Directories, is_connected: Callable[[NodeId], bool]
     ) -> None:
         """`is_connected`: whether a member's recorded directory has a connection to this node."""
+        cluster, config, found = context.cluster, context.config, context.storage.recovered
         self._is_enabled = config.auto_readmit
         self._node_id = config.node_id
-        self._core = core
+        self._core = context.core
         self._directories = directories
         self._is_connected = is_connected
         self._former = found.reclaimable if config.auto_readmit else 0

@@ -16,10 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from replog.config import ClusterConfig
 from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure, ReplayDiverged
-from replog.raft.core import RaftCore
-from replog.replica.application import Application
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester, boundary
@@ -29,11 +26,11 @@ from replog.replica.audit.replay import Replay, recorded
 from replog.replica.audit.rules import Phase, may_replace
 from replog.replica.audit.trust import StateTrust
 from replog.replica.clock import idle_ticks
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Observe, Send, StateDiverged
 from replog.replica.messages import AuditReport, Point, SnapshotChunk, StateReport
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import Digest
-from replog.storage.interface import Recovered
 from replog.storage.outcomes import Mark
 from replog.storage.replaced import Reason
 from replog.text.loggers import named_logger
@@ -54,27 +51,18 @@ class _IdlePoint(NamedTuple):
 
 
 class Auditor(Audit):
-    def __init__(
-        self,
-        node_id: NodeId,
-        cluster: ClusterConfig,
-        core: RaftCore,
-        found: Recovered,
-        records: AuditRecords,
-        application: Application,
-        applier: Applier,
-        repair: StateRepair,
-    ) -> None:
+    def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, repair: StateRepair) -> None:
         """Tells `core` what the record shows to be committed."""
+        node_id, cluster = context.node_id, context.cluster
         self.is_enabled = bool(cluster.state_digest_entries)
         self.is_blocked = False
         """The next entry cannot be applied, and waits for a snapshot that covers it."""
         self._node_id = node_id
         self._cluster = cluster
-        self._core = core
-        self._found = found
+        self._core = context.core
+        self._found = context.storage.recovered
         self._records = records
-        self._application = application
+        self._application = application = applier.application
         self._applier = applier
         self._repair = repair
         self._comparison = Comparison()
@@ -106,7 +94,7 @@ class Auditor(Audit):
         self._replay = Replay(application, self._recall(), applier.applied_index)
         stored_index = max(applier.applied_index, self._replay.last_index)
         self.trust = StateTrust(
-            node_id, cluster, core, repair, records, stored_index, may_change=application.may_change
+            node_id, cluster, context.core, repair, records, stored_index, may_change=application.may_change
         )
         self.trust.on_refuted = self._on_refuted
         self._plan()

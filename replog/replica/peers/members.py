@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from replog.errors import MembershipRefused, NodeStopped, NotLeader, TryLater
-from replog.raft.core import RaftCore
 from replog.raft.events import Event, MembershipChanged, RemovedFromMembership
 from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.directories import Directories
-from replog.replica.agenda import Agenda
 from replog.replica.apply import Applier
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, SetPeers
 from replog.replica.inputs import Inputs
 from replog.replica.pending import PendingReads
@@ -24,18 +23,17 @@ class Members:
 
     def __init__(
         self,
-        node_id: NodeId,
-        core: RaftCore,
+        context: ReplicaContext,
         directories: Directories,
         reads: PendingReads,
         relocation: Relocation,
         recovered: Iterable[Membership],
-        agenda: Agenda,
     ) -> None:
         """`recovered`: the memberships that are on the disk."""
+        node_id = context.node_id
         self._was_member = any(node_id in held.nodes for held in recovered)
         """False for a node that waits to be added, such as one that was seeded from a snapshot."""
-        self.removed = self._was_member and _lacks(core.membership, node_id)
+        self.removed = self._was_member and _lacks(context.core.membership, node_id)
         """This node is no member any more. It serves nothing until it is added again."""
         self.rejection = ""
         """Why a member has refused this node as a non-member, if no leader was heard since.
@@ -50,12 +48,12 @@ class Members:
         self._expected: dict[NodeId, int | None] = {}
         """The incarnation that each peer had to present when the addresses were given."""
         self._node_id = node_id
-        self._core = core
+        self._core = context.core
         self._directories = directories
         self._reads = reads
         self._relocation = relocation
-        self._agenda = agenda
-        agenda.before_inputs.add(self.announce)
+        self._agenda = context.agenda
+        context.agenda.before_inputs.add(self.announce)
 
     def on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
         for event in events:
@@ -119,17 +117,15 @@ def _lacks(membership: Membership, node_id: NodeId) -> bool:
 class Relocation:
     """Overrides the membership's addresses after an offline change, until a leader commits it."""
 
-    def __init__(
-        self, core: RaftCore, node_id: NodeId, addresses: Mapping[NodeId, str], applier: Applier, agenda: Agenda
-    ) -> None:
-        self.addresses = addresses
+    def __init__(self, context: ReplicaContext, applier: Applier) -> None:
+        self.addresses = context.storage.recovered.moved_addresses
         """Empty unless a move is in progress."""
-        self._core = core
-        self._node_id = node_id
-        self._moves_itself = node_id in self._outdated(core.membership)
+        self._core = context.core
+        self._node_id = context.node_id
+        self._moves_itself = context.node_id in self._outdated(context.core.membership)
         self._applier = applier
-        self._agenda = agenda
-        agenda.on_tick.add(self._tick)
+        self._agenda = context.agenda
+        context.agenda.on_tick.add(self._tick)
 
     def _tick(self, _inputs: Inputs) -> Iterator[Persist]:
         """As the leader, log the new addresses. Drop the override once they are applied."""

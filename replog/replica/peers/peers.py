@@ -5,19 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from replog.cluster_version import VERSION_4, VERSION_6
-from replog.config import ClusterConfig, NodeConfig
-from replog.raft.core import RaftCore
 from replog.replica.admission.admission import Admission
 from replog.replica.admission.announcer import Announcer
-from replog.replica.agenda import Agenda
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
-from replog.replica.log.entries import Entries
 from replog.replica.peers.members import Members, Relocation
 from replog.replica.peers.settings import PeerSettings
 from replog.replica.proposals import Proposals
 from replog.replica.start import base_membership
 from replog.replica.state import ReplicatedState
-from replog.storage.repairs import RepairJournal, RepairKind
+from replog.storage.repairs import RepairKind
 from replog.types import NodeId
 
 
@@ -25,32 +22,21 @@ class Peers:
     """Handshakes call its parts too, also while a turn waits for the disk."""
 
     def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        log: Entries,
-        state: ReplicatedState,
-        proposals: Proposals,
-        agenda: Agenda,
-        journal: RepairJournal,
-        random_bits: Callable[[], int],
+        self, context: ReplicaContext, state: ReplicatedState, proposals: Proposals, random_bits: Callable[[], int]
     ) -> None:
-        storage, found = log.storage, log.storage.recovered
-        recovered = (base_membership(cluster, found), *dict(found.memberships).values())
-        self._core = core
+        found = context.storage.recovered
+        recovered = (base_membership(context.cluster, found), *dict(found.memberships).values())
+        self._core = context.core
         self._state = state
-        self._journal = journal
-        self.settings = PeerSettings(cluster, core, found, agenda)
-        self.announcer = Announcer(config, core, storage, state, proposals)
-        self.admission = Admission(cluster, config, core, log, self.announcer, recovered, random_bits)
-        self.relocation = Relocation(core, config.node_id, found.moved_addresses, state.applier, agenda)
-        self.members = Members(
-            config.node_id, core, self.admission.directories, state.reads, self.relocation, recovered, agenda
-        )
+        self._journal = context.journal
+        self.settings = PeerSettings(context)
+        self.announcer = Announcer(context, state, proposals)
+        self.admission = Admission(context, self.announcer, recovered, random_bits)
+        self.relocation = Relocation(context, state.applier)
+        self.members = Members(context, self.admission.directories, state.reads, self.relocation, recovered)
         self.announcer.history = lambda: self.admission.history
         state.auditor.trust.takes_part = self._takes_part_in_audits
-        log.begin_term = self.admission.begin_term
+        context.log.begin_term = self.admission.begin_term
 
     def knows_version_4(self, node: NodeId) -> bool:
         """Whether `node` is connected, and understands messages on repair, space and priority."""

@@ -14,10 +14,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from replog.config import ClusterConfig, NodeConfig
+from replog.config import NodeConfig
 from replog.errors import ReplogError
-from replog.raft.core import RaftCore
-from replog.replica.agenda import Agenda
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Send
 from replog.replica.inputs import Inputs
 from replog.replica.messages import LeadershipRequest
@@ -31,21 +30,13 @@ _STABLE_HOLD_DOWNS: Final = 30
 
 
 class PreferredLeader:
-    def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        agenda: Agenda,
-        *,
-        may_request: Callable[[NodeId], bool],
-    ) -> None:
+    def __init__(self, context: ReplicaContext, *, may_request: Callable[[NodeId], bool]) -> None:
         """`may_request` says whether this node is fit to lead, and that leader understands it."""
-        self._agenda = agenda
-        self._cluster = cluster
-        self._core = core
+        self._agenda = context.agenda
+        self._cluster = context.cluster
+        self._core = context.core
         self._may_request = may_request
-        self._hold_down_ticks = HOLD_DOWN_TIMEOUTS * cluster.election_timeout_ticks_max
+        self._hold_down_ticks = HOLD_DOWN_TIMEOUTS * context.cluster.election_timeout_ticks_max
         self._term: Term = 0
         self._healthy_ticks = 0
         self._leading_ticks = 0
@@ -58,7 +49,7 @@ class PreferredLeader:
         """Ticks for which the leader ignores requests."""
         self._transfers = 0
         """Transfers started in this term. If this node still leads, they have failed."""
-        self.reconfigure(config)
+        self.reconfigure(context.config)
 
     def reconfigure(self, config: NodeConfig) -> None:
         """Adopt a new `leader_priority`."""

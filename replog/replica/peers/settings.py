@@ -14,27 +14,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from replog.config import ClusterConfig
-from replog.raft.core import RaftCore
-from replog.replica.agenda import Agenda
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Persist
 from replog.replica.inputs import Inputs
 from replog.storage.changes import Notes
-from replog.storage.interface import Recovered
 from replog.types import NodeId
 
 
 class PeerSettings:
     """Adapts the core to the settings of the peers."""
 
-    def __init__(self, cluster: ClusterConfig, core: RaftCore, found: Recovered, agenda: Agenda) -> None:
+    def __init__(self, context: ReplicaContext) -> None:
+        cluster, found = context.cluster, context.storage.recovered
         self._cluster = cluster
-        self._core = core
+        self._core = context.core
         self.without_audit: set[NodeId] = set()
         self._differing: set[NodeId] = set()
         if found.lease_promise_ms > cluster.lease_promise_ms:
             promise_ends = found.lease_promise_ms // cluster.tick_ms + 2
-            core.abstain(promise_ends)
-            agenda.on_tick.add(self._record_promise, promise_ends)
+            context.core.abstain(promise_ends)
+            context.agenda.on_tick.add(self._record_promise, promise_ends)
         self._limit_lease(cluster)
 
     @property

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from replog.cluster_version import VERSION_4
-from replog.config import ClusterConfig
-from replog.raft.core import RaftCore
 from replog.raft.messages import AppendEntries
-from replog.replica.agenda import Agenda
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import DiskWork, Effect, Send, repair_step
 from replog.replica.inputs import Inputs
-from replog.replica.log.entries import Entries
 from replog.replica.messages import RepairReply, RepairRequest
 from replog.replica.peers.peers import Peers
 from replog.replica.repair.disposal import Disposal
@@ -23,7 +20,7 @@ from replog.replica.state import ReplicatedState
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, ScrubFinding, SuspectEntries
 from replog.storage.data_directory import data_directory_of
-from replog.storage.repairs import RepairJournal, RepairKind
+from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
 from replog.types import EntryId, Index, NodeId, SnapshotMeta, Term
 
@@ -36,19 +33,9 @@ class CorruptionRepair:
     Without a `Repairer`, as with a custom `Storage`, it only answers peers.
     """
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        cluster: ClusterConfig,
-        core: RaftCore,
-        log: Entries,
-        state: ReplicatedState,
-        peers: Peers,
-        agenda: Agenda,
-        journal: RepairJournal,
-    ) -> None:
-        storage, snapshots, quarantine = log.storage, state.snapshots, state.quarantine
-        self._agenda = agenda
+    def __init__(self, context: ReplicaContext, state: ReplicatedState, peers: Peers) -> None:
+        log, storage, snapshots, quarantine = context.log, context.storage, state.snapshots, state.quarantine
+        self._agenda = context.agenda
         self._hard_state_problem = peers.admission.readmission.problem
         files = data_directory_of(storage)
         self.repairer = files.repairer if files else None
@@ -57,20 +44,20 @@ class CorruptionRepair:
         self.is_rebuilding = bool(self._salvages)
         """The log was split at the start, and still lacks entries that it had."""
         if self.is_rebuilding:
-            agenda.before_inputs.add(self._screen)
+            context.agenda.before_inputs.add(self._screen)
             self._schedule()
         self.problem = ""
         """Names what cannot be repaired; empty if there is nothing."""
         self.scrubs = 0
         """The number of complete scrubs since the start."""
-        self._node_id = node_id
-        self._core = core
+        self._node_id = context.node_id
+        self._core = context.core
         self._snapshots = snapshots
         self._state = state
         self._requester = state.requester
         self._arrived: SnapshotMeta | None = None
         """A requested snapshot that `_adopt` has yet to use."""
-        self._journal = journal
+        self._journal = context.journal
         self._now_ticks = 0
         self._storage = storage
         self._led_term = 0
@@ -78,7 +65,7 @@ class CorruptionRepair:
         self._requests: dict[NodeId, RepairRequest] = {}
         self._replies: list[RepairReply] = []
         self._findings: list[CorruptSnapshot | CorruptHardState] = []
-        self._donor = Donor(core, log, self._salvages)
+        self._donor = Donor(context.core, log, self._salvages)
         self._replace_from: Index = 0
         """The index of a corrupt snapshot that has not been replaced yet, or 0."""
         if self.repairer is None:
@@ -88,11 +75,11 @@ class CorruptionRepair:
             return storage.recovered.cluster_version >= VERSION_4 or peers.knows_version_4(node)
 
         def new_inquiry() -> Inquiry:
-            return Inquiry(node_id, core, log.codec, cluster, self._now_ticks, may_ask)
+            return Inquiry(context, self._now_ticks, may_ask)
 
-        self._holes = Holes(core, storage, self.repairer, state, self._donor, new_inquiry, journal)
-        self._rebuild = Rebuild(node_id, core, self.repairer, self._donor, new_inquiry(), state.requester, journal)
-        self._disposal = Disposal(core, storage, self.repairer, self._donor, new_inquiry(), journal)
+        self._holes = Holes(context, self.repairer, state, self._donor, new_inquiry)
+        self._rebuild = Rebuild(context, self.repairer, self._donor, new_inquiry(), state.requester)
+        self._disposal = Disposal(context, self.repairer, self._donor, new_inquiry())
         log.is_corrupt = self._is_corrupt
         if self.repairer.skipped_snapshot_index > snapshots.index:
             self._replace_from = self.repairer.skipped_snapshot_index

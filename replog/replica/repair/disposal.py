@@ -25,7 +25,7 @@ from contextlib import suppress
 from replog import history
 from replog.errors import MalformedMessage
 from replog.history import NO_STAMP, Stamp, TermStart, Timeline
-from replog.raft.core import RaftCore
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, repair_step
 from replog.replica.log.timeline import LogTimeline
 from replog.replica.messages import RepairReply
@@ -34,30 +34,22 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.storage.corruption.lineage import run_ends
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
-from replog.storage.interface import Storage
-from replog.storage.repairs import RepairJournal, RepairKind, name_entries
+from replog.storage.repairs import RepairKind, name_entries
 from replog.types import EntryFrames, EntryId, EntryKind, Index
 
 
 class Disposal:
     """Works on one salvage at a time, the oldest first."""
 
-    def __init__(
-        self,
-        core: RaftCore,
-        storage: Storage,
-        repairer: Repairer,
-        donor: Donor,
-        inquiry: Inquiry,
-        journal: RepairJournal,
-    ) -> None:
+    def __init__(self, context: ReplicaContext, repairer: Repairer, donor: Donor, inquiry: Inquiry) -> None:
+        storage = context.storage
         self.is_in_doubt = False
         """The log may lack acknowledged entries, so it must not be called repaired."""
-        self._core = core
+        self._core = context.core
         self._repairer = repairer
         self._donor = donor
         self._inquiry = inquiry
-        self._report = journal.report
+        self._report = context.journal.report
         self._storage = storage
         self._former_starts = {
             each.number: LogTimeline(storage).upto(each.plan.last_kept).starts

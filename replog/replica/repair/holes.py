@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from replog.cluster_version import VERSION_4
 from replog.errors import WalCorrupt
-from replog.raft.core import RaftCore
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, repair_step
 from replog.replica.messages import RepairReply
 from replog.replica.repair.donor import Donor
@@ -29,8 +29,7 @@ from replog.replica.state import ReplicatedState
 from replog.storage.changes import Notes
 from replog.storage.corruption.lineage import LogLineage
 from replog.storage.corruption.repairer import Hole, Repairer
-from replog.storage.interface import Storage
-from replog.storage.repairs import RepairJournal, RepairKind, name_entries
+from replog.storage.repairs import RepairKind, name_entries
 from replog.types import Index
 
 
@@ -39,13 +38,11 @@ class Holes:
 
     def __init__(
         self,
-        core: RaftCore,
-        storage: Storage,
+        context: ReplicaContext,
         repairer: Repairer,
         state: ReplicatedState,
         donor: Donor,
         new_inquiry: Callable[[], Inquiry],
-        journal: RepairJournal,
     ) -> None:
         self.suspects: set[Index] = set()
         """Indexes at or shortly after which the log may be corrupt."""
@@ -53,15 +50,15 @@ class Holes:
         """The next `step` is due immediately."""
         self.problem = ""
         """Names the entries that this node needs and cannot get."""
-        self._core = core
-        self._storage = storage
+        self._core = context.core
+        self._storage = context.storage
         self._repairer = repairer
         self._applier = state.applier
         self._snapshots = state.snapshots
         self._donor = donor
         self._new_inquiry = new_inquiry
         self._requester = state.requester
-        self._report = journal.report
+        self._report = context.journal.report
         self._open: tuple[Index, Inquiry] | None = None
         """The first index of the hole that is being repaired, and the search for its entries."""
 

@@ -4,38 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
-from replog.raft.core import RaftCore
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Send
 from replog.replica.messages import RepairReply, RepairRequest
 from replog.storage.corruption.lineage import LogLineage
-from replog.storage.interface import FrameCodec
 from replog.types import EntryFrames, EntryId, Index, NodeId
 
 
 class Inquiry:
     """The search for one range of entries."""
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        core: RaftCore,
-        codec: FrameCodec,
-        cluster: ClusterConfig,
-        now_ticks: int,
-        understands: Callable[[NodeId], bool],
-    ) -> None:
+    def __init__(self, context: ReplicaContext, now_ticks: int, understands: Callable[[NodeId], bool]) -> None:
         self.understands = understands
         self.refusals: dict[NodeId, RepairReply] = {}
         """The latest reply of each peer that has had nothing to offer since the last progress."""
         self.callers: set[NodeId] = set()
         """Nodes to ask beside the members, since a shortened log may have an old membership."""
-        self._node_id = node_id
-        self._core = core
-        self._codec = codec
-        self._retry_ticks = 2 * cluster.heartbeat_ticks
-        self._patience_ticks = cluster.election_timeout_ticks_min
+        self._node_id = context.node_id
+        self._core = context.core
+        self._codec = context.log.codec
+        self._retry_ticks = 2 * context.cluster.heartbeat_ticks
+        self._patience_ticks = context.cluster.election_timeout_ticks_min
         self._progress_tick = now_ticks
         self._next_tick = 0
         self._asked: NodeId = ""

@@ -22,8 +22,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from replog.raft.core import RaftCore
 from replog.raft.quorum import VoteResult, vote_result
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, repair_step
 from replog.replica.log.entries import range_with_memberships
 from replog.replica.messages import RepairReply
@@ -32,7 +32,7 @@ from replog.replica.repair.inquiry import Inquiry
 from replog.replica.snapshots.requester import SnapshotRequester
 from replog.storage.corruption.repairer import Repairer
 from replog.storage.corruption.salvage import Salvage
-from replog.storage.repairs import RepairJournal, RepairKind, name_entries
+from replog.storage.repairs import RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
 _NOTHING: Final = EntryId(0, 0)
@@ -42,25 +42,18 @@ class Rebuild:
     """Active while there is a salvage."""
 
     def __init__(
-        self,
-        node_id: NodeId,
-        core: RaftCore,
-        repairer: Repairer,
-        donor: Donor,
-        inquiry: Inquiry,
-        requester: SnapshotRequester,
-        journal: RepairJournal,
+        self, context: ReplicaContext, repairer: Repairer, donor: Donor, inquiry: Inquiry, requester: SnapshotRequester
     ) -> None:
         self.inquiry = inquiry
         self.has_progressed = False
         """The last `step` appended entries, so the next is due immediately."""
-        self._node_id = node_id
-        self._core = core
+        self._node_id = context.node_id
+        self._core = context.core
         self._salvages = salvages = repairer.salvages
         self._repairer = repairer
         self._donor = donor
         self._requester = requester
-        self._report = journal.report
+        self._report = context.journal.report
         self._leader_ends: dict[int, EntryId] = {}
         """By term: the end of its leader's log, at some time since this process started."""
         self._peer_ends: dict[NodeId, EntryId] = {}

@@ -9,18 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
-from replog.raft.core import RaftCore
 from replog.raft.messages import CoreMessage, InstallSnapshot
+from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, KeepState, Send, on_disk
 from replog.replica.messages import SnapshotChunk
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of
-from replog.storage.interface import Storage
 from replog.storage.replaced import Reason, ReplacedStates
 from replog.text.loggers import named_logger
-from replog.types import NodeId, SnapshotMeta
+from replog.types import SnapshotMeta
 
 logger = named_logger("replog")
 
@@ -28,19 +27,17 @@ logger = named_logger("replog")
 class IncomingSnapshots:
     def __init__(
         self,
-        node_id: NodeId,
-        core: RaftCore,
-        storage: Storage,
+        context: ReplicaContext,
         state: ReplicatedState,
         space: SpaceGuard,
         corruption: CorruptionRepair,
         deliver: Callable[[CoreMessage], Iterable[Effect]],
     ) -> None:
         """`deliver` passes a message to the core."""
-        directory = data_directory_of(storage)
+        directory = data_directory_of(context.storage)
         self.kept = directory._replog_replaced if directory else None
-        self._node_id = node_id
-        self._core = core
+        self._node_id = context.node_id
+        self._core = context.core
         self._state = state
         self._space = space
         self._corruption = corruption

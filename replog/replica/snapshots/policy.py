@@ -7,15 +7,14 @@ from functools import partial
 from typing import BinaryIO, Final
 
 from replog.cluster_version import VERSION_4, VERSION_5
-from replog.config import MIB, ClusterConfig, NodeConfig
+from replog.config import MIB, NodeConfig
 from replog.errors import LocalFailure, StateMachineFailed, StorageError, Unavailable
-from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Fail, Flush, Resolve, Send, TakeSnapshot, Waiter, on_disk
-from replog.replica.log.entries import Entries
 from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import Outcome, SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
@@ -43,17 +42,9 @@ class Snapshots:
     snapshot is written only for a caller or a peer.
     """
 
-    def __init__(
-        self,
-        cluster: ClusterConfig,
-        config: NodeConfig,
-        core: RaftCore,
-        log: Entries,
-        applier: Applier,
-        quarantine: Quarantine,
-        auditor: Auditor,
-    ) -> None:
-        storage, tick_seconds = log.storage, cluster.tick_ms / 1000
+    def __init__(self, context: ReplicaContext, applier: Applier, quarantine: Quarantine, auditor: Auditor) -> None:
+        config = context.config
+        storage, tick_seconds = context.storage, context.cluster.tick_ms / 1000
         self.meta = storage.recovered.snapshot
         """The newest durable snapshot."""
         self._lost: SnapshotMeta | None = None
@@ -62,12 +53,12 @@ class Snapshots:
         self.streams = SnapshotStreams(config, storage, tick_seconds=tick_seconds)
         self.streams.late_from = lambda: auditor.trust.reported_late_from
         self._config = config
-        self._core = core
+        self._core = context.core
         self._storage = storage
         self._application = applier.application
         self._applier = applier
         self._quarantine = quarantine
-        self._timeline = log.timeline
+        self._timeline = context.log.timeline
         self._auditor = auditor
         self.is_writing = False
         """A snapshot is being written."""
