@@ -7,9 +7,11 @@ turn. The rest of the turn is a significant part of a single command's latency.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
+
+from msgspec import Struct
 
 from replog.errors import (
     Busy,
@@ -73,53 +75,48 @@ class SessionProposals:
         size = commands_bytes + _KEEPING_BYTES * len(commands)
         self._replies.open(size)
         numbers = _numbers_of(propose)
-        if propose.history and (own := self._group.history_id()) not in ("", propose.history):
-            error = Unavailable(f"this node is of history {own}, and the forwarding node is not; nothing was appended")
+        waiter = _Waiter(self, request_id, size, {})
+        try:
+            if propose.history or self._is_early:
+                self._check_state(propose.history)
+            self._budget.check(self._client, size)
+            if commands_bytes > self._entry_bytes_max:
+                # The numbers of a session must be contiguous.
+                commands = self._fitting(commands, waiter, is_atomic=propose.together or bool(numbers.session))
+            if self._for_admins is not None and (names := self._for_admins(commands)):
+                waiter.audit = self._authorize(names)
+        except (Unavailable, Busy, ProposalTooLarge, PermissionDenied) as error:
             self._replies.fail(request_id, error, size)
             return
-        if self._is_early:
-            self._is_early = not has_caught_up(self._group)
-            if self._is_early:
-                self._replies.fail(
-                    request_id, Unavailable("this node is catching up, and cannot check permissions yet"), size
-                )
-                return
-        try:
-            self._budget.check(self._client, size)
-        except Busy as busy:
-            self._replies.fail(request_id, busy, size)
-            return
-        oversized: dict[int, ReplogError] = {}
-        if commands_bytes > self._entry_bytes_max:
-            oversized = self._oversized(commands)
-            if oversized and (propose.together or numbers.session):  # numbers must be contiguous
-                self._replies.fail(request_id, oversized[min(oversized)], size)
-                return
-            if oversized:
-                commands = [command for position, command in enumerate(commands) if position not in oversized]
-        if self._for_admins is None or not (names := self._for_admins(commands)):
-            waiter = _Waiter(self, request_id, size, oversized)
-        else:
-            caller, address, action = self._stream.caller, self._stream.peer, in_session(names)
-            if refusal := self._roles.refusal(caller, address, action):  # not in the table, so it needs an admin
-                self._replies.fail(request_id, PermissionDenied(f"{names}: {refusal}"), size)
-                return
-            waiter = _AuditedWaiter(self, request_id, size, oversized)
-            waiter.audit = partial(self._roles.audit.called, address, caller, action)
         self._budget.add(self._client, size)
         if propose.hand_on:
             self._forward(commands, numbers, waiter)
         else:
             self._group.propose_for(waiter, commands, numbers)
 
-    def _oversized(self, commands: Sequence[bytes]) -> dict[int, ReplogError]:
-        """The errors of oversized commands, by position."""
+    def _check_state(self, history: str) -> None:
+        if history and (own := self._group.history_id()) not in ("", history):
+            raise Unavailable(f"this node is of history {own}, and the forwarding node is not; nothing was appended")
+        if self._is_early and not has_caught_up(self._group):
+            raise Unavailable("this node is catching up, and cannot check permissions yet")
+        self._is_early = False
+
+    def _fitting(self, commands: list[bytes], waiter: _Waiter, *, is_atomic: bool) -> list[bytes]:
+        """Leave out oversized commands, whose errors go to `waiter`. Raises `ProposalTooLarge`."""
         limit = self._entry_bytes_max
-        return {
-            position: ProposalTooLarge(len(command), limit)
-            for position, command in enumerate(commands)
-            if len(command) > limit
-        }
+        for position, command in enumerate(commands):
+            if len(command) > limit:
+                if is_atomic:
+                    raise ProposalTooLarge(len(command), limit)
+                waiter.oversized[position] = ProposalTooLarge(len(command), limit)
+        return [command for command in commands if len(command) <= limit] if waiter.oversized else commands
+
+    def _authorize(self, names: str) -> Callable[[str], None]:
+        """Returns the function that audits the named commands. Raises `PermissionDenied`."""
+        caller, address, action = self._stream.caller, self._stream.peer, in_session(names)
+        if refusal := self._roles.refusal(caller, address, action):  # not in the table, so it needs an admin
+            raise PermissionDenied(f"{names}: {refusal}")
+        return partial(self._roles.audit.called, address, caller, action)
 
     def _forward(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
@@ -134,9 +131,17 @@ class SessionProposals:
         else:
             waiter.set_result(task.result())
 
-    def answer(self, waiter: _Waiter, results: Results) -> None:
-        """Reply with the results of applied commands."""
+    def answer(self, waiter: _Waiter, results: Results | BaseException) -> None:
+        """Release the quota of finished commands, and reply with their results or their error."""
         request_id, size, oversized = waiter.request_id, waiter.size_bytes, waiter.oversized
+        self._budget.add(self._client, -size)
+        if waiter.audit is not None:
+            waiter.audit(_summary(results))
+        if isinstance(results, BaseException):
+            if not (self._replies.ended and isinstance(results, asyncio.CancelledError)):
+                self.has_redirected |= isinstance(results, NotLeader)
+                self._replies.fail(request_id, results, size)
+            return
         if results and type(results[0]) is Refusal and type(results[0].error) is SessionExpired:
             self._replies.fail(request_id, results[0].error, size)  # applies to all of them
             return
@@ -159,65 +164,39 @@ class SessionProposals:
         rest = (len(results) - 1) // _ERRORS_PER_STEP_MAX * _ERRORS_PER_STEP_MAX
         self._replies.reply_results(request_id, results[rest:], CommandFailed, size)
 
-    def settle(self, waiter: _Waiter, error: BaseException | None) -> None:
-        """Release the quota of finished commands, and reply with `error` if there is one."""
-        self._budget.add(self._client, -waiter.size_bytes)
-        if error is not None and not (self._replies.ended and isinstance(error, asyncio.CancelledError)):
-            self.has_redirected |= isinstance(error, NotLeader)
-            self._replies.fail(waiter.request_id, error, waiter.size_bytes)
 
-
-class _Waiter:
+class _Waiter(Struct, eq=False):
     """Stands in for a future, and replies to its request immediately.
 
     It is called in the owner's turn, where an exception would make the node fail.
     """
 
-    __slots__ = ("_is_done", "_proposals", "oversized", "request_id", "size_bytes")
-
-    def __init__(
-        self, proposals: SessionProposals, request_id: int, size_bytes: int, oversized: dict[int, ReplogError]
-    ) -> None:
-        self._proposals = proposals
-        self._is_done = False
-        self.request_id = request_id
-        self.size_bytes = size_bytes
-        self.oversized = oversized
+    proposals: SessionProposals
+    request_id: int
+    size_bytes: int
+    oversized: dict[int, ReplogError]
+    """The errors of the commands that were left out, by position."""
+    audit: Callable[[str], None] | None = None
+    is_done: bool = False
 
     def done(self) -> bool:
-        return self._is_done
+        return self.is_done
 
-    def set_result(self, results: list[bytes | CommandError]) -> None:
-        self._is_done = True
-        proposals = self._proposals
+    def set_result(self, outcome: Results | BaseException) -> None:
+        self.is_done = True
         try:
-            proposals.settle(self, None)
-            proposals.answer(self, results)
+            self.proposals.answer(self, outcome)
         except Exception:
             logger.exception("internal error: request %d gets no reply", self.request_id)
 
-    def set_exception(self, error: BaseException) -> None:
-        self._is_done = True
-        try:
-            self._proposals.settle(self, error)
-        except Exception:
-            logger.exception("internal error: request %d gets no reply", self.request_id)
+    set_exception = set_result
 
 
-class _AuditedWaiter(_Waiter):
-    """Also writes to the audit log."""
-
-    __slots__ = ("audit",)
-    audit: Callable[[str], None]
-
-    def set_result(self, results: list[bytes | CommandError]) -> None:
-        failed = [each.kind for each in results if isinstance(each, CommandError)]
-        self.audit(f"{len(failed)} of {len(results)} failed: {failed[0]}" if failed else "done")
-        super().set_result(results)
-
-    def set_exception(self, error: BaseException) -> None:
-        self.audit(GIVEN_UP if isinstance(error, asyncio.CancelledError) else f"{type(error).__name__}: {error}")
-        super().set_exception(error)
+def _summary(outcome: Results | BaseException) -> str:
+    if isinstance(outcome, BaseException):
+        return GIVEN_UP if isinstance(outcome, asyncio.CancelledError) else f"{type(outcome).__name__}: {outcome}"
+    failed = [each.kind for each in outcome if isinstance(each, CommandError)]
+    return f"{len(failed)} of {len(outcome)} failed: {failed[0]}" if failed else "done"
 
 
 def _numbers_of(propose: pb.Propose) -> Numbers:

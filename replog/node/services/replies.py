@@ -13,18 +13,20 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from replog.config import MIB
+from replog.config import KIB, MIB
 from replog.errors import Busy, CommandFailed, QueryFailed, ReplogError
 from replog.net.frames import FrameStream
 from replog.net.quotas import Quota
 from replog.net.streams import Stream
 from replog.net.transports import wake
+from replog.node.group import Group
 from replog.node.services.open_requests import OpenRequests
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
 from replog.text.escaping import readable
 from replog.text.loggers import named_logger
-from replog.types import CommandError, Index, NodeId, Page, PageOfEpoch, Refusal
+from replog.transport.limits import WireLimits
+from replog.types import CommandError, Index, Page, PageOfEpoch, Refusal
 
 logger = named_logger("replog.client_service")
 
@@ -50,17 +52,8 @@ class ReplyWriter:
     not been written.
     """
 
-    def __init__(
-        self,
-        stream: Stream,
-        client: str,
-        answers: Quota,
-        requests: OpenRequests,
-        *,
-        reply_bytes_max: int,
-        node_id: NodeId,
-    ) -> None:
-        """The bytes of responses are charged to `client` in `answers`."""
+    def __init__(self, group: Group, stream: Stream, answers: Quota, requests: OpenRequests) -> None:
+        """The bytes of responses are charged to `answers`, under the caller of `stream`."""
         self.requests_open = 0
         self.bytes_open = 0
         self.ended = False
@@ -69,13 +62,14 @@ class ReplyWriter:
         """`close` was called."""
         self._stream = stream
         self._frames = stream if isinstance(stream, FrameStream) else None
-        self._client = client
+        self._client = stream.caller.quota_key(stream.peer)
         self._answers = answers
         self._requests = requests
         self._answers_bytes = 0
         """The part of `bytes_open` that is answers."""
-        self._reply_bytes_max = reply_bytes_max
-        self._node_id = node_id
+        self._reply_bytes_max = WireLimits.of(group.cluster).envelope_bytes_max - REPLIES_BYTES_TARGET - 64 * KIB
+        """Limit on one result, so that it fits in a message that is already at the target size."""
+        self._node_id = group.config.node_id
         self._outgoing: list[tuple[Fields, int, int, bool]] = []
         """Each reply, the bytes of its request and responses, and whether it is the last one."""
         self._waiter: asyncio.Future[None] | None = None

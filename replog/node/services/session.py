@@ -24,7 +24,7 @@ from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, piec
 from replog.node.services.open_requests import OpenRequests
 from replog.node.services.proposals import SessionProposals
 from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
-from replog.node.services.replies import REPLIES_BYTES_TARGET, ReplyWriter
+from replog.node.services.replies import ReplyWriter
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
@@ -87,10 +87,6 @@ class Shared:
         self.messages = Quota("bytes of queued requests", bytes_for("messages", bytes_max))
         self.reads = Quota("bytes of pending reads", bytes_for("reads", bytes_max))
         self.node_id = group.config.node_id
-        self.cluster_id = cluster.cluster_id
-        self.entry_bytes_max = cluster.entry_bytes_max
-        self.reply_bytes_max = limits.envelope_bytes_max - REPLIES_BYTES_TARGET - 64 * KIB
-        """Limit on one result, so that it fits in a message that is already at the target size."""
         self.query_bytes_max = limits.frames_bytes_max
         self.election_timeout_ms = cluster.election_timeout_ticks_max * cluster.tick_ms
         self.follow_age_max = 2 * self.election_timeout_ms / 1000
@@ -106,14 +102,7 @@ class ServedStream:
         self._stream = stream
         self._client = stream.caller.quota_key(stream.peer)
         self._requests = OpenRequests(shared.group, shared.requests)
-        self._replies = ReplyWriter(
-            stream,
-            self._client,
-            shared.answers,
-            self._requests,
-            reply_bytes_max=shared.reply_bytes_max,
-            node_id=shared.node_id,
-        )
+        self._replies = ReplyWriter(shared.group, stream, shared.answers, self._requests)
         self._proposals = SessionProposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
         self._queries = SessionQueries(shared.group, shared.query_time, self._until_bytes_free)
         self._long_polls = 0
@@ -239,15 +228,15 @@ class ServedStream:
         """Answer the hello."""
         if first.WhichOneof("content") != "hello":
             raise MalformedMessage("the first request of a session must be a hello")
-        shared, hello = self._shared, first.hello
+        cluster_id, hello = self._group.cluster.cluster_id, first.hello
         if not is_understood(hello.version, hello.oldest_version):
             raise MalformedMessage(
                 f"hello.version: found {hello.version}, this node speaks {describe_versions()}; "
                 "a newer client needs an upgrade of the node"
             )
-        if hello.cluster_id and hello.cluster_id != shared.cluster_id:
+        if hello.cluster_id and hello.cluster_id != cluster_id:
             raise MalformedMessage(
-                f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node belongs to cluster {shared.cluster_id!r}"
+                f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node belongs to cluster {cluster_id!r}"
             )
         self._welcome(first.id)
         self._is_greeted = True
@@ -261,15 +250,15 @@ class ServedStream:
             self._welcome(self._announces_to)
 
     def _welcome(self, request_id: int) -> None:
-        shared = self._shared
+        shared, cluster = self._shared, self._group.cluster
         leader, address = self._group.leader_hint()
         welcome = pb.Welcome(
             version=PROTOCOL_VERSION,
-            cluster_id=shared.cluster_id,
+            cluster_id=cluster.cluster_id,
             node=shared.node_id,
             leader=leader or "",
             leader_address=address or "",
-            entry_bytes_max=shared.entry_bytes_max,
+            entry_bytes_max=cluster.entry_bytes_max,
             query_bytes_max=shared.query_bytes_max,
             election_timeout_ms=shared.election_timeout_ms,
             other_addresses=self._group.other_addresses(),
@@ -303,9 +292,7 @@ class ServedStream:
             return
         match content:
             case "propose":
-                count = len(request.propose.commands)
-                if count > REQUEST_ITEMS_MAX:
-                    raise MalformedMessage(f"propose.commands: found {count}, allowed: at most {REQUEST_ITEMS_MAX}")
+                _count(request.propose.commands, "propose.commands")
                 if span is None or spans.active is None:
                     self._proposals.begin(request.id, request.propose)
                 else:
@@ -319,14 +306,12 @@ class ServedStream:
                     return
                 is_counted = size > _TASK_BYTES or self._replies.requests_open >= _UNCOUNTED_READS_MAX
                 kept = max(_TASK_BYTES, size + count * _ITEM_BYTES) if is_counted else 0
-                if not kept or self._admits(request.id, kept, waits=False):
-                    self._replies.open(0)
+                if self._admits(request.id, kept, waits=False):
                     self._queries_bytes += kept or size
                     self._spawn(request.id, self._query(request.id, request.query, kept or size), kept)
             case "barrier":
                 kept = _TASK_BYTES if self._replies.requests_open >= _UNCOUNTED_READS_MAX else 0
-                if not kept or self._admits(request.id, kept, waits=False):
-                    self._replies.open(0)
+                if self._admits(request.id, kept, waits=False):
                     self._spawn(request.id, self._barrier(request.id, request.barrier.timeout_ms), kept)
             case "follow":
                 count = _count(request.follow.objects, "follow.objects")
@@ -344,9 +329,12 @@ class ServedStream:
         A long poll (`waits`) does not count as in flight until it has something to answer.
         """
         try:
-            self._shared.reads.check(self._client, kept_bytes)
+            if kept_bytes:
+                self._shared.reads.check(self._client, kept_bytes)
             if waits:
                 self._begin_long_poll()
+            else:
+                self._replies.open(0)
         except Busy as busy:
             self._replies.reject(request_id, busy)
             return False
