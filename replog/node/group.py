@@ -51,7 +51,8 @@ from replog.node.objects import NodeObjects
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.objects.machine import ObjectMachine, no_object
-from replog.replica.application import Application, Failures, guarded
+from replog.replica.application import Application
+from replog.replica.application.failures import Failures, guarded
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Result, Waiter
 from replog.replica.inputs import Inputs

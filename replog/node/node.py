@@ -44,7 +44,7 @@ from replog.objects.access import ObjectAccess, query_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
 from replog.raft.rules.membership import MembershipChange
-from replog.replica.application import answers_of
+from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
 from replog.replica.pending import Interrupted
 from replog.statemachine import StateMachine

@@ -19,7 +19,7 @@ from replog.node.gate import Gate
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
-from replog.replica.application import as_exception
+from replog.replica.application.queries import as_exception
 from replog.system.interrupts import reraise_if_interrupt
 from replog.types import NodeId
 

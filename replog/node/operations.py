@@ -14,7 +14,7 @@ from replog.node.group import Group
 from replog.node.services.membership_plans import check_change
 from replog.node.staleness import bound_age
 from replog.raft.rules.membership import MembershipChange, RemoveNode
-from replog.replica.application import start_answers
+from replog.replica.application.queries import start_answers
 from replog.types import EntryId, Membership, NodeId
 from replog.validation.arguments import check_sequence, check_timeout, check_type
 

@@ -3,7 +3,7 @@
 from replog import StateMachine
 from replog.kv import KeyValueStore
 from replog.kv.commands import Range, encode_query
-from replog.replica.application import start_answers
+from replog.replica.application.queries import start_answers
 
 
 class Wrapper(StateMachine):

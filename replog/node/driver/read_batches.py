@@ -19,7 +19,7 @@ from replog.errors import ReplogError
 from replog.net.scheduling import TaskBudget, Tasks
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail, pass_on
-from replog.replica.application import Answer, Steps, first_answers_of, start_answers
+from replog.replica.application.queries import Answer, Steps, first_answers_of, start_answers
 from replog.statemachine import StateMachine, forwarded_hook
 from replog.types import Index
 

@@ -20,7 +20,7 @@ from replog.net.scheduling import TaskBudget
 from replog.node.group import Group
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
-from replog.replica.application import Steps, first_answers_of
+from replog.replica.application.queries import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
 
 PORTION_MAX: Final = 128

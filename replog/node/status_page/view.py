@@ -43,8 +43,13 @@ class StatusPage:
     ) -> None:
         """`other_addresses` returns the addresses of the other members."""
         self.refused_for_room = 0
-        view = ClusterView(read, other_addresses, certificates)
-        self.feed = SampleFeed(view.sample, view.rest)
+        self._read = read
+        self._other_addresses = other_addresses
+        self._certificates = certificates
+        self._others: dict[str, _Other] = {}
+        self._before: tuple[float, NodeStatus, Counts] | None = None
+        """The time and values of the previous sample."""
+        self.feed = SampleFeed(self.sample, self.rest)
         self.pages: Mapping[str, Callable[[], Response]] = {
             "/": lambda: PAGE,
             "/events": self._events,
@@ -57,23 +62,6 @@ class StatusPage:
         except Busy as busy:
             self.refused_for_room += 1
             return Response(503, f"{busy}\n".encode())
-
-
-class ClusterView:
-    """Produces samples. `rest` releases its connections while no page is open."""
-
-    def __init__(
-        self,
-        read: Callable[[], tuple[NodeStatus, Counts]],
-        other_addresses: Callable[[], Sequence[str]],
-        certificates: Certificates | None = None,
-    ) -> None:
-        self._read = read
-        self._other_addresses = other_addresses
-        self._certificates = certificates
-        self._others: dict[str, _Other] = {}
-        self._before: tuple[float, NodeStatus, Counts] | None = None
-        """The time and values of the previous sample."""
 
     async def sample(self) -> str:
         """One line of JSON with `page` (its version), `node`, `report` (a `ClusterReport`),
@@ -93,7 +81,7 @@ class ClusterView:
         )
 
     def rest(self) -> None:
-        """Close the connections to the others."""
+        """Close the connections to the others, since no page is open."""
         self._before = None
         for other in self._others.values():
             other.close()

@@ -5,18 +5,7 @@ Every outcome becomes a result, an error for the caller, or a log line. A comman
 same on every node.
 """
 
-from replog.replica.application.failures import Failures, guarded
+from replog.replica.application.failures import Failures
 from replog.replica.application.hooks import Application
-from replog.replica.application.queries import Answer, Steps, answers_of, as_exception, first_answers_of, start_answers
 
-__all__ = [
-    "Answer",
-    "Application",
-    "Failures",
-    "Steps",
-    "answers_of",
-    "as_exception",
-    "first_answers_of",
-    "guarded",
-    "start_answers",
-]
+__all__ = ["Application", "Failures"]

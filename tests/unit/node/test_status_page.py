@@ -18,9 +18,9 @@ from replog.errors import Busy
 from replog.net.http1 import HttpRequest, Response
 from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
-from replog.node.status_page import StatusPage, feed, view
+from replog.node.status_page import feed, view
 from replog.node.status_page.feed import SampleFeed
-from replog.node.status_page.view import PAGE, ClusterView
+from replog.node.status_page.view import PAGE, StatusPage
 from replog.types import Member, Membership
 from tests.integration.door import Door
 
@@ -186,7 +186,7 @@ async def test_a_member_that_answers_rubbish_costs_its_own_row_alone(
         monkeypatch.setattr(view, "ANSWER_SECONDS_MAX", 0.3)
     async with answering(body) as strange, answering(json.dumps({**GOOD, "node_id": "n3"}).encode()) as well:
         own = status("n1", {"n1": "127.0.0.1:1", "n2": strange, "n3": well})
-        shown = ClusterView(lambda: (own, counts()), lambda: [strange, well])
+        shown = StatusPage(lambda: (own, counts()), lambda: [strange, well])
 
         report = json.loads(await shown.sample())["report"]
         shown.rest()
@@ -200,7 +200,7 @@ async def test_rates_are_of_the_time_between_samples_and_a_snapshot_is_no_rate()
         (status("n1", {}, committed_index=committed), counts(persisted_bytes=size, snapshots_installed=installed))
         for committed, size, installed in ((10, 0, 0), (10, 0, 0), (30, 4_000, 0), (9_000, 5_000, 1))
     ]
-    shown = ClusterView(lambda: now.pop(0), list)
+    shown = StatusPage(lambda: now.pop(0), list)
 
     samples = [json.loads(await shown.sample()) for _ in range(4)]
 
