@@ -159,7 +159,7 @@ class Replica:
             yield Persist(admission.take_notes())
         if admission.recipients:
             yield admission.send_claims()
-        if self.log.has_grown:
+        if self.log.is_too_full:
             self.log.evict()
         if state.reads:
             yield from state.release_reads()

@@ -59,8 +59,8 @@ class Entries(EntrySource):
         self.timeline = LogTimeline(storage)
         self._append_bytes_max = config.append_bytes_max
         self._cache = EntryCache(config.cache_bytes)
-        self.has_grown = False
-        """Since the last `evict`."""
+        self.is_too_full = False
+        """The turn must end with `evict`."""
         self.begin_term: Callable[[Term], bytes] = lambda _term: b""
         """Returns the payload of this node's first entry as the leader of a term."""
         self.is_corrupt: Callable[[Index], bool] = lambda _index: False
@@ -83,7 +83,7 @@ class Entries(EntrySource):
             self._cache.clear()
         if ready.discard_from is not None:
             self._cache.truncate_from(ready.discard_from)
-        frames, self.has_grown = [], True
+        frames = []
         for entries in ready.entries:
             batch = (
                 self._own_entry(entries)
@@ -93,6 +93,7 @@ class Entries(EntrySource):
             frames.append(batch)
             self._cache.append(batch)
             self.clock.ends_with(batch.origins[-1].time)
+        self.is_too_full = self._cache.is_too_full()
         write = LogWrite(
             hard_state=ready.hard_state,
             install=ready.snapshot,
@@ -129,16 +130,7 @@ class Entries(EntrySource):
                 prev_index, prev_term = message.prev_index, message.prev_term
                 for frames, entries in pieces:
                     filled.append(
-                        AppendEntries(
-                            source=message.source,
-                            target=message.target,
-                            term=message.term,
-                            prev_index=prev_index,
-                            prev_term=prev_term,
-                            committed_index=message.committed_index,
-                            entries=entries,
-                            frames=frames,
-                        )
+                        replace(message, prev_index=prev_index, prev_term=prev_term, entries=entries, frames=frames)
                     )
                     prev_index, prev_term = entries.last_index, entries.terms[-1][1]
             else:
@@ -147,22 +139,11 @@ class Entries(EntrySource):
 
     def _pieces(self, entries: EntryRange) -> list[tuple[EntryFrames, EntryRange]]:
         """The bytes of `entries`, as they fit into appends."""
-        bytes_max, newest = self._append_bytes_max, self._cache.newest
-        if (
-            newest is not None
-            and newest.first_index == entries.first_index
-            and newest.last_index == entries.last_index
-            and newest.size_bytes <= bytes_max
-        ):
-            return [(newest, entries)]  # the common case
+        bytes_max = self._append_bytes_max
         fetched = list(self.fetch(entries.first_index, entries.last_index, bytes_max))
         if sum([frames.size_bytes for frames in fetched]) <= min(bytes_max, _JOINED_BYTES_MAX):
             fetched = [join(fetched)]
-        return [
-            (part, _range_of(part))
-            for frames in fetched
-            for part in ((frames,) if frames.size_bytes <= bytes_max else split(frames, bytes_max))
-        ]
+        return [(part, range_with_memberships(part)) for frames in fetched for part in split(frames, bytes_max)]
 
     def piece(self, first: Index, last: Index, bytes_max: int) -> EntryFrames:
         if (batch := self._cache.batch_with(first)) is not None:
@@ -200,9 +181,8 @@ class Entries(EntrySource):
 
     def evict(self) -> None:
         """Enforce the cache's limit. Only persisted entries are evicted, applied or not."""
-        self.has_grown = False
-        if self._cache.is_too_full():
-            self._cache.evict(self.storage.last_index)
+        self.is_too_full = False
+        self._cache.evict(self.storage.last_index)
 
 
 def split(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:
@@ -222,10 +202,10 @@ def split(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:
 
 def range_with_memberships(frames: EntryFrames) -> EntryRange:
     """What the core must know to append `frames`."""
-    return replace(_range_of(frames), memberships=tuple(memberships_in(frames)))
-
-
-def _range_of(frames: EntryFrames) -> EntryRange:
     return EntryRange(
-        first_index=frames.first_index, last_index=frames.last_index, terms=frames.terms, size_bytes=frames.size_bytes
+        first_index=frames.first_index,
+        last_index=frames.last_index,
+        terms=frames.terms,
+        size_bytes=frames.size_bytes,
+        memberships=tuple(memberships_in(frames)),
     )

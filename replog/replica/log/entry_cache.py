@@ -27,11 +27,6 @@ class EntryCache:
         """None if the cache is empty."""
         return self._firsts[0] if self._firsts else None
 
-    @property
-    def newest(self) -> EntryFrames | None:
-        """The last batch."""
-        return self._batches[-1] if self._batches else None
-
     def is_too_full(self) -> bool:
         return self.size_bytes > self.bytes_max or len(self._batches) > BATCHES_MAX
 
