@@ -16,7 +16,7 @@ from replog.replica.audit.quarantine import Quarantine
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Fail, Flush, Resolve, Send, TakeSnapshot, Waiter, on_disk
 from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
-from replog.replica.snapshots.transfer import Outcome, SnapshotProgress, SnapshotStreams
+from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 
 RETRY_TICKS: Final = 50
@@ -50,7 +50,7 @@ class Snapshots:
         self._lost: SnapshotMeta | None = None
         self.taken = 0
         self.last_error: Exception | None = None
-        self.streams = SnapshotStreams(config, storage, tick_seconds=tick_seconds)
+        self.streams = SnapshotStreams(config, context.core, storage, tick_seconds=tick_seconds)
         self.streams.late_from = lambda: auditor.trust.reported_late_from
         self._config = config
         self._core = context.core
@@ -363,8 +363,7 @@ class Snapshots:
     def _compact(self, meta: SnapshotMeta, upto: Index) -> Iterator[Effect]:
         """Remove the entries up to `upto` that `meta` covers and no transfer needs."""
         core = self._core
-        matches = {peer.node: peer.match_index for peer in core.status().peers}
-        upto = min(meta.index, upto, self.streams.keep_behind(matches), core.retain_index - 1)
+        upto = min(meta.index, upto, self.streams.keep_behind(), core.retain_index - 1)
         first_index = yield from on_disk(partial(self._storage.compact, upto))
         core.compacted(first_index, meta)
 
@@ -424,7 +423,6 @@ class Snapshots:
             yield from self.on_request(request)
 
     def tick(self) -> Iterator[Effect]:
-        core = self._core
         if self._application.disk_machine is not None:
             if isinstance(self._flush_error, LocalFailure):
                 raise self._flush_error
@@ -440,21 +438,14 @@ class Snapshots:
             yield from self.take()
         if self._is_replay_long and self._is_cheap_now:
             yield from self.take(is_early=True)
-        yield from self._report(self.streams.tick(leads=core.is_leader, term=core.term))
+        yield from _send(self.streams.tick())
 
     def on_reply(self, reply: SnapshotChunkReply) -> Iterator[Effect]:
-        return self._report(self.streams.on_reply(reply))
-
-    def _report(self, outcome: Outcome) -> Iterator[Effect]:
-        if outcome.sent is not None:
-            self._core.snapshot_sent(*outcome.sent)
-        for target in outcome.failed:
-            self._core.snapshot_failed(target)
-        return _send(outcome.messages)
+        return _send(self.streams.on_reply(reply))
 
     def on_request(self, request: SnapshotRequest) -> Iterator[Effect]:
         yield from self._take_for(request)
-        yield from _send(self.streams.on_request(request, self._core.term))
+        yield from _send(self.streams.on_request(request))
 
     def _take_for(self, request: SnapshotRequest) -> Iterator[Effect]:
         """Take a snapshot if the newest one is of no use to the peer."""

@@ -14,12 +14,13 @@ The cores see only the outcome: `snapshot_sent` or `snapshot_failed` on the send
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import BinaryIO, Final, Literal
 
 from replog.config import KIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, StorageError
+from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.storage.interface import Storage
@@ -51,17 +52,6 @@ class SnapshotProgress:
 
 
 @dataclass(slots=True)
-class Outcome:
-    """The effects of a message or a tick on the sender."""
-
-    messages: list[Message] = field(default_factory=list)
-    sent: tuple[NodeId, Index] | None = None
-    """A completed transfer, as (receiver, snapshot index)."""
-    failed: list[NodeId] = field(default_factory=list)
-    """Receivers whose transfer was aborted."""
-
-
-@dataclass(slots=True)
 class _Sending:
     """Invariant: acknowledged <= next_offset <= meta.size_bytes."""
 
@@ -85,8 +75,9 @@ class _Sending:
 class SnapshotStreams:
     """This node's outgoing snapshots, at most one per receiver, and its incoming one."""
 
-    def __init__(self, config: NodeConfig, storage: Storage, *, tick_seconds: float) -> None:
+    def __init__(self, config: NodeConfig, core: RaftCore, storage: Storage, *, tick_seconds: float) -> None:
         self._config = config
+        self._core = core
         self._storage = storage
         self._tick_seconds = tick_seconds
         self._sending: dict[NodeId, _Sending] = {}
@@ -102,12 +93,13 @@ class SnapshotStreams:
         self.late_from: Callable[[], Index] = int
         """Of this node's state (`replog.replica.audit.rules`)."""
 
-    def keep_behind(self, match_index: Mapping[NodeId, Index]) -> Index:
+    def keep_behind(self) -> Index:
         """The highest index that may be compacted.
 
         A snapshot that is in flight or being installed needs the entries after it. Without them,
         a receiver that restores slowly under load would need one snapshot after another.
         """
+        match_index = {peer.node: peer.match_index for peer in self._core.status().peers}
         needed = [sending.meta.index for sending in self._sending.values()]
         for node, (index, due_tick) in list(self._installing.items()):
             match = match_index.get(node, INDEX_MAX)
@@ -153,26 +145,26 @@ class SnapshotStreams:
         self._sending[install.target] = sending
         return self._fill(sending)
 
-    def tick(self, *, leads: bool, term: Term) -> Outcome:
+    def tick(self) -> list[Message]:
         """Resume throttled transfers, retransmit, and abort those that timed out."""
-        outcome = Outcome()
+        messages: list[Message] = []
         for target in sorted(self._sending):
             sending = self._sending[target]
             asked_tick = sending.asked_tick
-            is_wanted = leads if asked_tick is None else self.now_ticks - asked_tick < _REQUEST_TICKS
-            if sending.install.term != term or not is_wanted:
+            is_wanted = self._core.is_leader if asked_tick is None else self.now_ticks - asked_tick < _REQUEST_TICKS
+            if sending.install.term != self._core.term or not is_wanted:
                 self._end(target)
                 continue
             if sending.next_offset == sending.acknowledged and not (sending.done_sent or sending.is_unreadable):
                 sending.answered_tick = self.now_ticks  # the delay is the throttle's, not the receiver's
             elif sending.is_unreadable or self.now_ticks - sending.answered_tick >= _GIVE_UP_TICKS:
                 self._end(target)
-                outcome.failed.append(target)
+                self._core.snapshot_failed(target)
                 continue
             if self.now_ticks - sending.resent_tick >= _RESEND_TICKS:
                 sending.resend_from(sending.acknowledged, self.now_ticks)
-            outcome.messages += self._fill(sending)
-        return outcome
+            messages += self._fill(sending)
+        return messages
 
     def peer_lost(self, peer: NodeId) -> None:
         """Retransmit the unacknowledged chunks after a disconnect."""
@@ -251,32 +243,35 @@ class SnapshotStreams:
         self._allowance_bytes -= size_bytes
         return True
 
-    def on_reply(self, reply: SnapshotChunkReply) -> Outcome:
+    def on_reply(self, reply: SnapshotChunkReply) -> list[Message]:
         sending = self._sending.get(reply.source)
         if sending is None or (sending.meta.index, sending.meta.term) != (reply.snapshot_index, reply.snapshot_term):
-            return Outcome()
+            return []
         if reply.refused:
             if sending.done_sent:  # only the receiver computes the body's checksum
                 self.on_suspect()
             self._end(reply.source)
-            return Outcome(failed=[reply.source])
+            self._core.snapshot_failed(reply.source)
+            return []
         if not 0 <= reply.next_offset <= sending.meta.size_bytes:
-            return Outcome()
+            return []
         sending.answered_tick = sending.resent_tick = self.now_ticks
         if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
             self._end(reply.source)
             ticks = int(sending.meta.size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
             self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
-            return Outcome(sent=(reply.source, reply.snapshot_index) if sending.asked_tick is None else None)
+            if sending.asked_tick is None:
+                self._core.snapshot_sent(reply.source, reply.snapshot_index)
+            return []
         if reply.next_offset < sending.acknowledged or reply.next_offset > sending.next_offset:
             # The receiver restarted or has an earlier partial file, so resume at its offset.
             sending.resend_from(reply.next_offset, self.now_ticks)
         sending.acknowledged = reply.next_offset
-        return Outcome(self._fill(sending))
+        return self._fill(sending)
 
-    def on_request(self, request: SnapshotRequest, term: Term) -> list[Message]:
+    def on_request(self, request: SnapshotRequest) -> list[Message]:
         """Send the latest snapshot if it is recent enough, or keep the running transfer alive."""
-        if request.term < term:
+        if request.term < self._core.term:
             return []
         sending = self._sending.get(request.source)
         if sending is not None and sending.asked_tick is None:

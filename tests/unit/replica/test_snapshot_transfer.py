@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from replog.config import ClusterConfig, NodeConfig
 from replog.raft.messages import InstallSnapshot
 from replog.replica.messages import SnapshotChunk, SnapshotRequest
@@ -12,7 +14,7 @@ from replog.types import Membership, SnapshotMeta
 from tests.unit.replica.harness import LocalCluster
 
 
-def throttled(limit: int) -> tuple[SnapshotStreams, SnapshotMeta]:
+def throttled(limit: int, *, leads: bool = True) -> tuple[SnapshotStreams, SnapshotMeta]:
     """A sender of 64,000 bytes in chunks of 1,000, with a window that is no limit."""
     config = NodeConfig(
         node_id="n1",
@@ -24,7 +26,7 @@ def throttled(limit: int) -> tuple[SnapshotStreams, SnapshotMeta]:
     storage = MemoryStorage.open(MemoryDisk(), ClusterConfig(initial_members={"n1": "h:1"}), config)
     membership = Membership(voters=("n1",))
     meta = storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=membership), BytesSnapshot(bytes(64_000)))
-    return SnapshotStreams(config, storage, tick_seconds=0.02), meta
+    return SnapshotStreams(config, SimpleNamespace(is_leader=leads, term=1), storage, tick_seconds=0.02), meta
 
 
 def sent_in(streams: SnapshotStreams, meta: SnapshotMeta, ticks: int) -> list[int]:
@@ -35,8 +37,7 @@ def sent_in(streams: SnapshotStreams, meta: SnapshotMeta, ticks: int) -> list[in
     sums = [total]
     for _ in range(ticks):
         streams.now_ticks += 1
-        outcome = streams.tick(leads=True, term=1)
-        total += sum(len(message.data) for message in outcome.messages if isinstance(message, SnapshotChunk))
+        total += sum(len(message.data) for message in streams.tick() if isinstance(message, SnapshotChunk))
         sums.append(total)
     return sums
 
@@ -61,7 +62,7 @@ def test_without_a_throttle_the_window_is_the_only_limit() -> None:
 def ask(streams: SnapshotStreams, snapshot_index: int) -> int:
     """How many chunks n2 is sent for its request."""
     request = SnapshotRequest(source="n2", target="n1", term=1, snapshot_index=snapshot_index)
-    return len(streams.on_request(request, term=1))
+    return len(streams.on_request(request))
 
 
 def test_who_asks_for_a_snapshot_gets_one_that_is_new_enough() -> None:
@@ -72,16 +73,16 @@ def test_who_asks_for_a_snapshot_gets_one_that_is_new_enough() -> None:
 
 
 def test_who_asks_no_more_gets_no_more() -> None:
-    streams, _ = throttled(1_000)
+    streams, _ = throttled(1_000, leads=False)
     ask(streams, 5)
 
     streams.now_ticks = 60
-    assert streams.tick(leads=False, term=1).messages
+    assert streams.tick()
     ask(streams, 5)
     streams.now_ticks = 120
-    assert streams.tick(leads=False, term=1).messages
+    assert streams.tick()
     streams.now_ticks = 220
-    assert not streams.tick(leads=False, term=1).messages
+    assert not streams.tick()
 
     assert ask(streams, 5) > 0, "it may ask again"
 
@@ -95,7 +96,7 @@ def test_who_sends_a_requested_snapshot_is_not_taken_for_the_leader() -> None:
     sender, late = cluster["n2"], cluster["n3"]
     term = late.replica.core.term
     request = SnapshotRequest(source="n3", target="n2", term=term, snapshot_index=1)
-    chunks = sender.replica.state.snapshots.streams.on_request(request, term)
+    chunks = sender.replica.state.snapshots.streams.on_request(request)
 
     late.inputs.messages += chunks
     late.turn()
