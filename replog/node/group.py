@@ -81,7 +81,7 @@ from replog.types import (
     SnapshotMeta,
     Time,
 )
-from replog.validation.arguments import SECONDS_MAX, check_seconds
+from replog.validation.arguments import SECONDS_MAX
 
 _T = TypeVar("_T")
 _REPLAY_POLL_SECONDS: Final = 0.005
@@ -378,9 +378,9 @@ class Group:
             raise owner.disk.error()
         return owner
 
-    async def in_turn(self, call: Callable[[], _T], timeout: float | None = None) -> _T:
+    async def in_turn(self, call: Callable[[], _T]) -> _T:
         """Run `call` in the owner's next turn, where it may use the core and the storage."""
-        return await self._request(timeout, lambda inputs, waiter: inputs.requests.append((call, waiter)))
+        return await self._request(lambda inputs, waiter: inputs.requests.append((call, waiter)))
 
     async def read_in_turn(self, read: Callable[[], _T]) -> _T:
         """As `in_turn`, for a call that changes nothing, so no error in it need stop the node."""
@@ -397,21 +397,17 @@ class Group:
 
     async def commit_change(self, append: Callable[[], EntryId], timeout: float | None = None) -> EntryId:
         """As `in_turn`, and wait until the entry that it appends is applied."""
-        if timeout is not None:
-            return await within(timeout, self.commit_change(append))
-        return await self._request(None, lambda inputs, waiter: inputs.changes.append((append, waiter)))
+        return await within(timeout, self._request(lambda inputs, waiter: inputs.changes.append((append, waiter))))
 
-    async def take_snapshot(self, timeout: float | None = None) -> SnapshotMeta | None:
-        return await self._request(timeout, lambda inputs, waiter: inputs.snapshot_requests.append(waiter))
+    async def take_snapshot(self) -> SnapshotMeta | None:
+        return await self._request(lambda inputs, waiter: inputs.snapshot_requests.append(waiter))
 
-    async def _request(self, timeout: float | None, add: Callable[[Inputs, asyncio.Future[_T]], None]) -> _T:
-        if timeout is not None:
-            check_seconds("timeout", timeout)
-        owner = self.writable()
+    async def _request(self, add: Callable[[Inputs, asyncio.Future[_T]], None]) -> _T:
+        inbox = self.writable().inbox
         future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
-        add(owner.inbox.inputs, future)
-        owner.inbox.wake()
-        return await (future if timeout is None else within(timeout, future, reads=True))
+        add(inbox.inputs, future)
+        inbox.wake()
+        return await future
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -545,26 +541,19 @@ class Group:
         owner.gate.admit(is_embedded=True)
         return owner.staleness_seconds()
 
-    async def read_barrier(self, *, timeout: float | None = None) -> Index:
-        """See `replog.node.node.Node.read_barrier`."""
+    async def read_barrier(self, *, timeout: float | None = None, by_lease: bool = False) -> Index:
+        """See `replog.node.node.Node.read_barrier` and `lease_read`."""
         if timeout is not None:
-            return await within(timeout, self.read_barrier(), reads=True)
+            return await within(timeout, self.read_barrier(by_lease=by_lease), reads=True)
         if self.running().replica.core.leader is None:
             await self.until_leader_known()
         self.running().gate.admit(is_embedded=True)
-        return await self._request(None, lambda inputs, waiter: inputs.reads.append(waiter))
-
-    async def lease_read(self, *, timeout: float | None = None) -> Index:
-        """See `replog.node.node.Node.lease_read`."""
-        if timeout is not None:
-            return await within(timeout, self.lease_read(), reads=True)
-        if self.running().replica.core.leader is None:
-            await self.until_leader_known()
-        self.running().gate.admit(is_embedded=True)
-        return await self._request(None, lambda inputs, waiter: inputs.lease_reads.append(waiter))
+        return await self._request(
+            lambda inputs, waiter: (inputs.lease_reads if by_lease else inputs.reads).append(waiter)
+        )
 
     def read_for(self, waiter: Waiter, *, by_lease: bool = False) -> Index | None:
-        """Like `read_barrier` or `lease_read`, with a waiter. It does not wait for an election.
+        """Like `read_barrier`, with a waiter. It does not wait for an election.
 
         `waiter` must not raise. Returns the applied index if the state may be read speculatively
         while the quorum is asked; that read is valid once `waiter` gets an index that is no higher.

@@ -346,7 +346,7 @@ class Node(ObjectAccess):
         The leader keeps its lease for an election timeout after each call, and a failover must wait
         for that lease to expire.
         """
-        return await self._group.lease_read(timeout=timeout)
+        return await self._group.read_barrier(timeout=timeout, by_lease=True)
 
     def staleness_seconds(self) -> float:
         """Return an upper bound on the age of the local state, or infinity if none is known.
@@ -510,7 +510,7 @@ class Node(ObjectAccess):
         If nothing was applied since the latest snapshot, returns that one's metadata. If nothing
         has ever been applied, returns None.
         """
-        return await self._group.take_snapshot(timeout)
+        return await within(timeout, self._group.take_snapshot(), reads=True)
 
     async def scrub(self, *, timeout: float | None = None) -> ScrubReport:
         """Verify this node's log, snapshots and hard state on the disk, and repair corruption.

@@ -29,7 +29,7 @@ async def transfer_leadership(group: Group, target: NodeId | None, timeout: floa
     own_name = group.config.node_id
     if core.is_leader and target == own_name:
         return
-    await group.in_turn(lambda: core.transfer_leadership(target), timeout)
+    await within(timeout, group.in_turn(lambda: core.transfer_leadership(target)), reads=True)
     patience = timeout if timeout is not None else 2 * group.election_seconds_max
     try:
         left = await asyncio.wait_for(group.observations.leadership_left(core, own_name), patience)
@@ -79,9 +79,9 @@ async def change_membership(
     deadline = clock() + (timeout if timeout is not None else 2 * group.election_seconds_max)
     pause = group.cluster.tick_ms / 1000
     while True:
-        changed = group.commit_change(lambda: core.change_membership(changes, force=force))
+        seconds = None if timeout is None else max(pause, deadline - clock())
         try:
-            return await (changed if timeout is None else within(max(pause, deadline - clock()), changed))
+            return await group.commit_change(lambda: core.change_membership(changes, force=force), seconds)
         except (MembershipChangePending, Busy):
             if clock() + pause >= deadline:
                 raise
@@ -117,7 +117,7 @@ async def query(
         # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
     if consistency == "lease":
-        await group.lease_read(timeout=timeout)
+        await group.read_barrier(timeout=timeout, by_lease=True)
     gate = group.running().gate
     if consistency == "stale" and max_age is not None:
         await within(timeout, bound_age(group, max_age, gate.wait), reads=True)

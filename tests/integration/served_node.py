@@ -113,8 +113,10 @@ class ServedNode:
         self.propose_for(future, commands, numbers)
         return await future
 
-    async def read_barrier(self, *, timeout: float | None = None) -> Index:
+    async def read_barrier(self, *, timeout: float | None = None, by_lease: bool = False) -> Index:
         self._check_leads()
+        if by_lease:
+            return len(self.appended)
         if not self.confirms_reads:
             await asyncio.sleep(timeout or 0.0)
             raise DeadlineExceeded("no majority confirms it")
@@ -123,10 +125,6 @@ class ServedNode:
 
     async def query_until_true(self, request: bytes, seconds: float) -> object:
         return None
-
-    async def lease_read(self, *, timeout: float | None = None) -> Index:
-        self._check_leads()
-        return len(self.appended)
 
     def staleness_seconds(self) -> float:
         return self.staleness

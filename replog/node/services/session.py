@@ -391,7 +391,7 @@ class ServedStream:
         if query.consistency == pb.LINEARIZABLE:
             await self._group.read_barrier(timeout=timeout)
         elif query.consistency == pb.LEASE:
-            await self._group.lease_read(timeout=timeout)
+            await self._group.read_barrier(timeout=timeout, by_lease=True)
         elif query.consistency != pb.STALE:
             raise MalformedMessage(f"query.consistency: found {query.consistency}, allowed: linearizable, lease, stale")
 
