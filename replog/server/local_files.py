@@ -130,8 +130,8 @@ def change_app(local: LocalNode, app: str) -> None:
         raise ConfigError("MACHINE", app, f"{old}, whose data {local.data_dir} holds; or another --dir")
     if old != app:
         line = render({"process": {"app": app}}).splitlines()[1]
-        text = Path(local.config_path).read_text(encoding="utf-8")
-        write_atomically(local.config_path, re.sub(r"(?m)^\s*app\s*=.*$", lambda _: line, text))
+        text = decode(Path(local.config_path).read_bytes())
+        write_atomically(local.config_path, re.sub(r"""(?mi)^\s*["']?app["']?\s*=.*$""", lambda _: line, text))
 
 
 def read_cluster(directory: str) -> tuple[str, str, list[LocalNode]]:
@@ -228,7 +228,7 @@ def write_list(root: Path, cluster_id: str, nodes: list[LocalNode]) -> None:
 
 def write_atomically(path: str, text: str) -> None:
     """Write a temporary file and rename it, so that readers never see a partial one."""
-    with open(path + ".tmp", "w", encoding="utf-8", opener=private) as file:
+    with open(path + ".tmp", "w", encoding="utf-8", errors="surrogateescape", opener=private) as file:
         inherit(file.fileno(), path)
         file.write(text)
         file.flush()

@@ -1,0 +1,23 @@
+"""`replog up MACHINE` changes the application in any file that a node can read."""
+
+from pathlib import Path
+
+import pytest
+
+from replog.server.config_file import load
+from replog.server.local import LocalCluster
+from replog.server.local_files import change_app
+
+
+@pytest.mark.parametrize(
+    ("name", "encoding"), [("app", "latin-1"), ("app", "utf-16"), ("App", "utf-8"), ('"app"', "utf-8")]
+)
+def test_an_edited_file_gets_the_new_application(tmp_path, name, encoding):
+    local = LocalCluster.create(str(tmp_path), 1, process={"app": "shop:Old"}).node("n1")
+    path = Path(local.config_path)
+    path.write_text(path.read_text().replace("app =", f"# für den Laden\n{name} ="), encoding, newline="\r\n")
+
+    change_app(local, "shop:New")
+
+    assert load(local.config_path, {}).process.app == "shop:New"
+    assert b"r den Laden" in path.read_bytes()
