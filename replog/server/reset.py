@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from replog.filesystem import OS_FILE_SYSTEM
+from replog.filesystem import OS_FILE_SYSTEM, private
 from replog.storage import replaced, state_directory
 from replog.storage.files import storage_error
 from replog.storage.staging import SNAPSHOT_DIRECTORY, STATE_FILES, WAL_DIRECTORY
@@ -57,13 +57,23 @@ def _new_subdirectory(directory: str) -> Path:
     return path
 
 
+def _copy_durably(source: str, target: str) -> None:
+    """For a file on another mount, which is deleted next."""
+    with open(source, "rb") as original, open(target, "xb", opener=private) as copy:
+        shutil.copyfileobj(original, copy)
+        copy.flush()
+        os.fsync(copy.fileno())
+    shutil.copystat(source, target)
+    OS_FILE_SYSTEM.sync_dir(os.path.dirname(target))
+
+
 def _discard(path: Path, kept: Path | None) -> None:
     """Move `path` into `kept`, or delete it. Of a mount point, only the contents go."""
     if path.is_symlink() or not path.is_dir():
         if kept is None:
             path.unlink()
         else:
-            shutil.move(path, kept / path.name)
+            shutil.move(path, kept / path.name, _copy_durably)
         return
     inner = kept / path.name if kept is not None else None
     if inner is not None:
@@ -71,7 +81,8 @@ def _discard(path: Path, kept: Path | None) -> None:
     for child in sorted(path.iterdir()):
         if child.name != "lost+found":
             _discard(child, inner)
-    OS_FILE_SYSTEM.sync_dir(str(path))
+    for changed in filter(None, (inner, path)):
+        OS_FILE_SYSTEM.sync_dir(str(changed))
     try:
         path.rmdir()
     except OSError as error:

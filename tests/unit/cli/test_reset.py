@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import json
+import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -76,3 +78,24 @@ def test_it_refuses_another_kind_of_directory(tmp_path, reset):
     for directory in (tmp_path, tmp_path / "missing"):
         assert "the data directory of a node" in reset(directory, "--yes", "--delete")
     assert (tmp_path / "snapshots" / "holiday.jpg").exists()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="syncs no directories")
+def test_files_from_another_filesystem_are_durable_before_their_originals_go(tmp_path, reset, monkeypatch):
+    def cross_device(*_):
+        raise OSError(errno.EXDEV, "cross-device link")
+
+    def unlink(path, unlink=os.unlink):
+        copy = tmp_path / "discarded-1" / Path(path).relative_to(tmp_path)
+        assert synced[-2:] == [copy.stat().st_ino, copy.parent.stat().st_ino]
+        unlink(path)
+
+    before, synced = incarnation_of(tmp_path), []
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "rename", cross_device)
+        patch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+        patch.setattr("replog.system.posix._directory_sync", os.fsync)
+        patch.setattr(os, "unlink", unlink)
+        assert reset(tmp_path, "--yes")["executed"]
+    assert not (tmp_path / "wal").exists()
+    assert incarnation_of(tmp_path) != before
