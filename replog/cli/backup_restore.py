@@ -74,11 +74,10 @@ class KeyOptions:
 class PointOptions:
     to_index: ToIndex = None
     to_time: ToTime = None
+    backup: BackupName = ""
 
 
-def plan_of(
-    source: str, point: PointOptions, keys: KeyOptions, *, backup: str = "", skip_hash_check: bool = False
-) -> RestorePlan:
+def plan_of(source: str, point: PointOptions, keys: KeyOptions, *, skip_hash_check: bool = False) -> RestorePlan:
     """`plan_restore`, with errors that name the options."""
     if point.to_index is not None and point.to_time is not None:
         raise typer.BadParameter("--to-index and --to-time are mutually exclusive")
@@ -86,7 +85,7 @@ def plan_of(
         source,
         to_index=point.to_index,
         to_time=_time("--to-time", point.to_time),
-        backup=backup,
+        backup=point.backup,
         skip_hash_check=skip_hash_check,
         identities=keys.identity or (),
         allow_unencrypted=keys.allow_unencrypted,
@@ -118,7 +117,6 @@ def restore(
         ),
     ] = None,
     point: PointOptions = PointOptions(),
-    backup: BackupName = "",
     keys: KeyOptions = KeyOptions(),
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Verify the source and show the plan. It needs no node settings.")
@@ -153,7 +151,7 @@ def restore(
     target = load(config, environment) if has_node else None
     if target is not None:  # before the source is read, which may take long
         check_target(target.cluster, target.node, OS_FILE_SYSTEM, force=force or dry_run)
-    plan = plan_of(source, point, keys, backup=backup, skip_hash_check=skip_hash_check)
+    plan = plan_of(source, point, keys, skip_hash_check=skip_hash_check)
     lines = plan.describe().splitlines()
     if target is not None:
         cluster, node = target.cluster, target.node

@@ -108,7 +108,7 @@ def up(
             raise typer.BadParameter("give either MACHINE or --app")
         check_machine("MACHINE", app := ",".join(machine))
     if restore is None and (point != PointOptions() or force):
-        raise typer.BadParameter("--to-index, --to-time and --force need --restore")
+        raise typer.BadParameter("--backup, --to-index, --to-time and --force need --restore")
     if backup_to:
         open_store(parse_location("--backup-to", backup_to))  # report a mistake once, and not from each node
     parse_recipients("--backup-recipient", backup_recipient or [])

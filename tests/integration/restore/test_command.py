@@ -153,6 +153,15 @@ def test_an_impossible_request_changes_nothing(old, tmp_path, options, message):
     assert not (tmp_path / "new" / "x").exists()
 
 
+def test_a_rehearsal_selects_a_backup_like_a_restore(old, tmp_path):
+    restored = replog("backup", "restore", old, "--backup", "missing.rbk", "--dry-run")
+    rehearsed = replog("up", "--restore", old, "--backup", "missing.rbk", "--dir", tmp_path)
+
+    assert "missing.rbk" in restored.err
+    assert (rehearsed.code, rehearsed.err) == (restored.code, restored.err)
+    assert "need --restore" in replog("up", "--backup", "b.rbk", "--dir", tmp_path).err
+
+
 def test_existing_data_needs_force_and_survives_a_bad_source(old, tmp_path):
     configs = configure(tmp_path / "new", "x")
     (tmp_path / "new" / "x" / "lost+found").mkdir(parents=True, mode=0o700)  # as on a fresh volume
