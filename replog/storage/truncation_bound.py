@@ -22,14 +22,17 @@ from typing import Final
 
 from replog.codec import ENTRY_HEAD_BYTES
 from replog.filesystem import FileSystem, join
-from replog.storage.entry_frames import find_entry
+from replog.storage.entry_frames import entry_end, find_entry
 from replog.types import Index
 from replog.wal.options import WalOptions
 from replog.wal.recovery.torn_write import has_zero_share
 from replog.wal.segment import firsts_among, last_nonzero_end, scan_segment, segment_name
 
-_SEARCH_BYTES_MAX: Final = 1 << 20
-"""Searching is slow, so further bytes contribute to the bound by their size alone."""
+_UNCOUNTED_BYTES_MAX: Final = 1 << 20
+"""More bytes than this after the last known entry count as the most entries that they can hold.
+
+Counting fewer too would give an ordinary torn write a bound that no member's log reaches.
+"""
 _FRAMING_BYTES_MIN: Final = 1 + 4
 
 
@@ -52,7 +55,7 @@ def possible_end(
         end = last_nonzero_end(file, start, file.size())
         if end <= start:
             return 0
-        rest = file.pread(min(end - start, _SEARCH_BYTES_MAX), start)
+        rest = file.pread(end - start, start)
     if not has_zero_share(rest, start):
         return 0
     frame_bytes_min, codec = _FRAMING_BYTES_MIN + entry_head_bytes, segment.codec
@@ -61,4 +64,8 @@ def possible_end(
     highest = last + len(data) // frame_bytes_min
     while found := find_entry(data, position, len(data), range(last + 1, highest + 1), codec, entry_head_bytes):
         _, position, last = found
-    return last + (end - start - len(rest)) // frame_bytes_min
+        following: list[int] = []
+        position = codec.scan(data, position, len(data), following).position  # much faster than searching
+        last += len(following)
+    unknown_bytes = len(data) - max(position, entry_end(data, 0, codec, entry_head_bytes) or 0)
+    return last + unknown_bytes // frame_bytes_min if unknown_bytes > _UNCOUNTED_BYTES_MAX else last

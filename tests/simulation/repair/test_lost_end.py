@@ -6,6 +6,7 @@ import re
 import pytest
 
 from replog import wal
+from replog.config import MIB
 from replog.errors import CommittedEntriesLost, HardStateDamaged, WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.storage.corruption.offline_repair import plan_repair, repair
@@ -18,6 +19,7 @@ from tests.sweeps import sweep
 
 LARGE = {"segment_bytes_max": 65_536, "preallocate": True}
 _HEAD_BYTES = 45
+_BOUND = "replog.storage.truncation_bound"
 CUTS = {
     "within an entry": lambda at: at,
     "between entries": lambda at: at - _HEAD_BYTES,
@@ -54,6 +56,62 @@ async def shrunken_follower(cut="within an entry"):
 @pytest.mark.parametrize("cut", sweep(CUTS, always=["within an entry"]))
 def test_a_node_whose_segment_has_shrunk_waits_for_the_good_copy(cut):
     run(shrunken_follower(cut))
+
+
+async def hole_in_a_large_entry():
+    options = OPTIONS | {"segment_bytes_max": 2 * MIB}
+    async with VirtualCluster(Commands, cluster_options={"entry_bytes_max": 2 * MIB}, node_options=options) as cluster:
+        scene = Scene(cluster)
+        await scene.write(1)
+        leader, victim, lagging = await scene.roles()
+        await cluster.stop(lagging)
+        await cluster.nodes[leader].propose(b"x" * (MIB + 4096), timeout=30)
+        await scene.write(3)
+        cluster.kill(leader)
+        cluster.kill(victim)
+        scene.remove(victim, "data/applied")
+        path, at = scene.find(victim, 1)
+        scene.overwrite(victim, path, at // 512 * 512 - 1024, bytes(512))
+
+        await cluster.start(victim, lagging)
+        await asyncio.sleep(20)
+
+        assert not cluster.leaders(), "unsafe: a leader lacks committed entries"
+        await cluster.start(leader)
+        await until(lambda: scene.said(victim, "log_repaired"))
+        assert (await cluster.nodes[victim].query(b"", timeout=30)).endswith(command(3))
+
+
+@pytest.mark.long
+def test_a_zeroed_sector_late_in_a_large_entry_is_noticed():
+    run(hole_in_a_large_entry())
+
+
+async def torn_follower():
+    """Its disk cannot tell how many entries the zeros have replaced. It was only one."""
+    async with scene_with(commands=1, **LARGE) as scene:
+        cluster = scene.cluster
+        leader, victim, _ = await scene.roles()
+        await cluster.nodes[leader].propose(command(1) + b"x" * 4096, timeout=30)
+        await asyncio.sleep(0.5)
+        cluster.kill(leader)
+        cluster.kill(victim)
+        scene.remove(victim, "data/applied")
+        path, at = scene.find(victim, 1)
+        scene.overwrite(victim, path, at - _HEAD_BYTES, bytes(2048 - (at - _HEAD_BYTES) % 512))
+
+        await cluster.start(victim)
+        await asyncio.sleep(20)
+
+        assert cluster.leaders(), "unavailable"
+
+
+@pytest.mark.long
+def test_a_torn_write_allows_a_failover_that_a_bound_by_size_would_block():
+    run(torn_follower())
+    by_size = Edit(_BOUND, "possible_end", "_UNCOUNTED_BYTES_MAX", "0")
+    with edited(by_size), pytest.raises(AssertionError, match="unavailable"):
+        run(torn_follower())
 
 
 async def nothing(_):
@@ -207,6 +265,7 @@ def test_a_mark_that_an_older_release_left_at_a_recovery_is_no_evidence():
 
 
 MUTANTS = {
+    hole_in_a_large_entry: Edit(_BOUND, "possible_end", "end - start", "min(end - start, 1 << 20)"),
     shrunken_follower: Edit("replog.storage.corruption.survey", "Survey._ends", "if self._has_shrunk", "if False"),
     known_loss: Edit("replog.storage.corruption.startup", "StartupRepair.open", "survey.is_loss_proven", "False"),
 }

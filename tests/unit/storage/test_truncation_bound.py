@@ -6,6 +6,7 @@ import pytest
 
 from replog import wal
 from replog.codec import ENTRY_HEAD_BYTES
+from replog.config import MIB
 from replog.storage import truncation_bound
 from replog.storage.entry_frames import EntryFrameCodec, find_entry
 from replog.testing.disks.memory_files import MemoryFileSystem
@@ -27,6 +28,27 @@ def test_the_last_intact_entry_is_found(encoding, length, last_byte):
     files = MemoryFileSystem({f"wal/{segment_name(1)}": segment[:512] + bytes(512) + segment[1024:]})
 
     assert truncation_bound.possible_end(files, "wal", wal.WalOptions()) == 4, "wrong bound"
+
+
+def bound_with_zeros(sizes, start, stop):
+    frames = EntryFrameCodec("uint32", "crc32").encode(1, 1, EntryKind.COMMAND, [b"x" * size for size in sizes])
+    segment = bytearray(encode_header(Header(wal.LengthEncoding.UINT32, wal.ChecksumType.CRC32, 1)) + frames.buffer)
+    segment[start:stop] = bytes(stop - start)
+    files = MemoryFileSystem({f"wal/{segment_name(1)}": bytes(segment)})
+    return truncation_bound.possible_end(files, "wal", wal.WalOptions())
+
+
+@pytest.mark.parametrize(
+    ("sizes", "start", "stop"),
+    [([1, 2 * MIB, 1, 1], MIB + 512, MIB + 1024), ([1, 2 * MIB], MIB + 512, MIB + 1024), ([975] * 1030, 512, MIB)],
+    ids=["late in a large entry", "late in the last entry", "a long hole"],
+)
+def test_the_whole_tail_is_searched(sizes, start, stop):
+    assert bound_with_zeros(sizes, start, stop) == len(sizes)
+
+
+def test_a_long_hole_before_the_end_of_the_last_entry_counts_by_its_size():
+    assert bound_with_zeros([975] * 1030, 512, 1030 * 1024) >= 1030
 
 
 @pytest.mark.parametrize(
