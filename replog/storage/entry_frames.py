@@ -53,7 +53,7 @@ from replog.types import (
     Term,
     Time,
 )
-from replog.wal.format import Codec, Stop, codec_of
+from replog.wal.format.codec import Codec, Stop, codec_of, is_intact_run
 from replog.wal.options import ChecksumType, LengthEncoding
 from replog.wal.segment_set import Frames
 
@@ -65,7 +65,6 @@ _COLUMNS_DECODED_MIN: Final = 32
 """Below these counts the plain loops are faster than the columns."""
 _LONG_RUN_BYTES_MIN: Final = _COLUMNS_DECODED_MIN * ENTRY_HEAD_BYTES
 """A shorter buffer cannot hold `_COLUMNS_DECODED_MIN` entries."""
-_CHAINS_MAX: Final = 16
 _COLUMNS_PAYLOAD_BYTES_MAX: Final = 512
 """Above it the two copies of the buffer that the columns need cost more than they save."""
 _ENTRY_KINDS: Final = bytes(EntryKind)
@@ -87,7 +86,6 @@ class EntryFrameCodec:
     """The thread-safe `FrameCodec` for one length encoding and checksum type."""
 
     __slots__ = (
-        "_chains",
         "_check_typecode",
         "_head_checksums",
         "_pack_check",
@@ -107,8 +105,6 @@ class EntryFrameCodec:
         self._check_typecode = CHECK_TYPECODES[self.codec.check_bytes]
         self._pack_check: Callable[[int], bytes] = Struct("<" + self._check_typecode).pack
         self._head_checksums = HeadChecksums(self.codec)
-        self._chains: dict[int, list[int]] = {}
-        """By frame size: the CRC of n consecutive valid frames, indexed by n."""
 
     @classmethod
     def of(cls, cluster: ClusterConfig) -> EntryFrameCodec:
@@ -192,7 +188,7 @@ class EntryFrameCodec:
         """See `FrameCodec.decode`. A `MalformedMessage` names the entry and its defect."""
         stride = self._stride_of_long_run(buffer) if len(buffer) >= _LONG_RUN_BYTES_MIN else 0
         if stride:
-            if self.codec.crc(buffer) == self._checksum_of_run(stride, len(buffer) // stride):
+            if is_intact_run(self.codec, buffer, stride):
                 run = range(stride, len(buffer) + 1, stride)
                 return self._decode_alike(buffer, first_index, run) or self._extract(buffer, first_index, run)
         elif self._unpack_head is not None:
@@ -218,27 +214,6 @@ class EntryFrameCodec:
         count, rest = divmod(len(buffer), stride)
         is_run = not rest and count >= _COLUMNS_DECODED_MIN and are_equal(buffer, head_bytes, stride, count)
         return stride if is_run else 0
-
-    def _checksum_of_run(self, stride: int, count: int) -> int:
-        """The CRC of `count` valid frames of `stride` bytes, whatever their contents.
-
-        A valid frame maps a given CRC state to the same next state regardless of its data, so one
-        call verifies the whole run.
-        """
-        chain = self._chains.get(stride)
-        if chain is None:
-            if len(self._chains) >= _CHAINS_MAX:
-                self._chains.clear()
-            chain = self._chains[stride] = [0]
-        if len(chain) <= count:
-            chain = chain.copy()  # another thread may be extending it
-            length = stride - self.codec.check_bytes
-            data = bytes(length)
-            frame = data + self._pack_check(self.codec.crc(data))
-            while len(chain) <= count:
-                chain.append(self.codec.crc(frame, chain[-1]))
-            self._chains[stride] = chain
-        return chain[count]
 
     def _decode_alike(self, buffer: bytes, first_index: Index, ends: range) -> EntryFrames | None:
         """Decode verified frames whose heads differ only in the index; otherwise return None.

@@ -292,8 +292,7 @@ LOG: tuple[Mutant, ...] = (
         edits=(
             edit(_Heads.__missing__, "codec.crc(head)", "0"),
             edit(Codec._scan_mixed, "crc(buffer[position:end])", "crc(buffer[data_start:end])"),
-            edit(Codec._scan_run, "self.crc(buffer[position:stop])", "self.crc(buffer[data_start:stop])"),
-            edit(Codec._scan_run, "self.crc(buffer[position:data_start])", "0"),
+            edit(Codec._scan_run, "crc(view[start :", "crc(view[start + width :"),
         ),
         kills=(Seed(profile="crash-loop", seed=1, breaks=("S14",)),),
         caches=((Codec.__module__, "codec_of"),),

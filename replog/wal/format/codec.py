@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import lru_cache
@@ -305,46 +306,19 @@ class Codec:
     ) -> int:
         """Verify `count` frames of equal length; return how many precede the first invalid one.
 
-        Their data are appended to `datas`. Without `datas`, an intact run needs only one checksum.
-        Otherwise the stored ones are gathered with strided copies and compared in one operation.
+        Their data are appended to `datas`.
         """
-        check_bytes = self.check_bytes
-        size = width + length + check_bytes
-        data_start, stop = position + width, position + count * size
-        if count == 1:
-            if self.crc(buffer[position:stop]) != self.residue:
-                return 0
-            if datas is not None:
-                datas.append(buffer[data_start : stop - check_bytes])
-            return 1
-        if datas is None and count >= RUN_FRAMES_MIN and self._is_intact(buffer, position, width, length, count):
-            return count
-        seed = self.crc(buffer[position:data_start])
-        found = [buffer[start : start + length] for start in range(data_start, stop, size)]
-        stored = bytearray(count * check_bytes)
-        for offset in range(check_bytes):
-            stored[offset::check_bytes] = buffer[data_start + length + offset : stop : size]
-        right = Struct(f"<{count}{UNSIGNED[check_bytes]}").pack(*map(self.crc, found, repeat(seed)))
-        if stored != right:
-            count = next(
-                at
-                for at in range(count)
-                if stored[at * check_bytes : (at + 1) * check_bytes] != right[at * check_bytes : (at + 1) * check_bytes]
-            )
-            del found[count:]
+        size = width + length + self.check_bytes
+        view, stop = memoryview(buffer), position + count * size
+        if count < RUN_FRAMES_MIN or not is_intact_run(self, view[position:stop], size):
+            crc, residue = self.crc, self.residue
+            for start in range(position, stop, size):
+                if crc(view[start : start + size]) != residue:
+                    stop = start
+                    break
         if datas is not None:
-            datas += found
-        return count
-
-    def _is_intact(self, buffer: bytes, position: int, width: int, length: int, count: int) -> bool:
-        """Verify `count` frames of equal length with a single CRC.
-
-        A CRC is linear, and each valid frame ends in its own. So the CRC of a run of valid frames
-        depends only on their lengths, and is that of as many zero-filled frames. Corruption of one
-        frame is detected exactly when its own CRC would detect it.
-        """
-        run = memoryview(buffer)[position : position + count * (width + length + self.check_bytes)]
-        return self.crc(run) == _checksum_of_blanks(self, bytes(run[:width]), length, count)
+            datas += [buffer[start : start + length] for start in range(position + width, stop, size)]
+        return (stop - position) // size
 
     def split(self, buffer: bytes, start: int, ends: Sequence[int]) -> list[bytes]:
         """The data of the verified frames that begin at `start` and end at `ends`."""
@@ -386,11 +360,26 @@ class Codec:
         return position, at
 
 
+def is_intact_run(codec: Codec, run: Bytes, size: int) -> bool:
+    """Verify frames of `size` bytes each with a single CRC.
+
+    A CRC is linear, and each valid frame ends in its own. So the CRC of a run of valid frames
+    depends only on their sizes, and is that of as many zero-filled frames. Corruption of one
+    frame is detected exactly when its own CRC would detect it.
+    """
+    count = len(run) // size
+    return codec.crc(run) == _checksums_of_runs(codec, size, 1 << (count - 1).bit_length())[count]
+
+
 @lru_cache(maxsize=256)
-def _checksum_of_blanks(codec: Codec, head: bytes, length: int, count: int) -> int:
-    """The CRC of `count` zero-filled frames, whose `length` is encoded as `head`."""
-    blank = head + bytes(length)
-    return codec.crc((blank + codec.crc(blank).to_bytes(codec.check_bytes, "little")) * count)
+def _checksums_of_runs(codec: Codec, size: int, count_max: int) -> Sequence[int]:
+    """The CRC of n valid frames of `size` bytes, indexed by n."""
+    zeros = bytes(size - codec.check_bytes)
+    frame = zeros + codec.crc(zeros).to_bytes(codec.check_bytes, "little")
+    checksums = array("Q", [0])
+    for _ in range(count_max):
+        checksums.append(codec.crc(frame, checksums[-1]))
+    return checksums
 
 
 def _run_length(buffer: bytes, position: int, stop: int, size: int, head_bytes: int, count_max: int) -> int:

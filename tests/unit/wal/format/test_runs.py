@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from replog.wal.format.codec import RUN_FRAMES_MIN, Stop, codec_of
+from replog.wal.format.codec import RUN_FRAMES_MIN, Stop, codec_of, is_intact_run
 from replog.wal.options import ChecksumType, LengthEncoding
 
 
@@ -15,8 +15,7 @@ from replog.wal.options import ChecksumType, LengthEncoding
 def test_a_flipped_bit_anywhere_in_a_run_ends_the_scan_at_its_frame(encoding, checksum):
     codec, random = codec_of(encoding, checksum, 1024), Random(1)
     buffer, ends = codec.encode_frames([random.randbytes(5) for _ in range(RUN_FRAMES_MIN)])
-    width = codec.decode_length(buffer, 0, len(buffer))[1]
-    assert codec._is_intact(buffer, 0, width, 5, RUN_FRAMES_MIN), "the fast path would never be taken"
+    assert is_intact_run(codec, buffer, ends[0]), "the fast path would never be taken"
 
     for position in range(len(buffer)):
         corrupt, found = bytearray(buffer), []
