@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from replog.errors import WalClosed, WalEntryCorrupt, WalSequenceUnknown
 from replog.filesystem import File, FileSystem, join
-from replog.wal.format import Codec, Stop
+from replog.wal.format.codec import Codec, Stop, frame_end
 from replog.wal.segment import BLOCK_BYTES, PREPARED_NAME, Segment, discard_blank, make_blank
 
 _FILES_OPEN_MAX: Final = 8
@@ -178,15 +178,10 @@ class SegmentSet:
             if position == wanted:
                 return segment, offset, end
             if not relative:
-                head = segment.codec.decode_length(buffer, 0, len(buffer))
-                size = head[0] + head[1] + segment.codec.check_bytes if head is not None and head[0] >= 0 else 0
-                if not size or offset + size > bound:
-                    raise WalEntryCorrupt(
-                        segment.path,
-                        offset,
-                        segment.first_sequence + position,
-                        "its length has changed since it was verified",
-                    )
+                size = frame_end(segment.codec, buffer)
+                if size is None or offset + size > bound:
+                    reason = "its length has changed since it was verified"
+                    raise WalEntryCorrupt(segment.path, offset, segment.first_sequence + position, reason)
                 offset += size
                 position += 1
 
@@ -207,10 +202,7 @@ class SegmentSet:
                 ends: list[int] = []
                 stop = len(buffer)
                 if first == last:  # verify only the requested entry
-                    head = codec.decode_length(buffer, 0, stop)
-                    stop = (
-                        min(stop, head[0] + head[1] + codec.check_bytes) if head is not None and head[0] >= 0 else stop
-                    )
+                    stop = min(stop, frame_end(codec, buffer) or stop)
                 scan = codec.scan(buffer, 0, stop, ends)
                 if ends or scan.stop is not Stop.SHORT or len(buffer) < want or offset + scan.needed > end:
                     break

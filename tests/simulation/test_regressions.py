@@ -121,7 +121,7 @@ REGRESSIONS = {
         kills_around_the_rename_of_the_hard_state,
     ),
     "a torn length across two sectors counts as corruption": (
-        Edit("replog.wal.recovery.torn_write", "_may_be_lost", "return _in_zero", "return False and _in_zero"),
+        Edit("replog.wal.recovery.torn_write", "_may_be_lost", "return is_zero", "return False and is_zero"),
         torn_writes_with_a_length_across_sectors,
     ),
     "a joining node takes a snapshot without a membership": (

@@ -360,6 +360,12 @@ class Codec:
         return position, at
 
 
+def frame_end(codec: Codec, buffer: Bytes, position: int = 0) -> int | None:
+    """Where the frame at `position` ends according to its length; None if that is unreadable."""
+    decoded = codec.decode_length(buffer, position, len(buffer))
+    return position + sum(decoded) + codec.check_bytes if decoded is not None and decoded[0] >= 0 else None
+
+
 def is_intact_run(codec: Codec, run: Bytes, size: int) -> bool:
     """Verify frames of `size` bytes each with a single CRC.
 

@@ -14,7 +14,7 @@ from typing import Final
 from replog.deprecated.aliases import add_renamed
 from replog.errors import WalCorrupt, WalEntriesLost, WalMissing
 from replog.filesystem import File, FileSystem, join
-from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop
+from replog.wal.format.codec import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop, frame_end
 from replog.wal.format.header import HeaderFault
 from replog.wal.options import WalOptions
 from replog.wal.recovery.decisions import HEADER_FAULTS, ROWS, Action, Location, Row, Symptom
@@ -142,10 +142,7 @@ def classify_end(
     behind = last_nonzero_end(file, offset, size) - offset
     frame_bytes = 0
     if stop is Stop.CHECKSUM:
-        head = file.pread(FRAME_OVERHEAD_BYTES_MAX, offset)
-        decoded = codec.decode_length(head, 0, len(head))
-        assert decoded is not None
-        frame_bytes = decoded[0] + decoded[1] + codec.check_bytes
+        frame_bytes = frame_end(codec, file.pread(FRAME_OVERHEAD_BYTES_MAX, offset)) or 0
     content = file.pread(max(frame_bytes, min(behind, _REST_READ_BYTES_MAX)), offset)
     found = classify_bad_entry(codec, stop, content, offset, frame_bytes)
     if len(content) >= behind:

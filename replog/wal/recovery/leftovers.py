@@ -28,7 +28,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.filesystem import SECTOR_BYTES
-from replog.wal.format import Codec, Stop
+from replog.wal.format.codec import Codec, frame_end
 from replog.wal.format.header import HEADER_BYTES
 
 _SEARCHED_BYTES_MAX: Final = 256 << 20
@@ -77,13 +77,10 @@ def _find_entry(codec: Codec, rest: bytes) -> int:
             position = rest.find(zeros, position + lead) - lead
         if position < 1 or position >= len(rest):
             return -1
-        decoded = codec.decode_length(padded, position, stop)
-        if decoded is not None and decoded[0] >= 0:
-            end = position + decoded[0] + decoded[1] + check_bytes
-            if end <= stop:
-                if crc(padded[position:end]) == residue:
-                    return position
-                searched += end - position
+        if (end := frame_end(codec, padded, position)) is not None and end <= stop:
+            if crc(padded[position:end]) == residue:
+                return position
+            searched += end - position
         searched += _SCAN_BYTES
         position += 1
     return 0
@@ -157,6 +154,5 @@ def _head_up_to(codec: Codec, size: int) -> bytes | None:
 
 def _is_chain(codec: Codec, rest: bytes, position: int) -> bool:
     """Whether good entries follow each other from `position` to the end of `rest`."""
-    ends: list[int] = []
-    scan = codec.scan(rest + bytes(codec.check_bytes), position, len(rest) + codec.check_bytes, ends)
-    return bool(ends) and (ends[-1] >= len(rest) or (scan.stop is Stop.SHORT and scan.position >= len(rest)))
+    padded = rest + bytes(codec.check_bytes)
+    return codec.scan(padded, position, len(padded), []).position >= len(rest)

@@ -74,28 +74,18 @@ def has_zero_share(frame: bytes, offset: int) -> bool:
 
 
 def _may_be_lost(rest: bytes, offset: int, frame_bytes: int, position: int) -> bool:
-    """Whether the byte at `position` may be missing with its whole sector."""
-    return _in_zero_share(rest[:frame_bytes], offset, position) and _lost_sector(rest, offset, frame_bytes)
+    """Whether the byte at `position` may be missing with its whole sector.
 
-
-def _in_zero_share(frame: bytes, offset: int, position: int) -> bool:
-    return any(start <= position < stop and not any(frame[start:stop]) for start, stop in _shares(offset, len(frame)))
-
-
-def _lost_sector(rest: bytes, offset: int, frame_bytes: int) -> bool:
-    """Whether a sector that the entry touches is all zeros from the entry's start onward.
-
-    A lost sector also takes the following entries with it.
+    A lost sector also takes the following entries with it, so it is zero beyond this entry too.
     """
-    end = frame_bytes + -(offset + frame_bytes) % SECTOR_BYTES
-    return has_zero_share(rest[:end].ljust(end, b"\0"), offset)
+    frame, end = rest[:frame_bytes], frame_bytes + -(offset + frame_bytes) % SECTOR_BYTES
+    is_zero = any(low <= position < high and not any(frame[low:high]) for low, high in _shares(offset, len(frame)))
+    return is_zero and has_zero_share(rest[:end].ljust(end, b"\0"), offset)
 
 
 def _is_prefix(codec: Codec, frame: bytes) -> bool:
     """Whether the stored checksum is a possibly empty prefix of the correct one, then zeros."""
     body, check = frame[: -codec.check_bytes], frame[-codec.check_bytes :]
-    if not any(check):
-        return True
     kept = check.rstrip(b"\0")
     right = codec.crc(body).to_bytes(codec.check_bytes, "little")
     return len(kept) < codec.check_bytes and right.startswith(kept)
