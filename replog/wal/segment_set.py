@@ -8,7 +8,6 @@ take it: they only advance the append position, which a read samples once at its
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from threading import Lock, Thread
 from typing import Final, NamedTuple
@@ -49,22 +48,15 @@ class SegmentSet:
     Invariant: segments are contiguous, and the last one is the one being written.
     """
 
-    __slots__ = ("_cursor", "_end", "_files", "_firsts", "_fs", "_lock", "_segments", "sealed_bytes")
-
     def __init__(self, fs: FileSystem, segments: Sequence[Segment], end: Callable[[], tuple[int, int]]) -> None:
         """``end()`` gives the log's next sequence and end offset (`AppendPosition.place`)."""
-        assert segments
         self._fs = fs
         self._end = end
         self._lock = Lock()
-        self._segments = list(segments)
-        self._firsts = [segment.first_sequence for segment in segments]
-        self._files: OrderedDict[str, File] | None = OrderedDict()
-        """Open for reading, least recently used first; None once closed."""
-        self._cursor: tuple[int, int, Segment | None] = (-1, 0, None)
-        """The end of the last read as (sequence, offset, segment), for sequential reads."""
-        self.sealed_bytes = sum(segment.end_offset for segment in segments[:-1])
-        """The total size of all segments but the last."""
+        self._files: dict[str, File] = {}
+        """Open for reading, least recently used first."""
+        self._is_closed = False
+        self._adopt(segments)
 
     @property
     def first_sequence(self) -> int:
@@ -85,21 +77,16 @@ class SegmentSet:
         with self._lock:
             sealed = self._segments[-1]
             assert segment.first_sequence == sealed.next_sequence
-            self._forget(sealed.path)
+            if sealed.path in self._files:
+                self._files.pop(sealed.path).close()
             self._segments.append(segment)
             self._firsts.append(segment.first_sequence)
             self.sealed_bytes += sealed.end_offset
 
     def replace(self, segments: Sequence[Segment]) -> None:
         """Replace the segment list, and close all cached files."""
-        assert segments
         with self._lock:
-            for path in list(self._files or ()):
-                self._forget(path)
-            self._segments = list(segments)
-            self._firsts = [segment.first_sequence for segment in segments]
-            self._cursor = (-1, 0, None)
-            self.sealed_bytes = sum(segment.end_offset for segment in segments[:-1])
+            self._adopt(segments)
 
     def take_before(self, sequence: int) -> list[Segment]:
         """Forget the segments whose entries are all before `sequence`; never the last one.
@@ -107,42 +94,36 @@ class SegmentSet:
         Returns them. The caller removes their files.
         """
         with self._lock:
-            count = 0
-            while count + 1 < len(self._segments) and self._segments[count].next_sequence <= sequence:
-                count += 1
-            taken = self._segments[:count]
-            for segment in taken:
-                self._forget(segment.path)
-                self.sealed_bytes -= segment.end_offset
-            del self._segments[:count]
-            del self._firsts[:count]
+            taken = self._segments[: max(0, bisect_right(self._firsts, sequence) - 1)]
+            if taken:
+                self._adopt(self._segments[len(taken) :])
             return taken
 
     def close(self) -> None:
         with self._lock:
-            for path in list(self._files or ()):
-                self._forget(path)
-            self._files = None
+            self._is_closed = True
+            self._adopt(self._segments)
 
-    def _forget(self, path: str) -> None:
-        file = self._files.pop(path, None) if self._files is not None else None
-        if file is not None:
-            file.close()
+    def _adopt(self, segments: Sequence[Segment]) -> None:
+        assert segments
+        while self._files:
+            self._files.popitem()[1].close()
+        self._segments: list[Segment] = list(segments)
+        self._firsts: list[int] = [segment.first_sequence for segment in segments]
+        self._cursor: tuple[int, int, Segment | None] = (-1, 0, None)
+        """The end of the last read as (sequence, offset, segment), for sequential reads."""
+        self.sealed_bytes: int = sum(segment.end_offset for segment in segments[:-1])
+        """The total size of all segments but the last."""
 
     def _file(self, path: str) -> File:
         """The segment's file, open for reading; the lock is held."""
-        files = self._files
-        if files is None:
+        if self._is_closed:
             raise WalClosed("the log is closed")
-        file = files.get(path)
-        if file is None:
-            while len(files) >= _FILES_OPEN_MAX:
-                _, oldest = files.popitem(last=False)
-                oldest.close()
-            file = files[path] = self._fs.open(path)
-        else:
-            files.move_to_end(path)
-        return file
+        files = self._files
+        if path not in files and len(files) >= _FILES_OPEN_MAX:
+            files.pop(next(iter(files))).close()
+        files[path] = files.pop(path) if path in files else self._fs.open(path)
+        return files[path]
 
     # -- reading --
 
@@ -210,9 +191,7 @@ class SegmentSet:
             if not ends:
                 raise WalEntryCorrupt(segment.path, offset, first, "it no longer matches its checksum")
             del ends[last - first + 1 :]
-            if ends[-1] > bytes_max:
-                keep = max(1, bisect_right(ends, bytes_max))
-                del ends[keep:]
+            del ends[bisect_right(ends, bytes_max) or 1 :]
             # An invalid frame after valid ones raises only when it is requested.
             self._cursor = (first + len(ends), offset + ends[-1], segment)
             return Frames(first, buffer if ends[-1] == len(buffer) else buffer[: ends[-1]], ends, codec)
