@@ -17,9 +17,8 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import NamedTuple, Protocol
 
-from replog.errors import ReplogError, WalAppendDiscarded, WalClosed
+from replog.errors import ReplogError, WalAppendDiscarded, WalEntryTooLarge
 from replog.filesystem import Bytes
-from replog.wal.format import Codec
 from replog.wal.sync import Era, SyncPolicy
 
 _Waiting = list["Future[int] | None"]
@@ -31,12 +30,6 @@ class Appendable(Protocol):
 
     @property
     def policy(self) -> SyncPolicy: ...
-
-    @property
-    def codec(self) -> Codec: ...
-
-    @property
-    def failure(self) -> ReplogError | None: ...
 
     @property
     def next_sequence(self) -> int: ...
@@ -151,6 +144,9 @@ class _Appender:
         """Write the queued entries."""
         datas, futures = self.datas, self.futures
         self.datas, self.futures = [], []
+        self._write(datas, futures)
+
+    def _write(self, datas: list[Bytes], futures: _Waiting) -> None:
         log = self._log
         try:
             first, era = log.write_many(datas)
@@ -158,9 +154,10 @@ class _Appender:
                 log.policy.appended(first + len(datas))
                 _resolve(first, futures)
                 return
-        except ReplogError as error:
-            if len(datas) > 1 and log.failure is None and not isinstance(error, WalClosed):
-                self._flush_apart(datas, futures)
+        except Exception as error:  # noqa: BLE001 - raised in the callers
+            if _is_rejection(error, datas) and len(appends := _appends(futures)) > 1:
+                for each in appends:  # so that only the invalid ones fail
+                    self._write(datas[each], futures[each])
             else:
                 _reject(futures, error)
             return
@@ -168,23 +165,6 @@ class _Appender:
         self._unsynced.append(_Written(first, futures, era))
         if idle:
             self._begin_round()
-
-    def _flush_apart(self, datas: list[Bytes], futures: _Waiting) -> None:
-        """Requeue a rejected batch, failing only the appends with an oversized entry."""
-        starts = [at for at, future in enumerate(futures) if future is not None]
-        for start, stop in zip(starts, [*starts[1:], len(futures)], strict=True):
-            future = futures[start]
-            assert future is not None
-            try:
-                self._log.codec.encode_batch(datas[start:stop])
-            except ReplogError as error:
-                if not future.done():
-                    future.set_exception(error)
-                continue
-            if not self.datas:
-                self.loop.call_soon(self.flush)
-            self.datas.extend(datas[start:stop])
-            self.futures.extend(futures[start:stop])
 
     def _begin_round(self) -> None:
         """Start a round for everything written so far."""
@@ -240,6 +220,18 @@ class _Appender:
             self._thread = None
 
 
+def _appends(futures: _Waiting) -> list[slice]:
+    """The entries of each call."""
+    starts = [at for at, future in enumerate(futures) if future is not None]
+    return list(map(slice, starts, [*starts[1:], len(futures)]))
+
+
+def _is_rejection(error: Exception, datas: Sequence[object]) -> bool:
+    """Whether encoding has failed, so that nothing was written."""
+    is_mistyped = isinstance(error, TypeError) and not all(isinstance(data, Bytes) for data in datas)
+    return is_mistyped or isinstance(error, WalEntryTooLarge)
+
+
 def _resolve(first: int, futures: _Waiting) -> None:
     for sequence, future in enumerate(futures, first):
         if future is not None:
@@ -249,7 +241,7 @@ def _resolve(first: int, futures: _Waiting) -> None:
                 continue  # the caller was cancelled
 
 
-def _reject(futures: _Waiting, error: ReplogError) -> None:
+def _reject(futures: _Waiting, error: Exception) -> None:
     for future in futures:
         if future is not None and not future.done():
             future.set_exception(error)
@@ -257,12 +249,8 @@ def _reject(futures: _Waiting, error: ReplogError) -> None:
 
 def _resolve_kept(written: _Written, log_ends_before: int) -> None:
     """After a truncation, resolve the futures whose entries all survived and fail the others."""
-    stop = written.next_sequence
-    for sequence, future in zip(range(stop - 1, written.first - 1, -1), reversed(written.futures), strict=True):
-        if future is None:
-            continue
-        if written.era.has_kept(stop):
-            _resolve(sequence, [future])
+    for each in _appends(written.futures):
+        if written.era.has_kept(stop := written.first + each.stop):
+            _resolve(written.first + each.start, written.futures[each])
         else:
-            _reject([future], WalAppendDiscarded(stop - 1, log_ends_before))
-        stop = sequence
+            _reject(written.futures[each], WalAppendDiscarded(stop - 1, log_ends_before))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from dataclasses import replace
 
 import pytest
 
@@ -69,6 +70,37 @@ async def test_one_too_large_is_refused_alone() -> None:
     assert isinstance(results[1], WalEntryTooLarge)
     assert all_of(log) == [b"a", b"b", b"c", b"d"]
     log.close()
+
+
+@pytest.mark.parametrize(
+    ("data", "error"), [("text", TypeError), (bytes(70_000), WalEntryTooLarge)], ids=["str", "long"]
+)
+async def test_what_the_last_segment_cannot_encode_fails_alone(data, error) -> None:
+    system = MemoryFileSystem()
+    wal.create("log", replace(BIG, length_encoding=wal.LengthEncoding.UINT16), fs=system)
+    with wal.open("log", replace(BIG, length_encoding=wal.LengthEncoding.UINT32), fs=system) as log:
+        appends = asyncio.gather(*map(log.append_async, (b"a", data, b"b")), return_exceptions=True)
+
+        first, failure, second = await asyncio.wait_for(appends, 10)
+
+        assert (first, type(failure), second, all_of(log)) == (0, error, 1, [b"a", b"b"])
+
+
+@pytest.mark.parametrize("error", [TypeError("a bug"), WalFailed("another log")])
+async def test_an_error_of_the_rollover_callback_reaches_the_callers_and_repeats_nothing(error) -> None:
+    errors, system, options = [error], MemoryFileSystem(), replace(BIG, segment_bytes_max=1)
+
+    def fail_once(*_) -> None:
+        if errors:
+            raise errors.pop()
+
+    wal.create("log", options, fs=system)
+    with wal.open("log", options, on_rollover=fail_once, fs=system) as log:
+        appends = asyncio.gather(*map(log.append_async, (b"a", b"b")), return_exceptions=True)
+
+        results = await asyncio.wait_for(appends, 10)
+
+        assert (all_of(log), results) == ([b"a", b"b"], [error, error])
 
 
 async def test_a_cancelled_waiter_takes_nobody_with_it() -> None:
