@@ -49,10 +49,10 @@ class Walk:
         start = max(0, next((at for at, value in enumerate(self.firsts) if value > first), len(self.firsts)) - 1)
         self.next_sequence = self.firsts[start]
         for at in range(start, len(self.firsts)):
+            if last is not None and self.next_sequence > last:
+                break
             if self.firsts[at] != self.next_sequence:
                 return
-            if last is not None and self.firsts[at] > last:
-                break
             name = segment_name(self.firsts[at])
             with closing(self._fs.open(join(self._directory, name))) as file:
                 is_last = at == len(self.firsts) - 1

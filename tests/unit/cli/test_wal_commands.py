@@ -97,6 +97,17 @@ def test_dump_prints_only_the_sequence_numbers_asked_for(replog: Replog, log_dir
     assert "<2.0><2.0>" in table[3]
 
 
+def test_a_dump_may_end_early_in_a_large_sealed_segment(replog: Replog, tmp_path: Path) -> None:
+    options = wal.WalOptions(segment_bytes_max=2 << 20, preallocate_bytes=0)
+    wal.create(str(tmp_path), options)
+    with wal.open(str(tmp_path), options) as log:
+        log.append_many([bytes(100_000)] * 25)
+
+    told = replog("wal", "dump", tmp_path, "--json", "--to", 1)
+
+    assert (told.code, len(told.out.splitlines()), told.err) == (0, 2, "")
+
+
 def test_verify_says_that_all_is_well(replog: Replog, log_directory: Path) -> None:
     told = replog("wal", "verify", log_directory)
 
