@@ -21,7 +21,7 @@ from __future__ import annotations
 import re
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
@@ -278,29 +278,30 @@ def scan_segment(
     result.header = decoded
     codec = codec_of(decoded.length_encoding, decoded.checksum_type, entry_bytes_max)
     segment = result.segment = Segment(path, first_sequence, codec)
-    offset, count, want = HEADER_BYTES, 0, BLOCK_BYTES
-    while offset < size:
-        buffer = file.pread(min(want, size - offset), offset)
+    for offset, buffer, ends, scan in scan_blocks(file, codec, size):
         if not buffer:
-            size = result.size_bytes = offset  # truncated concurrently
+            result.size_bytes = offset  # truncated concurrently
             break
-        ends: list[int] = []
-        scan = codec.scan(buffer, 0, len(buffer), ends)
-        segment.index.add(count, offset, ends)
-        count += len(ends)
-        offset += scan.position
-        result.scan = Scan(scan.stop, offset, scan.needed)
+        segment.index.add(segment.next_sequence - first_sequence, offset, ends)
+        segment.next_sequence += len(ends)
+        segment.end_offset = offset + scan.position
+        result.scan = scan._replace(position=segment.end_offset)
         if on_bytes is not None:
             on_bytes(scan.position)
-        if scan.stop is Stop.SHORT:
-            if offset + scan.needed > size:
-                break
-            want = max(BLOCK_BYTES, scan.needed)
-        elif scan.stop is not Stop.END:
-            break
-    segment.next_sequence = first_sequence + count
-    segment.end_offset = offset
     return result
+
+
+def scan_blocks(file: File, codec: Codec, size: int) -> Iterator[tuple[int, bytes, list[int], Scan]]:
+    """Each block of a segment up to its first invalid frame: offset, bytes, frame ends and scan."""
+    offset, needed = HEADER_BYTES, 0
+    while offset < size:
+        buffer = file.pread(min(max(BLOCK_BYTES, needed), size - offset), offset)
+        ends: list[int] = []
+        scan = codec.scan(buffer, 0, len(buffer), ends)
+        yield offset, buffer, ends, scan
+        offset, needed = offset + scan.position, scan.needed or needed
+        if not buffer or scan.stop not in (Stop.END, Stop.SHORT) or offset + scan.needed > size:
+            return
 
 
 def is_zero(file: File, start: int, stop: int) -> bool:

@@ -10,6 +10,7 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict, replace
+from itertools import chain
 from typing import Final, Literal, get_args
 
 import typer
@@ -210,17 +211,9 @@ def _finish(output: FormOptions, report: wal_report.LogReport) -> None:
 
 
 def _entry_objects(batches: Iterator[Batch], *, with_data: bool) -> Iterator[Json]:
-    for batch in batches:
-        for sequence, (offset, data) in enumerate(zip(batch.offsets, batch.datas, strict=True), batch.first_sequence):
-            item: dict[str, object] = {
-                "sequence": sequence,
-                "segment": batch.segment,
-                "offset": offset,
-                "length": len(data),
-            }
-            if with_data:
-                item["data_base64"] = b64encode(data).decode("ascii")
-            yield item
+    for sequence, segment, offset, data in chain.from_iterable(batches):
+        item = {"sequence": sequence, "segment": segment, "offset": offset, "length": len(data)}
+        yield item | {"data_base64": b64encode(data).decode("ascii")} if with_data else item
 
 
 def _explain(directory: str, reached: int, entry_limit: int) -> None:

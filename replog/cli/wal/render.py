@@ -90,9 +90,9 @@ def print_batches(batches: Iterable[Batch], *, with_data: bool) -> None:
     write(f"{'sequence':>12}  {'segment':<24}  {'offset':>12}  {'length':>9}{'  data' if with_data else ''}\n")
     for batch in batches:
         lines = []
-        for sequence, (offset, data) in enumerate(zip(batch.offsets, batch.datas, strict=True), batch.first_sequence):
+        for sequence, segment, offset, data in batch:
             preview = f"  {_preview(data)}" if with_data else ""
-            lines.append(f"{sequence:>12}  {batch.segment}  {offset:>12}  {len(data):>9}{preview}\n")
+            lines.append(f"{sequence:>12}  {segment}  {offset:>12}  {len(data):>9}{preview}\n")
         write("".join(lines))
     sys.stdout.flush()
 

@@ -1,18 +1,17 @@
 """`replog wal rewrite`: copy a log, with another encoding, checksum or segment size.
 
 The entries and their sequence numbers stay the same. The new log is written under another name,
-read back, and compared by a digest over sequence numbers, lengths and data. Only then does it get
-its name. The source is not changed. It is locked meanwhile, so that the copy misses no append.
+read back, and compared entry by entry. Only then does it get its name. The source is not changed.
+It is locked meanwhile, so that the copy misses no append.
 """
 
 from __future__ import annotations
 
-import hashlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import chain, zip_longest
 from pathlib import Path
-from typing import Final
 
 from replog import wal
 from replog.cli.wal.entries import Walk
@@ -22,8 +21,6 @@ from replog.wal.opening import lock_log
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
 from replog.wal.recovery.decisions import Action, Symptom
-
-_DIGEST_BYTES: Final = 16
 
 
 class RewriteRefused(CallerError):
@@ -94,7 +91,7 @@ def rewrite(
         _remove_log(fs, temporary)
         try:
             _write(fs, walk, temporary, options, on_bytes)
-            count = _compare(fs, source, temporary, read_limit, on_bytes)
+            _compare(Walk(fs, source, read_limit), Walk(fs, temporary, read_limit), on_bytes)
             fs.rename(temporary, target_real)
         except BaseException:
             _remove_log(fs, temporary)
@@ -106,7 +103,7 @@ def rewrite(
     return Rewritten(
         source=source,
         target=target,
-        entries=count,
+        entries=walk.next_sequence - walk.firsts[0],
         first_sequence=walk.firsts[0],
         next_sequence=walk.next_sequence,
         segments_before=len(inspection.scans),
@@ -121,43 +118,28 @@ def _write(
 ) -> None:
     wal.create(directory, options, fs=fs)
     with wal.open(directory, options, sync=wal.NoSync(), fs=fs) as log:
-        for batch in walk.batches():
-            first = log.append_many(batch.datas)
-            assert first == batch.first_sequence
-            if on_bytes is not None:
-                on_bytes(sum(map(len, batch.datas)))
-    assert walk.is_whole  # it was inspected, and is locked
+        for datas in _read(walk, on_bytes):
+            log.append_many(datas)
 
 
-def _compare(fs: FileSystem, source: str, target: str, read_limit: int, on_bytes: Callable[[int], None] | None) -> int:
-    """How many entries both logs have; raises RewriteRefused if they are not the same."""
-    digests, counts = [], []
-    for directory in (source, target):
-        digest, count = hashlib.blake2b(digest_size=_DIGEST_BYTES), 0
-        walk = Walk(fs, directory, read_limit)
-        digest.update(b"%d;" % walk.firsts[0])
-        for batch in walk.batches():
-            count += len(batch.datas)
-            for data in batch.datas:
-                digest.update(b"%d;" % len(data))
-                digest.update(data)
-            if on_bytes is not None and directory is target:
-                on_bytes(sum(map(len, batch.datas)))
-        if not walk.is_whole:
-            raise RewriteRefused(f"{directory}: could not be read back completely; nothing was changed")
-        digests.append(digest.digest())
-        counts.append(count)
-    if digests[0] != digests[1]:
-        raise RewriteRefused(f"{source}: the copy does not match the source; nothing was changed")
-    return counts[0]
+def _read(walk: Walk, on_bytes: Callable[[int], None] | None = None) -> Iterator[list[bytes]]:
+    for batch in walk.batches():
+        yield (datas := [data for _, _, _, data in batch])
+        if on_bytes is not None:
+            on_bytes(sum(map(len, datas)))
+    if not walk.is_whole:
+        raise RewriteRefused(f"{walk.directory}: could not be read back completely; nothing was changed")
+
+
+def _compare(source: Walk, copy: Walk, on_bytes: Callable[[int], None] | None) -> None:
+    pairs = zip_longest(chain.from_iterable(_read(source)), chain.from_iterable(_read(copy, on_bytes)))
+    if source.firsts[0] != copy.firsts[0] or any(original != copied for original, copied in pairs):
+        raise RewriteRefused(f"{source.directory}: the copy does not match the source; nothing was changed")
 
 
 def _remove_log(fs: FileSystem, directory: str) -> None:
     """Remove an unfinished copy."""
-    try:
-        names = fs.list(directory)
-    except FileNotFoundError:
-        return
-    for name in names:
-        fs.remove(join(directory, name))
-    os.rmdir(directory)
+    if fs.exists(directory):
+        for name in fs.list(directory):
+            fs.remove(join(directory, name))
+        os.rmdir(directory)
