@@ -11,7 +11,7 @@ import asyncio
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -107,10 +107,7 @@ def bench_directory(parent: str, open_bytes: int) -> Iterator[Bench]:
 
 
 def measure_writes(bench: Bench) -> Values:
-    """Appends without a sync, and the bare `os.write` of as many bytes.
-
-    They alternate, so that noise affects all of them equally.
-    """
+    """Appends without a sync, and the bare `os.write` of as many bytes."""
     with ExitStack() as opened:
         works: dict[str, Callable[[], object]] = {}
         for size, name in ((100, "write 100 B"), (1024, "write 1 KiB")):
@@ -120,13 +117,23 @@ def measure_writes(bench: Bench) -> Values:
         for size, name in ((100, "append_many 100 B"), (1024, "append_many 1 KiB")):
             datas = [os.urandom(size) for _ in range(_BATCH)]
             works[name] = partial(opened.enter_context(bench.log(wal.NoSync())).append_many, datas)
-        taken: dict[str, list[float]] = {name: [] for name in works}
-        for _ in range(_APPENDS // _BATCH):
-            for name, work in works.items():
-                began = perf_counter()
-                work()
-                taken[name].append((perf_counter() - began) / _BATCH)
+        return {name: seconds / _BATCH for name, seconds in _alternate(works, _APPENDS // _BATCH).items()}
+
+
+def _alternate(works: Mapping[str, Callable[[], object]], rounds: int, *, reverses: bool = False) -> Values:
+    """The median seconds of each work. They alternate, so that noise affects them equally."""
+    taken: dict[str, list[float]] = {name: [] for name in works}
+    for number in range(rounds):
+        for name, work in list(works.items())[:: -1 if reverses and number % 2 else 1]:
+            began = perf_counter()
+            work()
+            taken[name].append(perf_counter() - began)
     return {name: median(seconds) for name, seconds in taken.items()}
+
+
+def _write_and_sync(descriptor: int, data: bytes) -> None:
+    os.write(descriptor, data)
+    platform.data_sync(descriptor)
 
 
 def _write_often(descriptor: int, data: bytes) -> None:
@@ -166,29 +173,19 @@ def measure_reads(bench: Bench) -> Values:
 
 
 def measure_syncs(bench: Bench) -> Values:
-    """Appends that a data sync makes durable, one at a time, and the bare write and data sync.
-
-    They alternate, because disk latency varies.
-    """
+    """Appends that a data sync makes durable, one at a time, and the bare write and data sync."""
     data = bytes(100)
-    times: dict[str, list[float]] = {"write + data sync": [], "append immediate": [], "append grouped, lone": []}
     with (
         bench.file(4 * MIB) as descriptor,
         bench.log(wal.ImmediateSync(), 4 * MIB) as immediate,
         bench.log(wal.GroupedSync(), 4 * MIB) as grouped,
     ):
-
-        def bare(content: bytes) -> None:
-            os.write(descriptor, content)
-            platform.data_sync(descriptor)
-
-        works: tuple[Callable[[bytes], object], ...] = (bare, immediate.append, grouped.append)
-        for _ in range(_SYNCS):
-            for work, taken in zip(works, times.values(), strict=True):
-                began = perf_counter()
-                work(data)
-                taken.append(perf_counter() - began)
-    return {name: median(taken) for name, taken in times.items()}
+        works: dict[str, Callable[[], object]] = {
+            "write + data sync": partial(_write_and_sync, descriptor, data),
+            "append immediate": partial(immediate.append, data),
+            "append grouped, lone": partial(grouped.append, data),
+        }
+        return _alternate(works, _SYNCS)
 
 
 def measure_in_flight(bench: Bench) -> Values:
@@ -249,42 +246,22 @@ def measure_throughput(bench: Bench) -> Values:
     block = os.urandom(_BLOCK_BYTES)
     datas = [block[start : start + 1024] for start in range(0, _BLOCK_BYTES, 1024)]
     with bench.file(2 * _THROUGHPUT_BYTES) as descriptor, bench.log(wal.GroupedSync(), 2 * _THROUGHPUT_BYTES) as log:
-
-        def bare() -> None:
-            os.write(descriptor, block)
-            platform.data_sync(descriptor)
-
-        works: list[tuple[str, Callable[[], object]]] = [
-            ("write + sync, 1 MiB blocks", bare),
-            ("append_many 1 KiB, durable", partial(log.append_many, datas)),
-        ]
-        taken: dict[str, list[float]] = {name: [] for name, _ in works}
-        for _ in range(_THROUGHPUT_BYTES // _BLOCK_BYTES):
-            for name, work in works:
-                began = perf_counter()
-                work()
-                taken[name].append(perf_counter() - began)
-            works.reverse()
-    return {name: _BLOCK_BYTES / median(seconds) for name, seconds in taken.items()}
+        works: dict[str, Callable[[], object]] = {
+            "write + sync, 1 MiB blocks": partial(_write_and_sync, descriptor, block),
+            "append_many 1 KiB, durable": partial(log.append_many, datas),
+        }
+        taken = _alternate(works, _THROUGHPUT_BYTES // _BLOCK_BYTES, reverses=True)
+    return {name: _BLOCK_BYTES / seconds for name, seconds in taken.items()}
 
 
 def measure_open(bench: Bench) -> Values:
     """Throughput of opening, which verifies everything, and the memory that reading takes."""
-    directory = bench.directory()
-    block = os.urandom(_BLOCK_BYTES)
-    datas = [block[start : start + 1024] for start in range(0, _BLOCK_BYTES, 1024)]
-    options = WalOptions(segment_bytes_max=64 * MIB)
-    wal.create(directory, options)
-    with wal.open(directory, options, sync=wal.NoSync()) as log:
+    datas = [os.urandom(1024) for _ in range(_BLOCK_BYTES // 1024)]
+    with bench.log(wal.NoSync()) as log:
         for _ in range(bench.open_bytes // _BLOCK_BYTES):
             log.append_many(datas)
-        size = log.size_bytes
-    seconds = []
-    for _ in range(3):
-        began = perf_counter()
-        wal.open(directory, options, sync=wal.NoSync()).close()
-        seconds.append(perf_counter() - began)
-    # In a process of its own, because this one has memory to spare from what was measured before.
-    child = subprocess.run([sys.executable, "-c", _MEMORY_PROGRAM, directory], capture_output=True, check=True)  # noqa: S603  # our own program
-    rmtree(directory)
-    return {"open and verify": size / median(seconds), "memory while reading": float(int(child.stdout) * 1024)}
+        log.close()
+        seconds = _alternate({"open": lambda: wal.open(log.directory, sync=wal.NoSync()).close()}, 3)["open"]
+        # In a new process, because this one has memory to spare from what was measured before.
+        output = subprocess.check_output([sys.executable, "-c", _MEMORY_PROGRAM, log.directory])  # noqa: S603  # our own program
+    return {"open and verify": log.size_bytes / seconds, "memory while reading": float(int(output) * 1024)}
