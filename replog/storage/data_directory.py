@@ -44,7 +44,6 @@ from itertools import pairwise
 from types import MethodType
 from typing import BinaryIO, cast
 
-from replog import wal
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import (
@@ -70,7 +69,7 @@ from replog.storage.hard_state import HardStateFile, StoredHardState, changed, r
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
 from replog.storage.old_interface import as_write, changes_in
-from replog.storage.opening import Opened, adapt_log, lock_directory, open_directory, wal_options
+from replog.storage.opening import Opened, adapt_log, lock_directory, wal_options
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
 from replog.storage.replaced import ReplacedStates
@@ -218,7 +217,7 @@ class DiskStorage:
                 node = fitted(fs, directory, node)
                 options = wal_options(cluster, node, prepare_next=prepare_segments)
                 arguments = (fs, directory, cluster, node, options, draw_incarnation)
-                open_parts = partial(open_directory, *arguments, draw_run_key, check_snapshot, repair=repair)
+                open_parts = partial(Opened, *arguments, draw_run_key, check_snapshot, repair=repair)
                 repairs: tuple[Repair, ...] = ()
                 try:
                     opened = open_parts()
@@ -327,15 +326,8 @@ class DiskStorage:
         try:
             if (failed := self._log).failure is not None:
                 failed.close()
-                options, durable = replace(failed.options, preallocate_bytes=0), failed.durable_sequence
-                self._log = wal.open(
-                    failed.directory,
-                    options,
-                    sync=wal.NoSync(),
-                    durable_sequence=durable,
-                    on_shrink=self._extent.withdraw,
-                    fs=self._fs,
-                )
+                options = replace(failed.options, preallocate_bytes=0)
+                self._log = self._extent.open_log(failed.directory, options, failed.durable_sequence)
                 first = next((frames.first_index for frames in write.frames if frames.kinds), None)
                 if first is not None and self.first_index <= first <= self.last_index:
                     self._log.truncate_behind(first - 1)

@@ -98,6 +98,12 @@ class ExtentFile:
         self._directory = directory
         self._recorded: tuple[Run, Index] | None = None
 
+    def open_log(self, path: str, options: wal.WalOptions, durable: Index | None) -> wal.Log:
+        """As `wal.open`, for a log that withdraws the extent before it shrinks."""
+        return wal.open(
+            path, options, sync=wal.NoSync(), durable_sequence=durable, on_shrink=self.withdraw, fs=self._fs
+        )
+
     def withdraw(self) -> None:
         """Call it before the last segment is shortened or removed. Raises `OSError`."""
         self._recorded, self.is_due = None, True

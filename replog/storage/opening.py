@@ -18,7 +18,7 @@ here.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import BinaryIO
 
 from replog import wal
@@ -49,7 +49,6 @@ from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, cluster
 from replog.storage.extent import ExtentFile
 from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
-from replog.storage.repairs import Repair
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.truncation_bound import possible_end
@@ -81,21 +80,6 @@ def lock_directory(fs: FileSystem, directory: str) -> Lock:
     return lock
 
 
-@dataclass(slots=True, kw_only=True)
-class Opened:
-    """The parts of an opened, consistent data directory."""
-
-    stored: StoredHardState
-    snapshots: SnapshotStore
-    log: wal.Log
-    extent: ExtentFile
-    terms: tuple[tuple[Index, Term], ...]
-    memberships: tuple[tuple[Index, Membership], ...]
-    moved_addresses: dict[NodeId, str]
-    evidence: Evidence
-    repairs: list[Repair]
-
-
 def wal_options(cluster: ClusterConfig, node: NodeConfig, *, prepare_next: bool = True) -> wal.WalOptions:
     """The log's settings out of the configuration."""
     return wal.WalOptions(
@@ -110,134 +94,180 @@ def wal_options(cluster: ClusterConfig, node: NodeConfig, *, prepare_next: bool 
     )
 
 
-def open_directory(
-    fs: FileSystem,
-    directory: str,
-    cluster: ClusterConfig,
-    node: NodeConfig,
-    options: wal.WalOptions,
-    draw_incarnation: Callable[[], int],
-    draw_run_key: Callable[[], int],
-    check_snapshot: Callable[[BinaryIO], None] | None = None,
-    *,
-    repair: bool = False,
-) -> Opened:
-    """Open or create the directory, whose lock the caller holds. See `DiskStorage.open`."""
-    path = join(directory, WAL_DIRECTORY)
-    if staging.is_interrupted(fs, directory):  # an empty node could found an empty cluster
-        raise StorageError(f"{directory}: a restore into this directory was interrupted; run it again")
-    if not hard_state_file.exists(fs, directory):
-        _create(fs, directory, cluster, node, options, draw_incarnation)
-    try:
-        stored = hard_state_file.load(fs, directory)
-    except (FormatUnknown, HardStateCorrupt):
-        if not migration.migrate(fs, directory, cluster.cluster_id, node.node_id, options):
-            raise
-        stored = hard_state_file.load(fs, directory)
-    with storage_errors(f"{directory}: syncing the directory"):
-        # The previous process may have died between a rename and its sync.
-        fs.sync_dir(directory)
-    check_identity(directory, stored, cluster.cluster_id, node.node_id)
-    moved = moved_addresses.load(fs, directory)
-    snapshots = SnapshotStore.open(fs, join(directory, SNAPSHOT_DIRECTORY), node.snapshots_retained)
-    newest = snapshots.newest()
-    if newest is not None and check_snapshot is not None:
-        with snapshots.open_body(newest) as body:
-            check_snapshot(body)
-    evidence = Evidence(fs, directory, node.corrupt_bytes_max)
-    startup = StartupRepair(fs, directory, cluster, options, evidence)
-    extent = ExtentFile(fs, directory)
+class Opened:
+    """The parts of a consistent data directory."""
 
-    def open_log(stored: StoredHardState, applied: Index | None) -> Opened:
+    def __init__(
+        self,
+        fs: FileSystem,
+        directory: str,
+        cluster: ClusterConfig,
+        node: NodeConfig,
+        options: wal.WalOptions,
+        draw_incarnation: Callable[[], int],
+        draw_run_key: Callable[[], int],
+        check_snapshot: Callable[[BinaryIO], None] | None,
+        *,
+        repair: bool,
+    ) -> None:
+        """Open or create the directory, whose lock the caller holds. See `DiskStorage.open`."""
+        self._fs = fs
+        self._directory = directory
+        self._log_directory = join(directory, WAL_DIRECTORY)
+        self._cluster = cluster
+        self._options = options
+        self._draw_incarnation = draw_incarnation
+        self._draw_run_key = draw_run_key
+        self._may_repair = repair
+        if staging.is_interrupted(fs, directory):  # an empty node could found an empty cluster
+            raise StorageError(f"{directory}: a restore into this directory was interrupted; run it again")
+        if not hard_state_file.exists(fs, directory):
+            self._create(node.node_id)
+        try:
+            self.stored = hard_state_file.load(fs, directory)
+        except (FormatUnknown, HardStateCorrupt):
+            if not migration.migrate(fs, directory, cluster.cluster_id, node.node_id, options):
+                raise
+            self.stored = hard_state_file.load(fs, directory)
+        with storage_errors(f"{directory}: syncing the directory"):
+            # The previous process may have died between a rename and its sync.
+            fs.sync_dir(directory)
+        check_identity(directory, self.stored, cluster.cluster_id, node.node_id)
+        self.moved_addresses = moved_addresses.load(fs, directory)
+        self.snapshots = SnapshotStore.open(fs, join(directory, SNAPSHOT_DIRECTORY), node.snapshots_retained)
+        newest = self.snapshots.newest()
+        if newest is not None and check_snapshot is not None:
+            with self.snapshots.open_body(newest) as body:
+                check_snapshot(body)
+        self.evidence = Evidence(fs, directory, node.corrupt_bytes_max)
+        self.extent = ExtentFile(fs, directory)
+        startup = StartupRepair(fs, directory, cluster, options, self.evidence)
+        self.log = startup.open(self.stored, newest, self._open_log, may_split=repair)
+        self.repairs = startup.reports
+
+    def _store(self, stored: StoredHardState) -> None:
+        hard_state_file.store(self._fs, self._directory, stored)
+        self.stored = stored
+
+    def _create(self, node_id: NodeId) -> None:
+        """Create the missing parts, which may include those of an interrupted earlier attempt.
+
+        Raises `HardStateCorrupt` if there are entries or snapshots: the hard state was then lost.
+        """
+        fs, path, snapshots = self._fs, self._log_directory, join(self._directory, SNAPSHOT_DIRECTORY)
+        missing = f"{join(self._directory, hard_state_file.FILE_NAME)}: missing"
+        with storage_errors(f"{self._directory}: creating the directory"):
+            fs.make_dirs(snapshots)
+            if any(name.endswith(".snap") for name in fs.list(snapshots)):
+                raise HardStateCorrupt(f"{missing}, but there are snapshots in {snapshots}")
+            if _is_used(fs, path):
+                raise HardStateCorrupt(f"{missing}, but there are entries in {path}")
+        if wal.exists(path, fs=fs):
+            wal.open(path, self._options, sync=wal.NoSync(), fs=fs).close()
+        else:
+            wal.create(path, self._options, fs=fs)
+        incarnation = self._draw_incarnation()
+        assert 0 < incarnation < 2**63
+        self._store(StoredHardState(cluster_id=self._cluster.cluster_id, node_id=node_id, incarnation=incarnation))
+
+    def _open_log(self, stored: StoredHardState, applied: Index | None) -> wal.Log:
         """See `replog.storage.corruption.startup.OpenLog`."""
+        fs, path, newest = self._fs, self._log_directory, self.snapshots.newest()
+        self.stored = stored
         if not wal.exists(path, fs=fs):
             raise CommittedEntriesLost(
                 f"{path}: no log found, but {hard_state_file.FILE_NAME} exists; term {stored.hard_state.term}"
             )
-        stored = _record_truncation_bound(fs, directory, stored, options, is_strict=applied is not None)
+        self._record_truncation_bound(is_strict=applied is not None)
         durable_index = max(stored.durable_index, applied or 0)
         is_in_snapshot = newest is not None and durable_index <= newest.index
         try:
-            durable_sequence = None if is_in_snapshot else durable_index + 1
-            log = wal.open(
-                path, options, sync=wal.NoSync(), durable_sequence=durable_sequence, on_shrink=extent.withdraw, fs=fs
-            )
+            log = self.extent.open_log(path, self._options, None if is_in_snapshot else durable_index + 1)
         except WalEntriesLost as error:
             witness = hard_state_file.FILE_NAME if durable_index == stored.durable_index else applied_mark.FILE_NAME
-            raise CommittedEntriesLost(f"{error}, says {join(directory, witness)}") from error
+            raise CommittedEntriesLost(f"{error}, says {join(self._directory, witness)}") from error
         try:
-            codec = EntryFrameCodec.of(cluster)
-            stored = _finish_install(fs, directory, stored, log, newest, codec)
-            check_ends(path, log.first_sequence, log.last_sequence, newest, snapshots)
-            terms, memberships = read_log(log, codec)
-            if _is_partial_recovery(stored, terms, memberships, log.last_sequence):
-                log.truncate_behind(terms[-1][0] - 1)
-                terms, memberships = terms[:-1], memberships[:-1]
-            check_terms(directory, stored, newest, terms)
-            migration.remove_originals(fs, directory)
-            membership = memberships[-1][1] if memberships else newest.membership if newest is not None else None
-            stored = _begin_run(fs, directory, stored, membership, cluster, draw_incarnation, draw_run_key)
+            self._reconcile(log, newest)
+            migration.remove_originals(fs, self._directory)
+            self._begin_run(self.memberships[-1][1] if self.memberships else newest.membership if newest else None)
             # A recovery, a full disk or a crash during a rollover leaves the last segment short.
             # Its extent would not cover new entries. An offline tool lacks the node's settings.
-            if repair and _can_preallocate(fs, path, options):
-                salvage.preallocate_last(fs, path, options)
-            extent.record(stored.run, log)
+            if self._may_repair and _can_preallocate(fs, path, self._options):
+                salvage.preallocate_last(fs, path, self._options)
+            self.extent.record(self.stored.run, log)
         except BaseException:
             log.close()
             raise
-        return Opened(
-            stored=stored,
-            snapshots=snapshots,
-            log=log,
-            extent=extent,
-            terms=terms,
-            memberships=memberships,
-            moved_addresses=moved,
-            evidence=evidence,
-            repairs=startup.reports,
-        )
+        return log
 
-    return startup.open(stored, newest, open_log, may_split=repair)
+    def _record_truncation_bound(self, *, is_strict: bool) -> None:
+        """Record which entries may have been acknowledged, before recovery truncates them."""
+        with storage_errors(f"{self._directory}: reading the log"):
+            promised = possible_end(self._fs, self._log_directory, self._options)
+        if promised and is_strict:
+            raise CommittedEntriesLost(f"{self._log_directory}: the last segment has a zeroed sector")
+        if promised > self.stored.maybe_promised:
+            self._store(replace(self.stored, maybe_promised=promised))
+
+    def _reconcile(self, log: wal.Log, newest: SnapshotMeta | None) -> None:
+        """Complete or undo what a crash has interrupted, and check that the parts fit together."""
+        codec = EntryFrameCodec.of(self._cluster)
+        if self.stored.installing is not None:  # it is abandoned if the snapshot was not yet renamed
+            if newest is not None and (newest.index, newest.term) == self.stored.installing:
+                adapt_log(log, newest, codec)
+            self._store(replace(self.stored, installing=None))
+        check_ends(log.directory, log.first_sequence, log.last_sequence, newest, self.snapshots)
+        self.terms, self.memberships = read_log(log, codec)
+        if self._is_partial_recovery(log.last_sequence):
+            log.truncate_behind(self.terms[-1][0] - 1)
+            self.terms, self.memberships = self.terms[:-1], self.memberships[:-1]
+        check_terms(self._directory, self.stored, newest, self.terms)
+
+    def _is_partial_recovery(self, last_index: Index) -> bool:
+        """Whether a power failure has cut off the last entries of a quorum recovery.
+
+        Keeping its membership without them would reuse lost revisions. Only a recovery begins a
+        term with a membership, and the node's next election leaves that term. Releases before
+        cluster version 3 wrote nothing but the membership.
+        """
+        stored = self.stored
+        if not self.memberships or stored.cluster_version == VERSION_2:
+            return False
+        index, membership = self.memberships[-1]
+        is_recovery = self.terms[-1] == (index, stored.hard_state.term) and membership.voters == (stored.node_id,)
+        return is_recovery and membership.epoch > stored.epoch and last_index < index + RECOVERY_ENTRIES - 1
+
+    def _begin_run(self, membership: Membership | None) -> None:
+        """Record a new run of the process, before it votes or acknowledges anything.
+
+        A copied directory gets a new incarnation, because the original may have advanced since.
+        Raises `DirectoryCopied` for a sole voter, which no peer could fence.
+        """
+        stored = hard_state_file.next_run(self.stored, self._draw_run_key())
+        stored = replace(stored, lease_promise_ms=max(stored.lease_promise_ms, self._cluster.lease_promise_ms))
+        member = membership.members.get(stored.node_id) if membership is not None else None
+        voters = membership.all_voters if membership is not None else frozenset(self._cluster.initial_members)
+        if stored.is_copy and voters == {stored.node_id}:
+            # It would elect itself immediately, even if the cluster has grown since.
+            raise DirectoryCopied(self._directory, stored.node_id)
+        if stored.is_copy:
+            original = stored.copied_from or stored.incarnation
+            stored = hard_state_file.renumbered(stored, self._draw_incarnation(), copied_from=original)
+        elif member is not None and member.incarnation == stored.incarnation:
+            stored = replace(stored, copied_from=0, reclaimable=0)  # readmitted under its new incarnation
+        try:
+            self._store(replace(stored, is_copy=False))
+        except DiskFull:
+            if stored.incarnation != self.stored.incarnation:
+                raise
+            # The node can still serve reads, and resumes when space is freed. Reuse the last run.
+            self.stored = replace(self.stored, lease_promise_ms=stored.lease_promise_ms)
 
 
 def _can_preallocate(fs: FileSystem, path: str, options: wal.WalOptions) -> bool:
     """Whether that leaves space for the hard state and snapshots."""
     space = disk_space(fs, path)
     return space is None or space[0] >= 2 * options.preallocation
-
-
-def _create(
-    fs: FileSystem,
-    directory: str,
-    cluster: ClusterConfig,
-    node: NodeConfig,
-    options: wal.WalOptions,
-    draw_incarnation: Callable[[], int],
-) -> None:
-    """Create the missing parts, which may include those of an interrupted earlier attempt.
-
-    Raises `HardStateCorrupt` if there are entries or snapshots, as the hard state was then lost.
-    """
-    path, snapshots = join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)
-    with storage_errors(f"{directory}: creating the directory"):
-        fs.make_dirs(snapshots)
-        if any(name.endswith(".snap") for name in fs.list(snapshots)):
-            raise HardStateCorrupt(
-                f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are snapshots in {snapshots}"
-            )
-        if _is_used(fs, path):
-            raise HardStateCorrupt(
-                f"{join(directory, hard_state_file.FILE_NAME)}: missing, but there are entries in {path}"
-            )
-    if wal.exists(path, fs=fs):
-        wal.open(path, options, sync=wal.NoSync(), fs=fs).close()
-    else:
-        wal.create(path, options, fs=fs)
-    incarnation = draw_incarnation()
-    assert 0 < incarnation < 2**63
-    hard_state_file.store(
-        fs, directory, StoredHardState(cluster_id=cluster.cluster_id, node_id=node.node_id, incarnation=incarnation)
-    )
 
 
 def _is_used(fs: FileSystem, path: str) -> bool:
@@ -247,95 +277,6 @@ def _is_used(fs: FileSystem, path: str) -> bool:
         for name in list_if_present(fs, path)
         if (first := parse_segment_name(name)) is not None
     )
-
-
-def _record_truncation_bound(
-    fs: FileSystem, directory: str, stored: StoredHardState, options: wal.WalOptions, *, is_strict: bool
-) -> StoredHardState:
-    """Record which entries may have been acknowledged, before recovery truncates them."""
-    with storage_errors(f"{directory}: reading the log"):
-        promised = possible_end(fs, join(directory, WAL_DIRECTORY), options)
-    if promised and is_strict:
-        raise CommittedEntriesLost(f"{join(directory, WAL_DIRECTORY)}: the last segment has a zeroed sector")
-    if promised > stored.maybe_promised:
-        stored = replace(stored, maybe_promised=promised)
-        hard_state_file.store(fs, directory, stored)
-    return stored
-
-
-def _finish_install(
-    fs: FileSystem,
-    directory: str,
-    stored: StoredHardState,
-    log: wal.Log,
-    newest: SnapshotMeta | None,
-    codec: EntryFrameCodec,
-) -> StoredHardState:
-    """Complete an interrupted installation, or abandon it if the snapshot was not yet renamed."""
-    if stored.installing is None:
-        return stored
-    if newest is not None and (newest.index, newest.term) == stored.installing:
-        adapt_log(log, newest, codec)
-    stored = replace(stored, installing=None)
-    hard_state_file.store(fs, directory, stored)
-    return stored
-
-
-def _is_partial_recovery(
-    stored: StoredHardState,
-    terms: tuple[tuple[Index, Term], ...],
-    memberships: tuple[tuple[Index, Membership], ...],
-    last_index: Index,
-) -> bool:
-    """Whether a power failure has cut off the last entries of a quorum recovery.
-
-    Keeping its membership without them would reuse lost revisions. Only a recovery begins a term
-    with a membership, and the node's next election leaves that term. Releases before cluster
-    version 3 wrote nothing but the membership.
-    """
-    if not memberships or stored.cluster_version == VERSION_2:
-        return False
-    index, membership = memberships[-1]
-    is_recovery = terms[-1] == (index, stored.hard_state.term) and membership.voters == (stored.node_id,)
-    return is_recovery and membership.epoch > stored.epoch and last_index < index + RECOVERY_ENTRIES - 1
-
-
-def _begin_run(
-    fs: FileSystem,
-    directory: str,
-    stored: StoredHardState,
-    membership: Membership | None,
-    cluster: ClusterConfig,
-    draw_incarnation: Callable[[], int],
-    draw_run_key: Callable[[], int],
-) -> StoredHardState:
-    """Record a new run of the process, before it votes or acknowledges anything.
-
-    A copied directory gets a new incarnation, because the original may have advanced since. Raises
-    `DirectoryCopied` for a sole voter, which no peer could fence.
-    """
-    before = stored
-    stored = hard_state_file.next_run(stored, draw_run_key())
-    stored = replace(stored, lease_promise_ms=max(stored.lease_promise_ms, cluster.lease_promise_ms))
-    member = membership.members.get(stored.node_id) if membership is not None else None
-    voters = membership.all_voters if membership is not None else frozenset(cluster.initial_members)
-    if stored.is_copy and voters == {stored.node_id}:
-        # It would elect itself immediately, even if the cluster has grown since.
-        raise DirectoryCopied(directory, stored.node_id)
-    if stored.is_copy:
-        original = stored.copied_from or stored.incarnation
-        stored = hard_state_file.renumbered(stored, draw_incarnation(), copied_from=original)
-    elif member is not None and member.incarnation == stored.incarnation:
-        stored = replace(stored, copied_from=0, reclaimable=0)  # readmitted under its new incarnation
-    stored = replace(stored, is_copy=False)
-    try:
-        hard_state_file.store(fs, directory, stored)
-    except DiskFull:
-        if stored.incarnation != before.incarnation:
-            raise
-        # The node can still serve reads, and resumes when space is freed. Reuse the last run.
-        return replace(before, lease_promise_ms=stored.lease_promise_ms)
-    return stored
 
 
 def claim_copy(fs: FileSystem, directory: str) -> StoredHardState:

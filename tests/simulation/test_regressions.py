@@ -117,7 +117,7 @@ def single_voter_loses_its_first_write() -> None:
 
 REGRESSIONS = {
     "a restart trusts a hard state whose rename is not synced": (
-        Edit("replog.storage.opening", "open_directory", "fs.sync_dir(directory)", "pass"),
+        Edit("replog.storage.opening", "Opened.__init__", "fs.sync_dir(directory)", "pass"),
         kills_around_the_rename_of_the_hard_state,
     ),
     "a torn length across two sectors counts as corruption": (

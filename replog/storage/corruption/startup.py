@@ -6,7 +6,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig
@@ -25,12 +24,12 @@ from replog.storage.repairs import Repair, RepairKind, extended, name_entries
 from replog.storage.space import spending_reserve
 from replog.storage.staging import WAL_DIRECTORY
 from replog.types import INDEX_MAX, Index, SnapshotMeta
+from replog.wal import Log
 from replog.wal.options import WalOptions
 from replog.wal.recovery.apply import finish_reset
 from replog.wal.segment import copy_aside, free_broken_name, parse_reset_name, segment_name
 
-_T = TypeVar("_T")
-OpenLog = Callable[[StoredHardState, Index | None], _T]
+OpenLog = Callable[[StoredHardState, Index | None], Log]
 """Opens the log. Given an index, it raises `WalCorrupt` or `CommittedEntriesLost` instead of
 truncating an entry up to that index, or a tail that may have been acknowledged.
 """
@@ -52,8 +51,8 @@ class StartupRepair:
         self._with_space = partial(spending_reserve, fs, directory)
 
     def open(
-        self, stored: StoredHardState, snapshot: SnapshotMeta | None, open_log: OpenLog[_T], *, may_split: bool
-    ) -> _T:
+        self, stored: StoredHardState, snapshot: SnapshotMeta | None, open_log: OpenLog, *, may_split: bool
+    ) -> Log:
         """Return what `open_log` returns. Raises what it raises, or `OSError`."""
         fs, directory = self._fs, self._log_directory
         stored = self._finish_split(stored)

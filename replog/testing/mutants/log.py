@@ -320,7 +320,7 @@ LOG: tuple[Mutant, ...] = (
     Mutant(
         name="maybe_promised dropped",
         breaks="a node whose log recovery cut forgets what it may have promised",
-        edits=(edit(opening._record_truncation_bound, "if promised > stored.maybe_promised:", "if False:"),),
+        edits=(edit(opening.Opened._record_truncation_bound, "promised > self.stored.maybe_promised", "False"),),
         kills=(Scenario(acknowledged_batch_loses_a_sector_like_a_torn_one, ("S4",)),),
     ),
     Mutant(
