@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Final
 
 from replog.config import KIB
@@ -15,22 +16,13 @@ _JOINED_BYTES_MAX: Final = 128 * KIB
 
 def append_several(log: Log, batches: Sequence[EntryFrames]) -> None:
     """Write consecutive batches with few system calls."""
-    small: list[EntryFrames] = []
-    for frames in batches:
-        if frames.size_bytes < _JOINED_BYTES_MAX:
-            small.append(frames)
-            continue
-        _write_joined(log, small)
-        small.clear()
-        log.append_frames(frames.buffer, frames.ends)
-    _write_joined(log, small)
-
-
-def _write_joined(log: Log, batches: Sequence[EntryFrames]) -> None:
-    if len(batches) == 1:
-        log.append_frames(batches[0].buffer, batches[0].ends)
-    elif batches:
-        log.append_frames(b"".join([frames.buffer for frames in batches]), join_ends(batches))
+    for is_small, group in groupby(batches, lambda frames: frames.size_bytes < _JOINED_BYTES_MAX):
+        run = list(group)
+        if is_small and len(run) > 1:
+            log.append_frames(b"".join([frames.buffer for frames in run]), join_ends(run))
+        else:
+            for frames in run:
+                log.append_frames(frames.buffer, frames.ends)
 
 
 def join(batches: Sequence[EntryFrames]) -> EntryFrames:
