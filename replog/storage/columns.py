@@ -6,36 +6,16 @@ column. An 8-byte field is 8 columns.
 
 from __future__ import annotations
 
-import sys
-from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache, lru_cache
-from itertools import groupby
-from struct import Struct
+from itertools import groupby, pairwise
+from struct import Struct, unpack_from
 from typing import Final
 
 from replog.codec import ENTRY_HEAD, ENTRY_HEAD_BYTES, ORIGIN
 from replog.errors import MalformedMessage
 from replog.types import TERM_MAX, Index, Origin, Term
-from replog.wal.format import Codec
-
-_SWAP: Final = sys.byteorder == "big"
-
-
-def little_endian(values: array[int]) -> bytes:
-    """The array as little-endian bytes. May byte-swap `values` in place."""
-    if _SWAP:
-        values.byteswap()
-    return values.tobytes()
-
-
-def numbers_of(typecode: str, data: bytes) -> array[int]:
-    """The inverse of `little_endian`."""
-    numbers = array(typecode, data)
-    if _SWAP:
-        numbers.byteswap()
-    return numbers
-
+from replog.wal.format.codec import UNSIGNED, Codec
 
 _EVERY_BYTE: Final = bytes(range(256))
 _SAME_BYTES: Final = tuple([bytes((value,)) * 256 for value in range(256)])
@@ -101,45 +81,34 @@ def are_equal(data: bytes, width: int, stride: int, count: int) -> bool:
     return all(data[column::stride] == data[column : column + 1] * count for column in range(width))
 
 
-def term_runs(data: bytes, offset: int, stride: int, first_index: Index, count: int) -> tuple[tuple[Index, Term], ...]:
+def _runs(data: bytes, offset: int, width: int, stride: int, first_index: Index) -> Iterator[tuple[Index, bytes]]:
+    """The first index and the value of each run in which a field of `width` bytes is equal."""
+    first, count = data[offset : offset + width], len(data) // stride
+    if all(data[offset + column :: stride] == first[column : column + 1] * count for column in range(width)):
+        yield first_index, first
+        return
+    for value, group in groupby(cut_out(data, offset, width, stride - offset - width)):
+        yield first_index, value
+        first_index += len([*group])
+
+
+def term_runs(data: bytes, offset: int, stride: int, first_index: Index) -> tuple[tuple[Index, Term], ...]:
     """Runs of equal term. Raises `MalformedMessage` if a term decreases or is out of range."""
-    columns = [data[offset + column :: stride] for column in range(8)]
-    if all(column == column[:1] * count for column in columns):
-        term = int.from_bytes(data[offset : offset + 8], "little")
-        runs = [(first_index, term)]
-    else:
-        interleaved = bytearray(8 * count)
-        for position, column in enumerate(columns):
-            interleaved[position::8] = column
-        terms = numbers_of("Q", bytes(interleaved))
-        runs = []
-        index = first_index
-        for term, group in groupby(terms):
-            if runs and term < runs[-1][1]:
-                raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {runs[-1][1]}")
-            runs.append((index, term))
-            index += sum(1 for _ in group)
+    runs = [(at, int.from_bytes(term, "little")) for at, term in _runs(data, offset, _TERM_BYTES, stride, first_index)]
+    for (_, previous), (index, term) in pairwise(runs):
+        if term < previous:
+            raise MalformedMessage(f"entry {index} has term {term}, but the previous entry has term {previous}")
     if runs[-1][1] > TERM_MAX:
         raise MalformedMessage(f"entry {runs[-1][0]} has term {runs[-1][1]}; the limit is {TERM_MAX}")
     return tuple(runs)
 
 
-def origin_runs(data: bytes, offset: int, stride: int, first_index: Index, count: int) -> tuple[Origin, ...]:
+def origin_runs(data: bytes, offset: int, stride: int, first_index: Index) -> tuple[Origin, ...]:
     """Runs of equal origin: the last three fields of an entry's head (`replog.codec`)."""
-    width = ORIGIN.size
-    first = data[offset : offset + width]
-    if all(data[offset + column :: stride] == first[column : column + 1] * count for column in range(width)):
-        return (Origin(first_index, *ORIGIN.unpack(first)),)
-    runs: list[Origin] = []
-    index = first_index
-    for origin, group in groupby(cut_out(data, offset, width, stride - offset - width)):
-        runs.append(Origin(index, *ORIGIN.unpack(origin)))
-        index += len([*group])
-    return tuple(runs)
+    runs = _runs(data, offset, ORIGIN.size, stride, first_index)
+    return tuple([Origin(index, *ORIGIN.unpack(origin)) for index, origin in runs])
 
 
-CHECK_TYPECODES: Final = {4: "I", 8: "Q"}
-"""For an `array` of checksums, by their size in bytes."""
 _TERM_BYTES: Final = 8
 _INDEX_BYTES: Final = 8
 
@@ -152,35 +121,22 @@ def _changes_of(crc: Callable[..., int], width: int) -> int:
     return int.from_bytes(b"".join([change.to_bytes(width, "little") for change in changes]), "little")
 
 
-class HeadChecksums:
-    """Computes the checksums of a batch's entry heads in bulk. Thread-safe.
+_REPEAT: Final = {width: sum(1 << 8 * width * number for number in range(256)) for width in (4, 8)}
+"""By its size: multiplying a checksum by this repeats it 256 times."""
+
+
+def head_checksums(codec: Codec, first_index: Index, count: int, head: bytes) -> tuple[int, ...]:
+    """The CRC of each entry's length and head. `head` holds those of the first entry.
 
     The heads differ only in their index. A CRC is linear, so heads that differ only in the index's
     lowest byte have CRCs that differ by a function of that byte alone. One CRC call and one XOR on
     a big integer thus yield 256 checksums.
     """
-
-    __slots__ = ("_changes", "_codec", "_ones")
-
-    def __init__(self, codec: Codec) -> None:
-        self._codec = codec
-        width = codec.check_bytes
-        self._changes = _changes_of(codec.crc, width)
-        self._ones = int.from_bytes((1).to_bytes(width, "little") * 256, "little")
-        """Multiplying a checksum by this repeats it 256 times."""
-
-    def of(self, first_index: Index, count: int, head: bytes) -> array[int]:
-        """The CRC of each entry's length and head. `head` holds those of the first entry."""
-        crc, width = self._codec.crc, self._codec.check_bytes
-        index_at = len(head) - ENTRY_HEAD_BYTES + _TERM_BYTES
-        before, behind = crc(head[:index_at]), head[index_at + _INDEX_BYTES :]
-        parts: list[bytes] = []
-        index, stop = first_index, first_index + count
-        while index < stop:
-            block = index & ~0xFF
-            end = min(stop, block + 256)
-            base = crc(block.to_bytes(_INDEX_BYTES, "little") + behind, before)
-            whole = (self._changes ^ base * self._ones).to_bytes(256 * width, "little")
-            parts.append(whole[(index - block) * width : (end - block) * width])
-            index = end
-        return numbers_of(CHECK_TYPECODES[width], b"".join(parts))
+    crc, width = codec.crc, codec.check_bytes
+    index_at = len(head) - ENTRY_HEAD_BYTES + _TERM_BYTES
+    before, behind = crc(head[:index_at]), head[index_at + _INDEX_BYTES :]
+    parts: list[bytes] = []
+    for block in range(first_index & ~0xFF, first_index + count, 256):
+        base = crc(block.to_bytes(_INDEX_BYTES, "little") + behind, before)
+        parts.append((_changes_of(crc, width) ^ base * _REPEAT[width]).to_bytes(256 * width, "little"))
+    return unpack_from(f"<{count}{UNSIGNED[width]}", b"".join(parts), (first_index & 0xFF) * width)

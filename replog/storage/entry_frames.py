@@ -9,7 +9,7 @@ This is the system's hottest path, so per-entry work is pushed into C:
 
 * With equal-length payloads, the buffer is one `gap.join(payloads)`, where the gap is a checksum
   and the next head. Indexes and checksums are then filled in by column (`replog.storage.columns`).
-* The heads' checksums are computed in bulk (`HeadChecksums`).
+* The heads' checksums are computed in bulk (`head_checksums`).
 * One CRC over a whole frame verifies it (`replog.wal.format`), and heads are compared by column.
 
 Small and mixed-length batches use a plain loop. Both paths produce the same bytes.
@@ -18,7 +18,6 @@ Small and mixed-length batches use a plain loop. Both paths produce the same byt
 from __future__ import annotations
 
 import re
-from array import array
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from operator import sub
@@ -29,17 +28,7 @@ from replog.cluster_version import VERSION_2
 from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_cluster_version, decode_membership
 from replog.config import MIB, ClusterConfig
 from replog.errors import MalformedMessage
-from replog.storage.columns import (
-    CHECK_TYPECODES,
-    HeadChecksums,
-    are_equal,
-    check_indexes,
-    cut_out,
-    fill_indexes,
-    little_endian,
-    origin_runs,
-    term_runs,
-)
+from replog.storage import columns
 from replog.types import (
     INDEX_MAX,
     NO_NUMBERS,
@@ -53,7 +42,7 @@ from replog.types import (
     Term,
     Time,
 )
-from replog.wal.format.codec import Codec, Stop, codec_of, is_intact_run
+from replog.wal.format.codec import UNSIGNED, Codec, Stop, codec_of, fill_checksums, is_intact_run
 from replog.wal.options import ChecksumType, LengthEncoding
 from replog.wal.segment_set import Frames
 
@@ -85,14 +74,7 @@ _VARINT_WIDTHS: Final = range(1, 5)
 class EntryFrameCodec:
     """The thread-safe `FrameCodec` for one length encoding and checksum type."""
 
-    __slots__ = (
-        "_check_typecode",
-        "_head_checksums",
-        "_pack_check",
-        "_pack_head",
-        "_unpack_head",
-        "codec",
-    )
+    __slots__ = ("_pack_check", "_pack_head", "_unpack_head", "codec")
 
     def __init__(self, length_encoding: str | LengthEncoding, checksum_type: str | ChecksumType) -> None:
         """The names are those of `ClusterConfig`: uint16, uint32, uint64, uvarint; crc32, crc64."""
@@ -102,9 +84,7 @@ class EntryFrameCodec:
         head = _HEADS.get(encoding)
         self._pack_head: Callable[[int, Term, Index, int, bytes], bytes] = head.pack if head else self._pack_varint_head
         self._unpack_head = head.unpack_from if head else None
-        self._check_typecode = CHECK_TYPECODES[self.codec.check_bytes]
-        self._pack_check: Callable[[int], bytes] = Struct("<" + self._check_typecode).pack
-        self._head_checksums = HeadChecksums(self.codec)
+        self._pack_check: Callable[[int], bytes] = Struct("<" + UNSIGNED[self.codec.check_bytes]).pack
 
     @classmethod
     def of(cls, cluster: ClusterConfig) -> EntryFrameCodec:
@@ -170,17 +150,11 @@ class EntryFrameCodec:
     def _encode_columns(
         self, first_index: Index, term: Term, kind: int, origin: bytes, payloads: list[bytes], length: int
     ) -> tuple[bytes, Sequence[int]]:
-        count = len(payloads)
         head = self._pack_head(length + ENTRY_HEAD_BYTES, term, first_index, kind, origin)
-        width = self.codec.check_bytes
-        buffer = _without_checksums(head, payloads, width, first_index)
-        size = len(buffer)
-        stride = size // count
-        seeds = self._head_checksums.of(first_index, count, head)
-        checks = little_endian(array(self._check_typecode, [*map(self.codec.crc, payloads, seeds)]))
-        for column in range(width):
-            buffer[stride - width + column :: stride] = checks[column::width]
-        return bytes(buffer), range(stride, size + 1, stride)
+        buffer = _without_checksums(head, payloads, self.codec.check_bytes, first_index)
+        seeds = columns.head_checksums(self.codec, first_index, len(payloads), head)
+        ends = fill_checksums(self.codec, buffer, payloads, seeds)
+        return bytes(buffer), ends
 
     # -- decoding --
 
@@ -212,7 +186,7 @@ class EntryFrameCodec:
         length, head_bytes = decoded
         stride = head_bytes + length + self.codec.check_bytes
         count, rest = divmod(len(buffer), stride)
-        is_run = not rest and count >= _COLUMNS_DECODED_MIN and are_equal(buffer, head_bytes, stride, count)
+        is_run = not rest and count >= _COLUMNS_DECODED_MIN and columns.are_equal(buffer, head_bytes, stride, count)
         return stride if is_run else 0
 
     def _decode_alike(self, buffer: bytes, first_index: Index, ends: range) -> EntryFrames | None:
@@ -227,7 +201,7 @@ class EntryFrameCodec:
         first = self._decode_one(buffer[:stride], first_index)
         if first is None or first_index > INDEX_MAX - len(ends):
             return None
-        payloads = cut_out(buffer, before, stride - before - width, width)
+        payloads = columns.cut_out(buffer, before, stride - before - width, width)
         again = _without_checksums(buffer[:before], payloads, width, first_index)
         for column in range(stride - width, stride):
             again[column::stride] = buffer[column::stride]
@@ -342,10 +316,10 @@ class EntryFrameCodec:
             return EntryFrames(first_index, (), (), b"", buffer, (), [])
         heads, offset, stride, ends = self._heads(buffer, ends)
         terms, kinds = _terms_and_kinds(heads, offset, stride, first_index, count)
-        origins = origin_runs(heads, offset + _ORIGIN_OFFSET, stride, first_index, count)
+        origins = columns.origin_runs(heads, offset + _ORIGIN_OFFSET, stride, first_index)
         before, behind = (offset or self.codec.head_bytes) + ENTRY_HEAD_BYTES, self.codec.check_bytes
         if offset:
-            payloads = cut_out(buffer, before, stride - before - behind, behind)
+            payloads = columns.cut_out(buffer, before, stride - before - behind, behind)
         elif self.codec.head_bytes:
             payloads = [buffer[start + before : end - behind] for start, end in pairwise([0, *ends])]
         else:
@@ -364,7 +338,7 @@ class EntryFrameCodec:
         head_bytes = decoded[1]
         behind = head_bytes + ENTRY_HEAD_BYTES
         least = behind + self.codec.check_bytes
-        if stride * count == len(buffer) and stride >= least and are_equal(buffer, head_bytes, stride, count):
+        if stride * count == len(buffer) and stride >= least and columns.are_equal(buffer, head_bytes, stride, count):
             return buffer, head_bytes, stride, range(stride, len(buffer) + 1, stride)
         if self.codec.head_bytes:
             starts = [0, *ends[:-1]]
@@ -385,12 +359,12 @@ def _terms_and_kinds(
     """Raises `MalformedMessage` if an index, a kind or a term is invalid."""
     if first_index < 1 or first_index > INDEX_MAX - count:
         raise MalformedMessage(f"entries {first_index} to {first_index + count - 1}; indexes are from 1 to {INDEX_MAX}")
-    check_indexes(heads, offset + _INDEX_OFFSET, stride, first_index, count)
+    columns.check_indexes(heads, offset + _INDEX_OFFSET, stride, first_index, count)
     kinds = heads[offset + _KIND_OFFSET :: stride]
     unknown = kinds.translate(None, _ENTRY_KINDS)
     if unknown:
         raise UnknownEntryKind(f"entry {first_index + kinds.index(unknown[0])}", unknown[0])
-    return term_runs(heads, offset + _TERM_OFFSET, stride, first_index, count), kinds
+    return columns.term_runs(heads, offset + _TERM_OFFSET, stride, first_index), kinds
 
 
 def cluster_version_in(frames: EntryFrames, where: str) -> int:
@@ -442,7 +416,7 @@ def _without_checksums(head: bytes, payloads: list[bytes], check_bytes: int, fir
     buffer = bytearray(bytes(check_bytes) + head).join([b"", *payloads, b""])  # one copy; both ends are trimmed below
     del buffer[:check_bytes], buffer[-len(head) :]
     count = len(payloads)
-    fill_indexes(buffer, len(head) - ENTRY_HEAD_BYTES + _INDEX_OFFSET, len(buffer) // count, first_index, count)
+    columns.fill_indexes(buffer, len(head) - ENTRY_HEAD_BYTES + _INDEX_OFFSET, len(buffer) // count, first_index, count)
     return buffer
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from functools import lru_cache
 from itertools import accumulate, repeat
 from operator import itemgetter
-from struct import Struct
+from struct import Struct, pack
 from typing import Final, NamedTuple
 
 from replog.errors import WalEntryTooLarge
@@ -196,20 +196,15 @@ class Codec:
     def _encode_run(self, datas: Sequence[Bytes], length: int) -> tuple[bytearray, range]:
         """Encode entries of equal length.
 
-        The data are joined with a separator made of a zeroed checksum and the next length. All
-        checksums are then packed in one call, and copied into place with strided assignments.
+        The data are joined with a separator made of a zeroed checksum and the next length.
         """
-        head, seed, size = self._heads[length]
-        count, check_bytes = len(datas), self.check_bytes
-        placeholder = bytes(check_bytes)
+        head, seed, _ = self._heads[length]
+        placeholder = bytes(self.check_bytes)
         pieces = list(datas)
         pieces[0] = head + pieces[0]
         pieces[-1] = b"".join((pieces[-1], placeholder))
         buffer = bytearray(placeholder + head).join(pieces)
-        checks = Struct(f"<{count}{UNSIGNED[check_bytes]}").pack(*map(self.crc, datas, repeat(seed)))
-        for offset in range(check_bytes):
-            buffer[len(head) + length + offset :: size] = checks[offset::check_bytes]
-        return buffer, range(size, size * count + 1, size)
+        return buffer, fill_checksums(self, buffer, datas, repeat(seed))
 
     # -- decoding --
 
@@ -358,6 +353,18 @@ class Codec:
             at = end
             position += 1
         return position, at
+
+
+def fill_checksums(codec: Codec, run: bytearray, datas: Sequence[Bytes], seeds: Iterable[int]) -> range:
+    """Complete frames of one size, and return their ends. A seed is the CRC before a frame's data.
+
+    All checksums are packed in one call, and copied into place with strided assignments.
+    """
+    width, size = codec.check_bytes, len(run) // len(datas)
+    checks = pack(f"<{len(datas)}{UNSIGNED[width]}", *map(codec.crc, datas, seeds))
+    for column in range(width):
+        run[size - width + column :: size] = checks[column::width]
+    return range(size, len(run) + 1, size)
 
 
 def frame_end(codec: Codec, buffer: Bytes, position: int = 0) -> int | None:
