@@ -30,22 +30,6 @@ class AppendPosition:
     `attention`.
     """
 
-    __slots__ = (
-        "after",
-        "append",
-        "append_other",
-        "attend",
-        "attend_from",
-        "attention",
-        "codec",
-        "enter",
-        "fail",
-        "file",
-        "finish_write",
-        "interrupted",
-        "move",
-        "place",
-    )
     file: File
     codec: Codec
 

@@ -106,38 +106,6 @@ class Log:
     `close`. After a failed write or sync, all that write raise `WalFailed` or `DiskFull`.
     """
 
-    __slots__ = (
-        "_active",
-        "_append_lock",
-        "_append_position",
-        "_async",
-        "_closed",
-        "_durable",
-        "_failure",
-        "_fs",
-        "_interrupted",
-        "_lock_file",
-        "_metrics",
-        "_on_rollover",
-        "_on_shrink",
-        "_prepare_at",
-        "_preparer",
-        "_released_upto",
-        "_roll_at",
-        "_rolled",
-        "_set",
-        "_shape_lock",
-        "_sync_lock",
-        "_waits",
-        "_zeroed_upto",
-        "append",
-        "codec",
-        "directory",
-        "options",
-        "policy",
-        "recovery",
-    )
-
     def __init__(
         self,
         fs: FileSystem,

@@ -92,20 +92,6 @@ Given `pack, number, seed, size`, the frame is `pack(number, data, crc(data, see
 class Codec:
     """Encodes and verifies frames for one length encoding and checksum type. Thread-safe."""
 
-    __slots__ = (
-        "_heads",
-        "_pack_check",
-        "_unpack_length",
-        "check_bytes",
-        "checksum_type",
-        "crc",
-        "data_bytes_max",
-        "head_bytes",
-        "length_encoding",
-        "packers",
-        "residue",
-    )
-
     def __init__(self, length_encoding: LengthEncoding, checksum_type: ChecksumType, entry_bytes_max: int) -> None:
         self.length_encoding = length_encoding
         self.checksum_type = checksum_type
