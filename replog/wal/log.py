@@ -736,8 +736,7 @@ class Log:
                         self._append_position.file.close()
                     finally:
                         self._lock_file.release()
-        if self._rolled:
-            self._announce()
+        self._announce()
 
     def __enter__(self) -> Self:
         return self

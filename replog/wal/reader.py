@@ -186,18 +186,14 @@ class Reader:
                 self._enter(self._first)
             file = self._reopen() if self._idle or self._file is None else self._file
             # Checked before reading: if a successor exists, this segment is complete.
-            sealed = (
-                self._fs.exists(join(self._directory, segment_name(self._sequence)))
-                if self._sequence > self._first
-                else False
-            )
+            successor = join(self._directory, segment_name(self._sequence))
+            sealed = self._sequence > self._first and self._fs.exists(successor)
             self._check_kept(file)
-            buffer, ends, stop, position = self._scan(file, datas)
+            buffer, ends, stop = self._scan(file, datas)
             if ends:
                 self._idle = False
                 return self._take(buffer, ends, count_max)
-            offset = self._offset + position
-            size = file.size()
+            offset, size = self._offset, file.size()
             if sealed and offset >= size:
                 self._enter(self._sequence)
                 continue
@@ -218,27 +214,24 @@ class Reader:
                     raise self._gone()
                 raise row.error(self._path, offset, self._sequence, f"{row.meaning}: {found.value}")
 
-    def _scan(self, file: File, datas: list[bytes] | None) -> tuple[bytes, list[int], Stop, int]:
+    def _scan(self, file: File, datas: list[bytes] | None) -> tuple[bytes, list[int], Stop]:
         want = _IDLE_READ_BYTES if self._idle else BLOCK_BYTES
         while True:
             buffer = file.pread(want, self._offset)
             ends: list[int] = []
             scan = self._codec.scan(buffer, 0, len(buffer), ends, datas)
-            if ends or scan.stop is not Stop.SHORT or len(buffer) < want:
-                return buffer, ends, scan.stop, scan.position
-            if self._offset + scan.needed > file.size():
-                return buffer, ends, scan.stop, scan.position
+            if ends or scan.stop is not Stop.SHORT or len(buffer) < want or self._offset + scan.needed > file.size():
+                return buffer, ends, scan.stop
             want = max(scan.needed, BLOCK_BYTES)
 
     def _take(self, buffer: bytes, ends: list[int], count_max: int | None) -> Frames:
         if count_max is not None:
             del ends[count_max:]
         frames = Frames(self._sequence, buffer[: ends[-1]], ends, self._codec)
-        if self._offset >= self._index.next_point or self._offset + ends[-1] > self._index.next_point:
-            self._index.add(self._sequence - self._first, self._offset, ends)
+        self._index.add(self._sequence - self._first, self._offset, ends)
         self._sequence += len(ends)
         self._offset += ends[-1]
-        self._kept = frames.buffer[-min(_KEPT_BYTES, len(frames.buffer)) :]
+        self._kept = frames.buffer[-_KEPT_BYTES:]
         return frames
 
     def _check_kept(self, file: File) -> None:

@@ -216,7 +216,7 @@ class SegmentPreparer:
 
     def start(self) -> None:
         """Start preparing a file, unless one is ready or in progress."""
-        if self._thread is None and self._file is None:
+        if self._thread is None:
             self._thread = Thread(target=self._make, name="replog-wal-prepare", daemon=True)
             self._thread.start()
 

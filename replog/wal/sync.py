@@ -120,14 +120,10 @@ class ImmediateSync:
     name: Final = "immediate"
     waits: Final = True
 
-    def __init__(self) -> None:
-        self._target: SyncTarget | None = None
-
     def start(self, target: SyncTarget) -> None:
         self._target = target
 
     def appended(self, next_sequence: int) -> None:
-        assert self._target is not None
         _check_kept(self._target.sync_written(), next_sequence)
 
     def stop(self) -> None:
@@ -152,7 +148,6 @@ class PeriodicSync:
             raise ConfigError("interval_seconds", interval_seconds, "above 0")
         self.entries = entries
         self.interval_seconds = interval_seconds
-        self._target: SyncTarget | None = None
         self._wake = Condition()
         self._dirty = False
         self._due = False
@@ -166,9 +161,7 @@ class PeriodicSync:
         self._thread.start()
 
     def appended(self, next_sequence: int) -> None:
-        target = self._target
-        assert target is not None
-        due = next_sequence - target.durable_sequence >= self.entries
+        due = next_sequence - self._target.durable_sequence >= self.entries
         if due > self._due or not self._dirty:
             with self._wake:
                 self._dirty = True
@@ -186,20 +179,16 @@ class PeriodicSync:
         self._thread = None
 
     def _run(self) -> None:
-        target = self._target
-        assert target is not None
         while True:
             with self._wake:
-                while not self._dirty and not self._stopped:
-                    self._wake.wait()
-                if not self._due and not self._stopped:
-                    self._wake.wait_for(lambda: self._due or self._stopped, self.interval_seconds)
+                self._wake.wait_for(lambda: self._dirty or self._stopped)
+                self._wake.wait_for(lambda: self._due or self._stopped, self.interval_seconds)
                 if self._stopped:
                     return
                 # Cleared before the sync, so that a concurrent append sets it again.
                 self._dirty = self._due = False
             try:
-                target.sync_written()
+                self._target.sync_written()
             except ReplogError:
                 return  # the log has failed, and later calls raise
 
@@ -245,7 +234,6 @@ class GroupedSync:
         if not window_seconds >= 0:
             raise ConfigError("window_seconds", window_seconds, "0 or more")
         self.window_seconds = window_seconds
-        self._target: SyncTarget | None = None
         self._forming = Lock()
         """Guards the next three fields."""
         self._next: _Group | None = None
@@ -263,7 +251,6 @@ class GroupedSync:
 
     def appended(self, next_sequence: int) -> None:
         target = self._target
-        assert target is not None
         joins_running = True
         while target.durable_sequence < next_sequence:
             with self._forming:

@@ -20,8 +20,7 @@ from replog.cli.output import Form, FormOptions, Json, console, emit
 from replog.cli.rendering import new_table, print_table
 from replog.cli.wal import measure as wal_measure
 from replog.cli.wal.measure import MIB, Bench, Values
-from replog.wal import ChecksumType
-from replog.wal.format.checksum import library_of
+from replog.wal.format.checksum import CRC32_LIBRARY, CRC64_LIBRARY
 
 _MICRO: Final = "us"
 _RATE: Final = "/s"
@@ -197,7 +196,7 @@ def print_figures(figures: list[Figure], rounds: int, directory: str) -> None:
         ratio = "" if figure.ratio is None else f"{figure.ratio:.2f} x"
         table.add_row(figure.row.name, f"{value} {figure.row.unit}", ratio, figure.target, verdict, figure.row.go)
     print_table(out, table)
-    crc32, crc64 = library_of(ChecksumType.CRC32), library_of(ChecksumType.CRC64)
+    crc32, crc64 = CRC32_LIBRARY, CRC64_LIBRARY
     lines = (
         "ratio  to the bare write of 100 B (of 1 KiB where that is appended), the bare",
         "       sync, or the bare blocks, of the same round",

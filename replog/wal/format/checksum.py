@@ -18,8 +18,6 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from replog.wal.options import ChecksumType
-
 Crc = Callable[..., int]
 """``crc(data, value=0) -> int``, positional."""
 
@@ -88,14 +86,9 @@ def _fastest(candidates: dict[str, Crc], reference: Crc) -> tuple[str, Crc]:
     return best[1], best[2]
 
 
-CRC32_LIBRARY, crc32 = _fastest(
-    {
-        "zlib": zlib.crc32,
-        **_optional([("isal.isal_zlib", "crc32"), ("zlib_ng.zlib_ng", "crc32"), ("fastcrc.crc32", "iso_hdlc")]),
-    },
-    zlib.crc32,
-)
-"""Name of the module that `crc32` comes from, and the function."""
+def _choose_crc32() -> tuple[str, Crc]:
+    libraries = _optional([("isal.isal_zlib", "crc32"), ("zlib_ng.zlib_ng", "crc32"), ("fastcrc.crc32", "iso_hdlc")])
+    return _fastest({"zlib": zlib.crc32, **libraries}, zlib.crc32)
 
 
 def _choose_crc64() -> tuple[str, Crc]:
@@ -103,15 +96,6 @@ def _choose_crc64() -> tuple[str, Crc]:
     return _fastest(libraries, crc64_go_iso) if libraries else (__name__, crc64_go_iso)
 
 
+CRC32_LIBRARY, crc32 = _choose_crc32()
 CRC64_LIBRARY, crc64 = _choose_crc64()
-"""Name of the module that `crc64` comes from, and the function."""
-
-
-def function_of(checksum_type: ChecksumType) -> Crc:
-    """The function for this checksum type."""
-    return crc32 if checksum_type is ChecksumType.CRC32 else crc64
-
-
-def library_of(checksum_type: ChecksumType) -> str:
-    """Name of the module that computes it here."""
-    return CRC32_LIBRARY if checksum_type is ChecksumType.CRC32 else CRC64_LIBRARY
+"""The name of the module that each function comes from, and the function."""

@@ -95,7 +95,7 @@ class Codec:
     def __init__(self, length_encoding: LengthEncoding, checksum_type: ChecksumType, entry_bytes_max: int) -> None:
         self.length_encoding = length_encoding
         self.checksum_type = checksum_type
-        self.crc: Callable[..., int] = checksum.function_of(checksum_type)
+        self.crc: checksum.Crc = checksum.crc32 if checksum_type is ChecksumType.CRC32 else checksum.crc64
         check = _CHECK_STRUCTS[checksum_type]
         self.check_bytes = check.size
         self._pack_check: Callable[..., bytes] = check.pack
