@@ -10,6 +10,7 @@ from the last sync point after rereading that prefix for its checksum.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
@@ -28,6 +29,16 @@ from replog.storage.snapshots.format import (
 from replog.types import SnapshotMeta
 
 
+class _Part(IncomingSnapshot):
+    """An incoming snapshot, and its file."""
+
+    def __init__(self, path: str, file: File, header: SnapshotHeader) -> None:
+        super().__init__(header.meta, header.body_checksum)
+        self.path = path
+        self.file = file
+        self.header = header
+
+
 class SnapshotReceiver:
     """Stores the chunks of one incoming snapshot. Not thread-safe."""
 
@@ -35,25 +46,15 @@ class SnapshotReceiver:
         self._fs = fs
         self._directory = directory
         self._sync_bytes = sync_bytes
-        self._arrival: IncomingSnapshot | None = None
+        self._part: _Part | None = None
         """The snapshot that is arriving, or has arrived and is not installed."""
-        self._file: File | None = None
-        self._body_offset = 0
-
-    @property
-    def path(self) -> str:
-        """The path of the partial file, which must exist."""
-        assert self._arrival is not None
-        return join(self._directory, part_name(self._arrival.meta.index, self._arrival.meta.term))
 
     def resume(self, names: list[str], newest: SnapshotMeta | None) -> None:
-        """Resume the latest usable partial file in `names`, and remove the rest. Raises
-        `OSError`.
-        """
+        """Resume the latest usable part in `names`, and remove the rest. Raises `OSError`."""
         parts = sorted((found, name) for name in names if (found := parse_part_name(name)) is not None)
         for (index, _), name in reversed(parts):
             path = join(self._directory, name)
-            wanted = self._arrival is None and (newest is None or index > newest.index)
+            wanted = self._part is None and (newest is None or index > newest.index)
             if not (wanted and self._take_up(path)):
                 self._fs.remove(path)
 
@@ -64,36 +65,39 @@ class SnapshotReceiver:
             with suppress(SnapshotCorrupt, FormatUnknown), IgnoreMediumErrors():
                 header = decode_header(file.pread(min(file.size(), HEADER_BYTES_MAX), 0), path)
                 if join(self._directory, part_name(header.meta.index, header.meta.term)) == path:
-                    self._arrival, self._file, self._body_offset = self._measure(file, header), file, header.body_offset
+                    self._part = self._measure(path, file, header)
         finally:
-            if self._file is not file:
+            if self._part is None:
                 file.close()
-        return self._file is file
+        return self._part is not None
 
-    def _measure(self, file: File, header: SnapshotHeader) -> IncomingSnapshot:
+    def _measure(self, path: str, file: File, header: SnapshotHeader) -> _Part:
         """The reliable prefix of an earlier run's partial file: all of it, or to the last sync."""
-        arrival = IncomingSnapshot(header.meta, header.body_checksum)
+        part = _Part(path, file, header)
         held = min(max(0, file.size() - header.body_offset), header.meta.size_bytes)
         if held == header.meta.size_bytes and checksum_of(file, header.body_offset, held) == header.body_checksum:
             file.sync()
-            arrival.received_bytes, arrival.checksum = held, header.body_checksum
-            arrival.complete()
-            return arrival
+            part.received_bytes, part.checksum = held, header.body_checksum
+            part.complete()
+            return part
         held = min(held, max(0, header.meta.size_bytes - 1)) // self._sync_bytes * self._sync_bytes
-        arrival.received_bytes, arrival.checksum = held, checksum_of(file, header.body_offset, held)
-        return arrival
+        part.received_bytes, part.checksum = held, checksum_of(file, header.body_offset, held)
+        return part
 
     def receive(self, meta: SnapshotMeta, offset: int, data: bytes, body_checksum: int) -> tuple[int, bool]:
         """Store a chunk that has passed `check_chunk`. See `Storage.receive_chunk`."""
         with storage_errors(f"{self._directory}: receiving snapshot {meta.index}-{meta.term}"):
-            if self._arrival is None or not self._arrival.is_same(meta, body_checksum):
+            part = self._part
+            if part is None or not part.is_same(meta, body_checksum):
                 if offset:
                     return 0, False
-                self.discard()
-                self._begin(meta, body_checksum)
-            return self._store(offset, data)
+                self._discard()
+                part = self._part = self._begin(meta, body_checksum)
+            if not part.is_complete and offset == part.received_bytes:
+                self._store(part, offset, data)
+            return part.received_bytes, part.is_complete
 
-    def _begin(self, meta: SnapshotMeta, body_checksum: int) -> None:
+    def _begin(self, meta: SnapshotMeta, body_checksum: int) -> _Part:
         header = encode_header(meta, body_checksum)
         if len(header) > HEADER_BYTES_MAX:
             raise MalformedMessage(
@@ -109,57 +113,41 @@ class SnapshotReceiver:
             file.close()
             self._fs.remove(path)
             raise
-        self._arrival, self._file, self._body_offset = IncomingSnapshot(meta, body_checksum), file, len(header)
+        return _Part(path, file, SnapshotHeader(meta, body_checksum, len(header)))
 
-    def _store(self, offset: int, data: bytes) -> tuple[int, bool]:
-        arrival, file = self._arrival, self._file
-        assert arrival is not None
-        if arrival.is_complete or offset != arrival.received_bytes:
-            return arrival.received_bytes, arrival.is_complete
-        assert file is not None
-        write_all(file, data, self._body_offset + offset)
-        marks_before = arrival.received_bytes // self._sync_bytes
-        arrival.add(data)
-        is_last = arrival.received_bytes == arrival.meta.size_bytes
-        if is_last or arrival.received_bytes // self._sync_bytes > marks_before:
+    def _store(self, part: _Part, offset: int, data: bytes) -> None:
+        write_all(part.file, data, part.header.body_offset + offset)
+        part.add(data)
+        is_last = part.received_bytes == part.meta.size_bytes
+        if is_last or part.received_bytes // self._sync_bytes > offset // self._sync_bytes:
             try:
-                file.sync()
+                part.file.sync()
                 if is_last:
-                    arrival.complete()
+                    part.complete()
             except (OSError, MalformedMessage):
-                self.discard()  # the contents are wrong, or unknown after a failed sync
+                self._discard()  # the contents are wrong, or unknown after a failed sync
                 raise
-        return arrival.received_bytes, arrival.is_complete
 
     @property
     def received(self) -> SnapshotMeta | None:
-        """The snapshot that has arrived completely, if there is one to `take`."""
-        arrival = self._arrival
-        return arrival.meta if arrival is not None and arrival.is_complete else None
+        """The snapshot that has arrived completely, if there is one to `install`."""
+        part = self._part
+        return part.meta if part is not None and part.is_complete else None
 
-    def take(self) -> SnapshotHeader:
-        """Close the complete part. The caller renames the file at `path`, and calls `forget`."""
-        arrival = self._arrival
-        assert arrival is not None
-        assert arrival.is_complete
+    def install(self, publish: Callable[[str, SnapshotHeader], None]) -> None:
+        """Let `publish` rename the complete part. If that raises, the call can be repeated."""
+        assert self._part is not None
         self.close()
-        return SnapshotHeader(arrival.meta, arrival.body_checksum, self._body_offset)
+        publish(self._part.path, self._part.header)
+        self._part = None
 
-    def forget(self) -> None:
-        """The part has become a snapshot."""
-        self.close()
-        self._arrival = None
-
-    def discard(self) -> None:
-        """Remove the partial file. Raises `OSError`."""
-        if self._arrival is None:
-            return
-        path = self.path
-        self.forget()
-        remove_if_present(self._fs, path)
+    def _discard(self) -> None:
+        if (part := self._part) is not None:
+            self.close()
+            self._part = None
+            remove_if_present(self._fs, part.path)
 
     def close(self) -> None:
         """Close the partial file, and keep it for the next run."""
-        if self._file is not None:
-            self._file.close()
-            self._file = None
+        if self._part is not None:
+            self._part.file.close()

@@ -232,15 +232,14 @@ class SnapshotStore:
 
     def install(self, meta: SnapshotMeta) -> SnapshotMeta:
         """Publish the received snapshot. Durable on return."""
-        known = self._headers.get((meta.index, meta.term))
-        if known is not None and self._arrivals.received is None:
-            return known.meta  # a write is repeated, because its later steps found the disk full
-        header = self._arrivals.take()
-        assert (header.meta.index, header.meta.term) == (meta.index, meta.term)
-        with storage_errors(f"{self._path((meta.index, meta.term))}: installing the snapshot"):
-            self._publish(self._arrivals.path, header)
-        self._arrivals.forget()
-        return header.meta
+        key, received = (meta.index, meta.term), self._arrivals.received
+        if received is None:  # a write is repeated, because its later steps found the disk full
+            assert key in self._headers
+            return self._headers[key].meta
+        assert (received.index, received.term) == key
+        with storage_errors(f"{self._path(key)}: installing the snapshot"):
+            self._arrivals.install(self._publish)
+        return received
 
     def import_file(self, path: str) -> SnapshotMeta:
         """Stage an exported file for `install`, as if it had been received from a peer.
