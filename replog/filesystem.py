@@ -227,45 +227,37 @@ class OsFile:
     `pread` and `pwrite` are the bare system calls, bound to the descriptor, because that is faster.
     """
 
-    __slots__ = ("_fd", "_path", "pread", "pwrite")
+    __slots__ = ("descriptor", "path", "pread", "pwrite")
 
     def __init__(self, fd: int, path: str) -> None:
-        self._fd = fd
-        self._path = path
+        self.descriptor = fd
+        """-1 once closed."""
+        self.path = path
         self.pread: Callable[[int, int], bytes] = partial(platform.pread, fd)
         self.pwrite: Callable[[Bytes, int], int] = partial(platform.pwrite, fd)
 
-    @property
-    def path(self) -> str:
-        return self._path
-
-    @property
-    def descriptor(self) -> int:
-        """The open descriptor; -1 once closed."""
-        return self._fd
-
     def sync(self) -> None:
-        platform.data_sync(self._fd)
+        platform.data_sync(self.descriptor)
 
     def truncate(self, size: int) -> None:
-        platform.truncate(self._fd, size)
+        platform.truncate(self.descriptor, size)
 
     def allocate(self, size: int) -> None:
         if size > 0:
-            platform.allocate(self._fd, size)
+            platform.allocate(self.descriptor, size)
 
     def drop_cache(self) -> None:
-        platform.drop_cache(self._fd)
+        platform.drop_cache(self.descriptor)
 
     def size(self) -> int:
-        return os.fstat(self._fd).st_size
+        return os.fstat(self.descriptor).st_size
 
     def close(self) -> None:
-        if self._fd < 0:
+        if self.descriptor < 0:
             return
-        fd, self._fd = self._fd, -1
-        self.pread = partial(_closed_read, self._path)
-        self.pwrite = partial(_closed_write, self._path)
+        fd, self.descriptor = self.descriptor, -1
+        self.pread = partial(_closed_read, self.path)
+        self.pwrite = partial(_closed_write, self.path)
         os.close(fd)
 
 

@@ -108,32 +108,20 @@ def allocate(descriptor: int, size: int) -> None:
 
     Raises `OSError(ENOSPC)`, leaving the size unchanged.
     """
-    for reserve in (_reserve_posix, _reserve_macos):
-        try:
-            if reserve(descriptor, size):
-                return
-        except OSError as error:
-            if error.errno not in _UNKNOWN_CALL:
-                raise
+    try:
+        if hasattr(os, "posix_fallocate"):
+            os.posix_fallocate(descriptor, 0, size)
+            return
+        if _FULL_SYNC is not None:
+            # macOS: all missing blocks or none, so that a full disk fails here, not in an append.
+            if (missing := size - os.fstat(descriptor).st_size) > 0:
+                fcntl.fcntl(descriptor, _PREALLOCATE, _STORE.pack(_ALLOCATE_ALL, _FROM_PHYSICAL_END, 0, missing, 0))
+                os.ftruncate(descriptor, size)
+            return
+    except OSError as error:
+        if error.errno not in _UNKNOWN_CALL:
+            raise
     _write_zeros(descriptor, size)
-
-
-def _reserve_posix(descriptor: int, size: int) -> bool:
-    reserve: Callable[[int, int, int], None] | None = getattr(os, "posix_fallocate", None)
-    if reserve is not None:
-        reserve(descriptor, 0, size)
-    return reserve is not None
-
-
-def _reserve_macos(descriptor: int, size: int) -> bool:
-    """Reserve all missing blocks or none, so that a full disk fails here and not in an append."""
-    if _FULL_SYNC is None:
-        return False
-    missing = size - os.fstat(descriptor).st_size
-    if missing > 0:
-        fcntl.fcntl(descriptor, _PREALLOCATE, _STORE.pack(_ALLOCATE_ALL, _FROM_PHYSICAL_END, 0, missing, 0))
-        os.ftruncate(descriptor, size)
-    return True
 
 
 def _write_zeros(descriptor: int, size: int) -> None:
