@@ -41,6 +41,7 @@ import zlib
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from io import BytesIO
 from typing import Final
 
 from replog import history
@@ -152,29 +153,22 @@ def _text(text: str) -> bytes:
     return bytes((len(encoded),)) + encoded
 
 
-class _Fields:
-    """Reads variable-length fields in order. Raises `IndexError` or `struct.error` at the end."""
+class _Fields(BytesIO):
+    """Reads variable-length fields in order. Raises `EOFError`."""
 
-    def __init__(self, data: bytes, position: int) -> None:
-        self._data = data
-        self.position = position
+    def take(self, length: int) -> bytes:
+        if len(data := self.read(length)) < length:
+            raise EOFError
+        return data
 
     def byte(self) -> int:
-        self.position += 1
-        return self._data[self.position - 1]
+        return self.take(1)[0]
 
     def numbers(self, form: struct.Struct) -> tuple[int, ...]:
-        self.position += form.size
-        return form.unpack_from(self._data, self.position - form.size)
+        return form.unpack(self.take(form.size))
 
     def text(self) -> str:
         return self.take(self.byte()).decode("utf-8", "replace")
-
-    def take(self, length: int) -> bytes:
-        self.position += length
-        if self.position > len(self._data):
-            raise IndexError
-        return self._data[self.position - length : self.position]
 
 
 def decode(data: bytes, path: str, number: int = 0) -> StoredHardState:
@@ -212,7 +206,7 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         raise HardStateCorrupt(f"{path}: checksum mismatch: computed {found:#010x}, stored {stored:#010x}")
     if version == VERSION:
         check_supported(cluster_version, path)
-    fields = _Fields(data[: -_CHECK.size], _FIXED.size)
+    fields = _Fields(variable := data[_FIXED.size : -_CHECK.size])
     try:
         keys = tuple(fields.numbers(_KEY)[0] for _ in range(fields.byte()))
         vote, cluster_id, node_id = fields.text(), fields.text(), fields.text()
@@ -220,18 +214,18 @@ def _decode_record(data: bytes, path: str, number: int) -> StoredHardState:
         for _ in range(fields.byte()):
             node, (its_incarnation, its_run, its_key) = fields.text(), fields.numbers(_MET)
             met.append(PeerRun(node, its_incarnation, Run(its_run, (its_key,))))
-        has_lease = cluster_version >= VERSION_4 and fields.position < len(data) - _CHECK.size
+        has_lease = cluster_version >= VERSION_4 and fields.tell() < len(variable)
         (lease_promise_ms,) = fields.numbers(_LEASE) if has_lease else (0,)
-        has_repair = has_lease and fields.position + _REPAIR.size <= len(data) - _CHECK.size
+        has_repair = has_lease and fields.tell() + _REPAIR.size <= len(variable)
         led_term, reclaimable = fields.numbers(_REPAIR) if has_repair else (0, 0)
         record = NO_RECORD
         if version == VERSION and cluster_version >= VERSION_5:
             record = history.decode(fields.take(*fields.numbers(_HISTORY)), HistoryRecord)
     except MalformedMessage as error:
         raise HardStateCorrupt(f"{path}: {error}") from None
-    except (IndexError, struct.error):
+    except EOFError:
         raise HardStateCorrupt(f"{path}: a field extends past the end of the file") from None
-    padding = data[fields.position : -_CHECK.size]
+    padding = fields.read()
     if (
         (any(padding) if cluster_version >= VERSION_4 else padding)
         or len(keys) > KEYS_MAX
