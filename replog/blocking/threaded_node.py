@@ -112,3 +112,6 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         """See `ObjectAccess`."""
         await self._loop_thread.arun(lambda: self._inner._before_objects(timeout, reads=reads), timeout, reads=True)
         self._objects_ready = self._inner._objects_ready
+
+    async def _replog_older_call(self, call: bytes, timeout: float | None) -> bytes | None:
+        return await self._loop_thread.arun(lambda: self._inner._replog_older_call(call, timeout), timeout, reads=True)

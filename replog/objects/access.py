@@ -80,7 +80,9 @@ class Caller:
                         await asyncio.sleep(min(_VERSION_4_PAUSE_SECONDS, (self._timeout or inf) / _VERSION_4_ATTEMPTS))
                     else:
                         raise _needs_version_4(known) from failure
-                elif failure.kind == UPGRADE_PENDING and is_new and (older := access._in_older_words(payload)):
+                elif failure.kind == UPGRADE_PENDING and is_new:
+                    if (older := await access._replog_older_call(payload, self._timeout)) is None:
+                        _raise(failure, known, is_exact=is_exact)
                     payload, is_new = older, False
                 else:
                     _raise(failure, known, is_exact=is_exact)
@@ -198,6 +200,10 @@ class ObjectAccess(ABC):
     def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
         """Re-encode `call` for members that are not upgraded yet; None if that is impossible."""
         return None
+
+    async def _replog_older_call(self, call: bytes, _timeout: float | None) -> bytes | None:
+        """Run `_in_older_words` in the thread that applies commands."""
+        return self._in_older_words(call)
 
     @cached_property
     def _caller(self) -> Caller:

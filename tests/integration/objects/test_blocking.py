@@ -29,6 +29,7 @@ from replog.testing import encode_call
 from replog.testing.disks.memory_storage import MemoryStorage
 from replog.validation.arguments import WrongArgument
 from tests.integration.cluster_of_nodes import NodeCluster
+from tests.unit.objects.test_versions import NewShop, Shop
 
 pytestmark = pytest.mark.xdist_group("blocking")
 
@@ -58,13 +59,13 @@ class Slow(replog.Replicated):
 running: list[blocking.Node] = []
 
 
-def node_of(cluster: NodeCluster, name: str, kind: type[_N]) -> _N:
+def node_of(cluster: NodeCluster, name: str, kind: type[_N], objects=None) -> _N:
     """One node of a cluster, with a disk in memory."""
 
     def open_storage(of_cluster: replog.ClusterConfig, config: replog.NodeConfig) -> Storage:
         return MemoryStorage.open(cluster.disks[name], of_cluster, config)
 
-    objects = [Counter(), Queue[str](), Slow()]
+    objects = objects or [Counter(), Queue[str](), Slow()]
     return kind(cluster.cluster, cluster.config(name), objects, open_storage=open_storage)
 
 
@@ -464,3 +465,15 @@ def test_a_timeout_holds_while_the_loop_is_stalled_however_it_is_passed(node: bl
     finally:
         Slow.go.set()
     stalled.result(20)
+
+
+async def test_an_upgraded_node_in_a_thread_calls_with_the_signature_that_all_members_know() -> None:
+    cluster, old, new = NodeCluster(2), Shop(), replog.named("Shop", NewShop())
+    async with (
+        node_of(cluster, "n1", replog.ThreadedNode, old) as outdated,
+        node_of(cluster, "n2", replog.ThreadedNode, new) as upgraded,
+    ):
+        assert await outdated.call(old.sell, "tea", 2) == 2
+        assert await upgraded.call(new.sell, "tea", 1) == 3
+        with pytest.raises(replog.UpgradePending):
+            await upgraded.call(new.sell, "tea", 1, "cheap")
