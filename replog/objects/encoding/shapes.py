@@ -162,7 +162,7 @@ def extends(new: Shape, old: Shape) -> bool:
         return True
     if word == "Union":
         return all(any(extends(part, each) for part in parts) for each in (old_parts if old_word == word else [old]))
-    if word != old_word or limits != old_limits:
+    if word != old_word or limits != old_limits or word == "Same":
         return False
     if word == "Literal":
         return all(value in parts for value in old_parts)

@@ -21,7 +21,7 @@ from replog.errors import WrongClass
 from replog.objects import Counter
 from replog.objects.encoding.conversion import UnknownField, downgrader, upgrade_large
 from replog.objects.encoding.schema import bare, differences
-from replog.objects.encoding.shapes import shape_of
+from replog.objects.encoding.shapes import extends, shape_of
 from replog.objects.encoding.values import ValueCodec
 from replog.objects.machine import ObjectMachine
 
@@ -284,3 +284,11 @@ def step(version, **options):
 def test_a_mistaken_declaration_is_refused_before_the_node_starts(make, says):
     with pytest.raises(WrongClass, match=says):
         ObjectMachine(make())
+
+
+def test_a_reference_to_another_enclosing_record_is_no_extension():
+    def tree(levels_up):
+        return ["Map", {}, ["branch", True, ["Map", {}, ["children", True, ["List", {}, ["Same", {}, levels_up]]]]]]
+
+    assert extends(tree(1), tree(1))
+    assert not extends(tree(2), tree(1))
