@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from replog.errors import ReplogError
+
 SECONDS_MAX: Final = 1e9
 """The longest timeout, about 31 years. Larger values overflow clocks."""
 NUMBER_MAX: Final = 2**63 - 1
@@ -27,6 +29,8 @@ class WrongArgument(TypeError, ValueError):
         short = value is None or isinstance(value, float) or (isinstance(value, int) and value.bit_length() <= 64)
         found = repr(value) if short else type(value).__name__
         super().__init__(f"{name}: found {found}, allowed: {allowed}")
+
+    __reduce__: Any = ReplogError.__reduce__
 
 
 def check_type(name: str, value: object, kind: type) -> None:
