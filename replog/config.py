@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Any, Final
@@ -235,6 +235,29 @@ def first_difference(field_name: str, found: str, expected: str) -> tuple[str, s
     return field_name, found, expected
 
 
+_POSITIVE: Final = (1, 2**40)
+_NON_NEGATIVE: Final = (0, 2**53)
+_RANGES: Final = {
+    "expected_size": (0, VOTERS_MAX),
+    "segment_bytes_max": (4 * KIB, 16 * 1024 * MIB),
+    "cluster_version_max": (VERSION_2, NEWEST_VERSION),
+    "leader_priority": (0, 100),
+    "snapshots_retained": (1, 100),
+    "thrifty_after_requests": _NON_NEGATIVE,
+    "snapshot_entries": _NON_NEGATIVE,
+    "snapshot_bytes": _NON_NEGATIVE,
+    "trailing_entries": _NON_NEGATIVE,
+    "trailing_bytes": _NON_NEGATIVE,
+    "disk_reserve_bytes": _NON_NEGATIVE,
+    "memory_limit_bytes": _NON_NEGATIVE,
+    "promote_lag_entries": _NON_NEGATIVE,
+    "snapshot_bytes_per_second": _NON_NEGATIVE,
+    "scrub_bytes_per_second": _NON_NEGATIVE,
+    "corrupt_bytes_max": _NON_NEGATIVE,
+}
+"""The valid values of a node's integer settings. All others must be `_POSITIVE`."""
+
+
 def _check_deprecated(name: str, found: object) -> None:
     match name:
         case "direct_port":
@@ -242,7 +265,7 @@ def _check_deprecated(name: str, found: object) -> None:
         case "http_address" if found != "":
             check_address(name, found)
         case "log_tail_entries" | "quickest_majority_after":
-            check_whole(name, found, 0, 2**53)
+            check_whole(name, found, *_NON_NEGATIVE)
         case "snapshot_from_follower":
             check_flag(name, found)
 
@@ -446,8 +469,9 @@ class NodeConfig:
 
     def __post_init__(self) -> None:
         check_name("node_id", self.node_id)
-        if isinstance(self.data_dir, PurePath):
-            object.__setattr__(self, "data_dir", str(self.data_dir))
+        for name in ("data_dir", "certificates", "backup_to"):
+            if isinstance(path := getattr(self, name), PurePath):
+                object.__setattr__(self, name, str(path))
         if not isinstance(self.data_dir, str) or not self.data_dir or "\0" in self.data_dir:
             raise ConfigError("data_dir", self.data_dir, "a path")
         check_address("bind_address", self.bind_address)
@@ -455,57 +479,17 @@ class NodeConfig:
             check_address("advertise_address", self.advertise_address)
         if self.peer_bind_address:
             check_address("peer_bind_address", self.peer_bind_address)
-        for flag in (
-            "preallocate",
-            "auto_promote",
-            "auto_readmit",
-            "insecure_anywhere",
-            "assume_version_2_log",
-            "disk_reserve_for_state",
-            "memory_limit_from_cgroup",
-        ):
-            check_flag(flag, getattr(self, flag))
+        for each in fields(NodeConfig):
+            if type(each.default) is bool:
+                check_flag(each.name, getattr(self, each.name))
+            elif type(each.default) is int:
+                check_whole(each.name, getattr(self, each.name), *_RANGES.get(each.name, _POSITIVE))
         self._check_joining()
         self._check_certificates()
         self._check_backup()
         check_choice("sync_mode", self.sync_mode, _SYNC_MODES)
-        check_whole("segment_bytes_max", self.segment_bytes_max, 4 * KIB, 16 * 1024 * MIB)
-        check_whole("cluster_version_max", self.cluster_version_max, VERSION_2, NEWEST_VERSION)
-        check_whole("leader_priority", self.leader_priority, 0, 100)
         check_range("scrub_interval_seconds", self.scrub_interval_seconds, 0, 2**53)
         check_range("snapshot_replay_seconds", self.snapshot_replay_seconds, 0, 2**53)
-        check_whole("snapshots_retained", self.snapshots_retained, 1, 100)
-        for name in (
-            "thrifty_after_requests",
-            "snapshot_entries",
-            "snapshot_bytes",
-            "trailing_entries",
-            "trailing_bytes",
-            "disk_reserve_bytes",
-            "memory_limit_bytes",
-            "promote_lag_entries",
-            "snapshot_bytes_per_second",
-            "scrub_bytes_per_second",
-            "corrupt_bytes_max",
-        ):
-            check_whole(name, getattr(self, name), 0, 2**53)
-        for name in (
-            "caller_bytes_max",
-            "cache_bytes",
-            "append_bytes_max",
-            "append_entries_max",
-            "in_flight_messages_max",
-            "in_flight_bytes_max",
-            "uncommitted_bytes_max",
-            "unapplied_entries_max",
-            "inbox_proposals_max",
-            "turn_bytes_max",
-            "reads_waiting_max",
-            "outbox_bytes_max",
-            "snapshot_chunk_bytes",
-            "snapshot_chunks_in_flight",
-        ):
-            check_whole(name, getattr(self, name), 1, 2**40)
 
     def _check_joining(self) -> None:
         if isinstance(self.join, str | bytes) or not isinstance(self.join, Sequence):
@@ -518,10 +502,8 @@ class NodeConfig:
         object.__setattr__(self, "join", tuple(dict.fromkeys(self.join)))
         if len(self.join) > SEEDS_MAX:
             raise ConfigError("join", len(self.join), f"at most {SEEDS_MAX} addresses")
-        check_whole("expected_size", self.expected_size, 0, VOTERS_MAX)
         if self.expected_size and not self.join:
             raise ConfigError("expected_size", self.expected_size, "0, unless `join` has the nodes' addresses")
-        check_flag("accept_joins", self.accept_joins)
 
     def check_seeds(self, cluster: ClusterConfig) -> None:
         """Raise `ConfigError` if both `join` and `initial_members` are set.
@@ -537,8 +519,6 @@ class NodeConfig:
 
     def _check_backup(self) -> None:
         """The node checks the syntax of `backup_to`."""
-        if isinstance(self.backup_to, PurePath):
-            object.__setattr__(self, "backup_to", str(self.backup_to))
         if not isinstance(self.backup_to, str):
             raise ConfigError("backup_to", self.backup_to, "a path, or s3://BUCKET/PREFIX")
         check_range("backup_interval_seconds", self.backup_interval_seconds, 0.01, 86_400)
@@ -553,8 +533,6 @@ class NodeConfig:
         object.__setattr__(self, "backup_recipients", tuple(keys))
 
     def _check_certificates(self) -> None:
-        if isinstance(self.certificates, PurePath):
-            object.__setattr__(self, "certificates", str(self.certificates))
         if not isinstance(self.certificates, str):
             raise ConfigError("certificates", self.certificates, "a path")
         files = {name: getattr(self, name) for name in ("tls_certificate", "tls_key", "tls_ca")}
