@@ -37,7 +37,7 @@ class Call:
 
     # Class-level defaults make construction cheaper; most calls never change them.
     open = True
-    """More items may be added."""
+    """More items may be added, if the client has registered the call for others to join."""
     in_flight = False
     """Sent, and neither answered nor known to be lost."""
     maybe_appended = False
@@ -173,7 +173,6 @@ class Call:
 
         A write in flight gets `OutcomeUnknown`; any other call gets its last error, or `error`.
         """
-        self.open = False
         if self.in_flight and not self.is_read:
             before = f" (previous attempt: {self.last_error})" if self.last_error is not None else ""
             self.end(OutcomeUnknown(f"{self.what}: {reason}{before}; the request was sent, and its outcome is unknown"))

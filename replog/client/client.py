@@ -19,6 +19,7 @@ from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
 from replog.client.connections import Connections
 from replog.client.follow import FollowCall, wait_for
+from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.requests import CONSISTENCIES, BarrierCall, Consistency, ProposeCall, QueryCall, Result, in_parts
 from replog.client.sessions import NumberedBatch, SessionSource
@@ -262,7 +263,6 @@ class ReplogClient(ObjectAccess):
         call = QueryCall(timeout=self._seconds(timeout), on_failure=self._attempts.on_failure)
         call.wants_index = True
         future = call.add(request)
-        call.open = False  # the index must belong to this response alone
         self._attempts.begin(call)
         return await future, call.index
 
@@ -286,7 +286,7 @@ class ReplogClient(ObjectAccess):
 
     def _newest_index(self) -> asyncio.Future[Index]:
         future = self._begin_barrier(None)
-        future.add_done_callback(_consume_error)
+        future.add_done_callback(ignore_error)
         return future
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
@@ -370,12 +370,6 @@ class ReplogClient(ObjectAccess):
                 )
             self._loop = loop
         return loop
-
-
-def _consume_error(future: asyncio.Future[Any]) -> None:
-    """Keep asyncio from logging an exception that was never retrieved."""
-    if not future.cancelled():
-        future.exception()
 
 
 def _keep_open(calls: dict[_Key, _BatchCall], key: _Key, call: _BatchCall) -> None:

@@ -69,7 +69,6 @@ class NodeConnection:
         self.has_shared_name = False
         """The host name stands for several machines, so a new connection may reach another node."""
         self.welcome = pb.Welcome()
-        self._has_reported_leader = False
         self._on_broken = on_broken
         self._may_leave = may_leave
         self._on_leader = on_leader
@@ -79,8 +78,7 @@ class NodeConnection:
         self._queue: deque[Call] = deque()
         self._awaited: dict[int, Call] = {}
         self._next_id = _HELLO_ID + 1
-        self._hello_reply: asyncio.Future[bytes] | None = None
-        """The reply to the hello."""
+        self._hello_reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._is_writing_later = False
         self._frames = FramedConnection(
             payload_bytes_max=MESSAGE_BYTES_MAX,
@@ -114,7 +112,6 @@ class NodeConnection:
         self.has_shared_name = True
 
     async def _handshake(self) -> None:
-        self._hello_reply = asyncio.get_running_loop().create_future()
         headers = [(FORWARDING_HEADER, "1")] if self._forwards_for is not None else []
         try:
             await dial(
@@ -151,10 +148,8 @@ class NodeConnection:
 
     def take_leader(self) -> tuple[str, str]:
         """The leader's id and address from the handshake. Returned only once, as it goes stale."""
-        if self._has_reported_leader:
-            return "", ""
-        self._has_reported_leader = True
-        return self.welcome.leader, self.welcome.leader_address
+        leader, self.welcome.leader = self.welcome.leader, ""
+        return leader, self.welcome.leader_address
 
     def submit(self, call: Call) -> None:
         """Queue `call`. It is sent at the end of this loop iteration, or once the socket drains."""
@@ -211,9 +206,8 @@ class NodeConnection:
     # -- receiving --------------------------------------------------------------------------------
 
     def _deliver(self, payloads: list[bytes]) -> None:
-        hello_reply = self._hello_reply
-        if hello_reply is not None and not hello_reply.done():
-            hello_reply.set_result(payloads[0])
+        if not self._hello_reply.done():
+            self._hello_reply.set_result(payloads[0])
             payloads = payloads[1:]
         awaited = self._awaited
         for data in payloads:
@@ -233,12 +227,11 @@ class NodeConnection:
     def _end(self, error: Exception | None) -> None:
         self.timed_out = isinstance(error, TimeoutError)
         reason = str(error) if error is not None else "the node ended the session"
-        hello_reply = self._hello_reply
-        if hello_reply is not None and not hello_reply.done():
+        if not self._hello_reply.done():
             if isinstance(error, Refused) and error.status == streams.INVALID_ARGUMENT:
-                hello_reply.set_exception(PeerRefused(f"{self.address} refused this client: {reason}"))
+                self._hello_reply.set_exception(PeerRefused(f"{self.address} refused this client: {reason}"))
             else:
-                hello_reply.set_exception(NotSent(f"{self.address}: {reason}"))
+                self._hello_reply.set_exception(NotSent(f"{self.address}: {reason}"))
         self._break(reason)
 
     def _break(self, reason: str) -> None:
@@ -247,8 +240,7 @@ class NodeConnection:
         if self.broken:
             return
         self.broken = True
-        if self._hello_reply is not None:
-            self._hello_reply.cancel()  # no effect if the handshake is complete
+        self._hello_reply.cancel()  # no effect if the handshake is complete
         error = NotSent(f"the session with {self.address} broke: {reason}")
         calls = [*self._awaited.values(), *self._queue]
         self._awaited.clear()

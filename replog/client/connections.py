@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
-from functools import partial
 from typing import Final
 
 from replog.client.connection import NodeConnection, TooLate
+from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import NotSent
 from replog.errors import PeerRefused
@@ -51,9 +51,9 @@ class Connections:
         """Set, and replaced, when a node announces a new leader."""
         self._handshake_seconds = GREETING_SECONDS_MIN
         self._open: dict[str, NodeConnection] = {}
-        self._opening: dict[str, tuple[ConnectPermit, asyncio.Task[NodeConnection]]] = {}
-        self._refusals: dict[str, PeerRefused] = {}
-        """The errors of configured addresses that refused this client."""
+        self._opening: dict[str, tuple[asyncio.Event, asyncio.Task[NodeConnection]]] = {}
+        self._refusing: set[str] = set()
+        """The configured addresses that refused this client."""
 
     def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
@@ -96,10 +96,11 @@ class Connections:
         if address not in self._opening:
             permit = ConnectPermit()
             task = asyncio.get_running_loop().create_task(self._connect(address, permit), context=self.context)
-            task.add_done_callback(partial(_connect_ended, permit))
-            self._opening[address] = permit, task
-        permit, opening = self._opening[address]
-        await permit.granted.wait()
+            task.add_done_callback(lambda _: permit.end())
+            task.add_done_callback(ignore_error)
+            self._opening[address] = permit.granted, task
+        granted, opening = self._opening[address]
+        await granted.wait()
         done, _ = await asyncio.wait([opening], timeout=CONNECT_PATIENCE_SECONDS)
         if done:
             return opening.result()
@@ -134,12 +135,14 @@ class Connections:
             if isinstance(error, TooLate):
                 self._handshake_seconds = min(2 * self._handshake_seconds, GREETING_SECONDS_MAX)
             if isinstance(error, PeerRefused):
-                self._on_refused(address, error)
+                self._refusing |= {address}.intersection(self._tracker.configured)
+                if not self._refusing.issuperset(self._tracker.configured):  # one wrong address is harmless
+                    raise NotSent(str(error)) from error
             raise
         finally:
             late.cancel()
         self._handshake_seconds = GREETING_SECONDS_MIN
-        self._refusals.pop(address, None)
+        self._refusing.discard(address)
         self._tracker.met(connection.welcome.node, address)
         if self._follow_leader:
             self._tracker.learned(connection.welcome.other_addresses)
@@ -156,14 +159,6 @@ class Connections:
         self.leader_announced.set()
         self.leader_announced = asyncio.Event()
 
-    def _on_refused(self, address: str, error: PeerRefused) -> None:
-        """Raise `NotSent` unless all configured addresses refuse: one wrong address is harmless."""
-        configured = self._tracker.configured
-        if address in configured:
-            self._refusals[address] = error
-        if len(self._refusals) < len(configured):
-            raise NotSent(str(error)) from error
-
     def _on_broken(self, connection: NodeConnection) -> None:
         """Drop a broken connection. Its calls have already failed."""
         if self._open.get(connection.address) is connection:
@@ -173,10 +168,3 @@ class Connections:
             # The same outage may have killed the others, and each would cost a caller a timeout.
             for other in [other for other in self._open.values() if other.is_idle]:
                 self._open.pop(other.address).close()
-
-
-def _connect_ended(permit: ConnectPermit, task: asyncio.Task[NodeConnection]) -> None:
-    """Release the permit, and keep asyncio from logging an exception that is never retrieved."""
-    permit.end()
-    if not task.cancelled():
-        task.exception()

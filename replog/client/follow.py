@@ -34,7 +34,6 @@ class FollowCall(Call):
 
     def __init__(self, since: Index, objects: Sequence[str], *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout + WAIT_SECONDS, on_failure=on_failure)
-        self.open = False
         self.future: asyncio.Future[Page] = asyncio.get_running_loop().create_future()
         self._since = since
         self._objects = objects
@@ -117,7 +116,6 @@ async def _poll(
     if max_age is not None:
         call.consistency, call.staleness_max_ms = "stale", round(max_age * 1000)
     future = call.add(request)
-    call.open = False  # a long poll is never batched
     attempts.begin(call)
     try:
         return await future

@@ -43,3 +43,9 @@ def set_result(future: asyncio.Future[_T], result: _T) -> None:
 def set_error(future: asyncio.Future[_T], error: BaseException) -> None:
     if not future.done():
         future.set_exception(error)
+
+
+def ignore_error(future: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging an exception that was never retrieved."""
+    if not future.cancelled():
+        future.exception()

@@ -60,19 +60,18 @@ class LeaderTracker:
 
     def hinted(self, leader: NodeId | None, address: str | None, *, by: str) -> bool:
         """Take a leader hint from the node at `by`. True: retry at `current` without backoff."""
-        if leader is not None:
-            for candidate in (self._found_at.get(leader), address):
-                if candidate and candidate != by and not self._fails(candidate):
-                    self.current = candidate
-                    return True
+        if leader is not None and self.announced(leader, address, avoiding=by):
+            return True
         self.move_on_from(by)
         return False
 
-    def announced(self, leader: NodeId, address: str) -> None:
-        """Move to a newly elected leader, unless it is unreachable from here."""
-        reachable = [each for each in (self._found_at.get(leader), address) if each and not self._fails(each)]
-        if reachable:
-            self.current = reachable[0]
+    def announced(self, leader: NodeId, address: str | None, *, avoiding: str = "") -> bool:
+        """Move to `leader`. Returns False if it is unreachable from here."""
+        for candidate in (self._found_at.get(leader), address):
+            if candidate and candidate != avoiding and not self._fails(candidate):
+                self.current = candidate
+                return True
+        return False
 
     def failed(self, address: str) -> None:
         """Record that `address` is unreachable."""

@@ -235,7 +235,6 @@ class BarrierCall(Call):
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout, on_failure=on_failure)
-        self.open = False
         self.future: asyncio.Future[Index] = asyncio.get_running_loop().create_future()
 
     def fill(self, request: pb.Request) -> None:
