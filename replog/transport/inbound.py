@@ -33,7 +33,7 @@ HELLO_SECONDS_MAX: Final = 5.0
 
 
 class InboundConnections:
-    """Accepts upgrades to the peer protocol between `start` and `stop`.
+    """Accepts upgrades to the peer protocol while `receive` is set.
 
     `on_connected` gets the id and address of a peer that has connected, `on_disconnected` the id of
     one that has disconnected.
@@ -54,12 +54,7 @@ class InboundConnections:
         self._refusals: dict[NodeId, str] = {}
         """The last logged reason for refusing each node."""
 
-    def start(self, receive: Receive) -> None:
-        self.receive = receive
-
-    def stop(self) -> None:
-        """Nothing is delivered from now on."""
-        self.receive = None
+    def close_all(self) -> None:
         for inbound in [*self._open]:
             inbound.close(streams.UNAVAILABLE, "this node is stopping")
 

@@ -1,6 +1,6 @@
 """The outbound connection to one peer, with its outbox and reconnection.
 
-`put` and `flush` never block. On an idle connection, `flush` writes immediately, so that the bytes
+Sending never blocks. On an idle connection, `flush` writes immediately, so that the bytes
 leave before the owner syncs. While the socket is blocked, messages accumulate into the next
 envelope; the number of envelopes follows the network's pace.
 
@@ -82,7 +82,6 @@ class Peer:
     ) -> None:
         self.node = node
         self.address = address
-        self.connected = False
         self.last_error = ""
         """Why the last attempt or connection failed; empty while connected."""
         self._silent_since: float | None = None
@@ -97,7 +96,7 @@ class Peer:
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable
         self._handshake_seconds = 0.0
-        self._outbox = Outbox()
+        self.outbox = Outbox()
         self._frames: FramedConnection | None = None
         """Set while connected, after the handshake."""
         self._nudge = asyncio.Event()
@@ -116,7 +115,7 @@ class Peer:
     def write_at_once(self, message: Message) -> bool:
         """Fast path for a single message. Returns False if it must be queued behind others."""
         frames = self._frames
-        if frames is None or frames.is_blocked or self._outbox.size_bytes:
+        if frames is None or frames.is_blocked or self.outbox.size_bytes:
             return False
         pieces = encode_one(message) if self._supports_compact else (encode_envelope((message,)),)
         frames.write(pieces)
@@ -125,14 +124,10 @@ class Peer:
         counters.bytes_sent += sum(map(len, pieces))
         return True
 
-    def put(self, message: Message) -> None:
-        """Queue one message; `flush` follows when all of a batch are queued."""
-        self._outbox.put(message)
-
     def flush(self) -> None:
         """Enforce the outbox's limit and start writing."""
-        outbox, bytes_max = self._outbox, self._local.outbox_bytes_max
-        if self.connected:
+        outbox, bytes_max = self.outbox, self._local.outbox_bytes_max
+        if self._frames is not None:
             if dropped := outbox.bound(bytes_max):
                 self._counters.messages_dropped += dropped
                 self._report_lost()
@@ -152,6 +147,10 @@ class Peer:
         deadline, soon = self._handshake_deadline, asyncio.get_running_loop().time() + NUDGED_SECONDS_MAX
         if deadline is not None and not deadline.expired() and (deadline.when() or 0.0) > soon:
             deadline.reschedule(soon)
+
+    @property
+    def connected(self) -> bool:
+        return self._frames is not None
 
     @property
     def silent_seconds(self) -> float:
@@ -224,7 +223,7 @@ class Peer:
         finally:
             self._handshake_deadline = None
         if not attempt.answer.done():
-            raise ConnectionEnded(f"{self._where} ended the handshake: {attempt.ended.result()}")
+            raise ConnectionEnded(f"{self._where} ended the handshake: {attempt.ended.result() or ''}")
         data = attempt.answer.result()
         try:
             notice = pb.Notice.FromString(data)
@@ -249,14 +248,15 @@ class Peer:
                 flaw = certificates.trust.flaw(shown, before, time.time())
                 if flaw:
                     raise ConnectionEnded(f"ended the connection to {self._where}: {flaw}")
-        reason = await attempt.ended
+        error = await attempt.ended
+        reason = str(error or "")
         text = f"the connection to {self._where} broke: {reason or 'closed by the other side'}"
-        raise ConnectionEnded(text) if attempt.peer_stops else ConnectionBroke(text)
+        is_stopping = isinstance(error, Refused) and error.status == UNAVAILABLE
+        raise ConnectionEnded(text) if is_stopping else ConnectionBroke(text)
 
     def _begin(self, frames: FramedConnection) -> None:
         """The handshake has succeeded; `flush` writes to `frames` from now on."""
         self._frames = frames
-        self.connected = True
         self._counters.connects += 1
         self.last_error = self._warned_of = ""
         self._silent_since = None
@@ -267,15 +267,14 @@ class Peer:
         self._write_queued()
 
     def _end(self) -> None:
-        self._frames = None
         if self.connected:
-            self.connected = False
-            self._counters.messages_dropped += self._outbox.clear()
+            self._frames = None
+            self._counters.messages_dropped += self.outbox.clear()
             self._report_lost()
 
     def _write_queued(self) -> None:
         """Write queued messages until the socket blocks."""
-        frames, outbox = self._frames, self._outbox
+        frames, outbox = self._frames, self.outbox
         while outbox and frames is not None and frames.is_open and not frames.is_blocked:
             messages = outbox.take(ENVELOPE_BYTES_TARGET)
             self._counters.messages_sent += len(messages)
@@ -322,9 +321,7 @@ class _Attempt:
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
         self.answer: asyncio.Future[bytes] = loop.create_future()
-        self.ended: asyncio.Future[str] = loop.create_future()
-        self.peer_stops = False
-        """The peer announced that it is stopping."""
+        self.ended: asyncio.Future[Exception | None] = loop.create_future()
 
     def deliver(self, payloads: list[bytes]) -> None:
         """After its reply the peer sends nothing here; it has its own connection to us."""
@@ -333,5 +330,4 @@ class _Attempt:
 
     def end(self, error: Exception | None) -> None:
         if not self.ended.done():
-            self.peer_stops = isinstance(error, Refused) and error.status == UNAVAILABLE
-            self.ended.set_result(str(error) if error is not None else "")
+            self.ended.set_result(error)

@@ -59,7 +59,6 @@ class PeerTransport:
         """Advertised addresses of the nodes connected to us, for replies to non-members."""
         self._inbound = InboundConnections(self._local, on_connected=self._peer_connected, on_disconnected=self._forget)
         self._stopping = Tasks()
-        self._receive: Receive | None = None
         self._peer_lost: PeerLost | None = None
         self._peer_down: PeerDown | None = None
 
@@ -67,9 +66,8 @@ class PeerTransport:
 
     async def start(self, receive: Receive, peer_lost: PeerLost, peer_down: PeerDown | None = None) -> None:
         """Deliver to `receive` from now on, and connect to the peers that are set."""
-        self._receive, self._peer_lost, self._peer_down = receive, peer_lost, peer_down
-        self._inbound.start(receive)
-        self._reconcile(self._members)
+        self._inbound.receive, self._peer_lost, self._peer_down = receive, peer_lost, peer_down
+        self._reconcile()
 
     def send(self, messages: Sequence[Message]) -> None:
         """Queue each message for its `target`, or drop it if the address is unknown."""
@@ -81,7 +79,7 @@ class PeerTransport:
             if peer is None:
                 self.counters.messages_dropped += 1
             elif not (are_single and peer.write_at_once(message)):
-                peer.put(message)
+                peer.outbox.put(message)
                 queued[peer] = None
         for peer in queued:
             peer.flush()
@@ -95,16 +93,16 @@ class PeerTransport:
         assert self.identity.node_id not in addresses
         self._members = self._inbound.members = dict(addresses)
         self._inbound.close_replaced()
-        if self._receive is not None:
-            self._reconcile(self._members)
+        if self._inbound.receive is not None:
+            self._reconcile()
 
     async def stop(self) -> None:
         """Close every connection; nothing is delivered from now on."""
-        self._receive = None
+        self._inbound.receive = self._peer_lost = self._peer_down = None
         self._members.clear()
         self._callers.clear()
-        self._reconcile({})
-        self._inbound.stop()
+        self._reconcile()
+        self._inbound.close_all()
         while self._stopping:
             await asyncio.wait(self._stopping)
 
@@ -131,30 +129,30 @@ class PeerTransport:
 
     # -- outbound ---------------------------------------------------------------------------------
 
-    def _reconcile(self, wanted: Mapping[NodeId, str]) -> None:
-        """Keep exactly one `Peer` for each node in `wanted`."""
-        for node in [node for node, peer in self._peers.items() if wanted.get(node) != peer.address]:
+    def _reconcile(self) -> None:
+        """Keep exactly one `Peer` for each member."""
+        for node in [node for node, peer in self._peers.items() if self._members.get(node) != peer.address]:
             self._stopping.start(self._peers.pop(node).stop())
-        for node, address in wanted.items():
+        for node, address in self._members.items():
             if node not in self._peers:
                 self._open(node, address)
 
     def _answer_to(self, node: NodeId) -> Peer | None:
         """Open a `Peer` for a non-member that is connected to us; None for any other node."""
         address = self._callers.get(node)
-        return self._open(node, address) if address is not None and self._receive is not None else None
+        return self._open(node, address) if address is not None and self._inbound.receive is not None else None
 
     def _open(self, node: NodeId, address: str) -> Peer:
         peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
         return peer
 
     def _report_lost(self, node: NodeId) -> None:
-        if self._peer_lost is not None and self._receive is not None:
+        if self._peer_lost is not None:
             self._peer_lost(node)
 
     def _report_down(self, node: NodeId) -> None:
         """A peer that still sends to us is alive, whatever keeps us from reaching it."""
-        if self._peer_down is not None and self._receive is not None and not self._inbound.is_connected(node):
+        if self._peer_down is not None and not self._inbound.is_connected(node):
             self._peer_down(node)
 
     # -- inbound ----------------------------------------------------------------------------------
