@@ -11,9 +11,12 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
-from importlib import metadata
+from collections.abc import Iterable
+from importlib import import_module, metadata
 from pathlib import Path
 from typing import Final
+
+from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorSet
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PROTOS: Final = ("raft", "client", "admin", "etcd/api", "etcd/database")
@@ -30,38 +33,28 @@ def protoc(*arguments: str) -> None:
         raise SystemExit("protoc failed")
 
 
-def committed_descriptors() -> dict[str, bytes]:
-    """The descriptors in the committed code, by proto file."""
+def stale_protos() -> list[str]:
+    """The `.proto` files whose descriptors differ from those in the committed code."""
     sys.path.insert(0, str(ROOT))
-    from replog.rpc import admin_pb2, client_pb2, raft_pb2
-    from replog.rpc.etcd import api_pb2, database_pb2
-
-    modules = (raft_pb2, client_pb2, admin_pb2, api_pb2, database_pb2)
-    return {module.DESCRIPTOR.name: module.DESCRIPTOR.serialized_pb for module in modules}
-
-
-def fresh_descriptors() -> dict[str, bytes]:
-    """The descriptors of the current `.proto` files."""
-    from google.protobuf import descriptor_pb2
-
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "descriptors"
         protoc(f"--descriptor_set_out={path}")
-        found = descriptor_pb2.FileDescriptorSet.FromString(path.read_bytes())
-    descriptors = {}
-    for file in found.file:
-        for message in [*file.message_type]:
-            _forget_json_names(message)
-        descriptors[file.name] = file.SerializeToString()
-    return descriptors
+        files = FileDescriptorSet.FromString(path.read_bytes()).file
+    stale = []
+    for file in files:
+        _forget_json_names(file.message_type)
+        committed = import_module(file.name.replace(".proto", "_pb2").replace("/", "."))
+        if file.SerializeToString() != committed.DESCRIPTOR.serialized_pb:
+            stale.append(file.name)
+    return sorted(stale)
 
 
-def _forget_json_names(message: object) -> None:
+def _forget_json_names(messages: Iterable[DescriptorProto]) -> None:
     """The set has every field's JSON name, the generated code has none."""
-    for field in message.field:  # type: ignore[attr-defined]  # DescriptorProto has no usable type here
-        field.ClearField("json_name")
-    for nested in message.nested_type:  # type: ignore[attr-defined]  # as above
-        _forget_json_names(nested)
+    for message in messages:
+        for field in message.field:
+            field.ClearField("json_name")
+        _forget_json_names(message.nested_type)
 
 
 def main() -> int:
@@ -74,8 +67,7 @@ def main() -> int:
             raise SystemExit(f"run this with {GENERATOR}; a newer one raises the protobuf version that users need")
         protoc(f"--python_out={ROOT}", f"--pyi_out={ROOT}")
         return 0
-    committed, fresh = committed_descriptors(), fresh_descriptors()
-    stale = sorted(name for name in fresh if committed.get(name) != fresh[name])
+    stale = stale_protos()
     for name in stale:
         sys.stderr.write(f"{name}: the committed code is out of date; run python replog/rpc/generate.py\n")
     return 1 if stale else 0
