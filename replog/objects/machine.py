@@ -467,11 +467,11 @@ class ObjectMachine(VersionedStateMachine):
         call = self.code.read_query(self.versions, lineage.active, name, request)
         if call is not None:
             return call
-        if lineage.active is not lineage.newest and lineage.newest.method(name):
+        if lineage.active is not lineage.newest and lineage.newest.reader(name):
             raise UpgradePending(
                 f"{name} is available once every member is upgraded and the migration has run"
             ) from None
-        if lineage.active.method(name):
+        if lineage.active.reader(name):
             raise UnknownCall(f"{name:.100} has other parameters on the node that was queried: {error}") from None
         raise UnknownCall(f"the node has no query {name:.100}; upgrade the nodes before their clients") from None
 

@@ -6,7 +6,7 @@ would break callers, for the check before a deployment.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Any
@@ -21,6 +21,7 @@ from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import Convert, always, downgrader, int_keeper
 from replog.objects.encoding.defaults import is_compound
 from replog.objects.encoding.schema import (
+    Difference,
     Schema,
     accepts,
     added_defaults,
@@ -34,8 +35,8 @@ from replog.objects.encoding.schema import (
 )
 from replog.objects.encoding.shapes import Command, Shape, extends
 from replog.objects.evolution import remedies
-from replog.objects.evolution.lineage import CallReader, Generation, ObjectLineage, check_names
-from replog.objects.evolution.versions import Announcement, Tag, Versions, name_of, object_of
+from replog.objects.evolution.lineage import CallReader, Generation, ObjectLineage, check_unique
+from replog.objects.evolution.versions import Announcement, Stored, Tag, Versions, name_of, object_of
 from replog.types import Index
 
 
@@ -67,7 +68,8 @@ class Code:
         """Raises `WrongClass`."""
         self.lineages = {each.names[0]: each for each in lineages}
         self.schema = Schema({name: each.newest.schema for name, each in self.lineages.items()}, sorted(set(removed)))
-        check_names(self.lineages.values(), self.schema.removed)
+        former = {name: each.former for name, each in self.schema.objects.items()}
+        check_unique("objects", former | {"removed(...)": self.schema.removed})
         self.by_any_name = {name: each for each in self.lineages.values() for name in each.names}
         self.foreseen: dict[Tag, Shape] = {}
         """Parameters that the log records only after the first calls with them."""
@@ -91,28 +93,26 @@ class Code:
 
         Raises `IncompatibleSchema` if this code cannot apply the call in full.
         """
-        lineage, name = self.by_any_name.get(object_of(tag)), name_of(tag)
-        if lineage is None:
+        reader, name = self._reader(versions, tag), name_of(tag)
+        if object_of(tag) not in self.by_any_name:
             if object_of(tag) in self.schema.removed:
                 return None
             raise IncompatibleSchema([remedies.missing_object(object_of(tag))])
-        generation = lineage.holding(versions.stored(lineage.names))
-        method = generation.method(tag)
-        if method is None:
+        if reader is None:
             remedy = remedies.removed_but_logged if self.schema.removes(tag) else remedies.missing_method
             raise IncompatibleSchema([remedy(name)])
         recorded = versions.parameters.get(tag) or self.foreseen.get(tag)
-        parameters = recorded or by_position(versions.admitted[name][tag], method)
+        parameters = recorded or by_position(versions.admitted[name][tag], reader.method)
         if recorded is None:
             self._assumed[tag] = names_in(parameters)
-        own = generation.schema_of(method).parameters
+        own = reader.schema.parameters
         if self._verified.get(tag) is not versions.schemas:
             if problems := list(self._misreadings(versions, tag, parameters, own)):
                 raise IncompatibleSchema(problems)
             self._verified[tag] = versions.schemas
             self._int_keepers[tag] = int_keeper(own, parameters, always if versions.keeps_ints else None)
         arguments = dict(zip(names_in(parameters), given, strict=True))
-        call = generation.reader(method).read(arguments, exact=exact, then=self._int_keepers[tag] if exact else None)
+        call = reader.read(arguments, exact=exact, then=self._int_keepers[tag] if exact else None)
         if call is None:
             found = list(differences(parameters, own, f"{name}()"))
             reasons = [remedies.of_parameters(each) for each in found if each.is_fatal or each.kind == "narrowed"]
@@ -138,26 +138,25 @@ class Code:
         self, versions: Versions, generation: Generation, name: str, request: bytes
     ) -> msgspec.Struct | None:
         """The own call for a query of another version; None if it has no counterpart."""
-        method = generation.method(name)
+        reader = generation.reader(name)
         tag, given = decode_call(request)
-        if tag is None or method is None:
+        if tag is None or reader is None:
             return None
         recorded = versions.parameters.get(query_key(name, len(given)))
-        names = names_in(recorded) if recorded is not None else method.parameters
+        names = names_in(recorded) if recorded is not None else reader.method.parameters
         if len(names) != len(given):
             return None
-        return generation.reader(method).read(dict(zip(names, given, strict=True)), exact=is_exact(request))
+        return reader.read(dict(zip(names, given, strict=True)), exact=is_exact(request))
 
     def older_call(
         self, versions: Versions, method: ObjectMethod, arguments: list[Any], meant: msgspec.Struct
     ) -> bytes | None:
         """Encode the call `meant` with an admitted signature; None if that would lose anything."""
         lineage = self.lineages[object_of(method.tag)]
-        reader = lineage.newest.reader(method)
         named = Raw(tags.write(dict(zip(method.parameters, arguments, strict=True))))
         exact = type(meant) is method.exact_arguments
         for tag, command in reversed(list(versions.commands())):
-            if object_of(tag) in lineage.names and lineage.newest.method(tag) is method:
+            if object_of(tag) in lineage.names and (reader := lineage.newest.reader(tag)) and reader.method is method:
                 old = versions.parameters.get(tag) or by_position(command, method)
                 values = tags.parse(downgrader(reader.schema.parameters, old)(named))
                 given = command.read([values[name] for name in names_in(old) if name in values])
@@ -168,6 +167,12 @@ class Code:
                 ):
                     return tags.write([tag + EXACT * exact, *given])
         return None
+
+    def _held(self, versions: Versions) -> Iterator[tuple[ObjectLineage, Stored, Generation | None]]:
+        """Each object that the cluster has used, and the class for its stored version, if any."""
+        for lineage in self.lineages.values():
+            if (stored := versions.stored(lineage.names)) is not None:
+                yield lineage, stored, lineage.at(stored.version)
 
     def command_name(self, name: str) -> str:
         """The current name of the command that is or was called `name`."""
@@ -192,11 +197,7 @@ class Code:
     def _reader(self, versions: Versions, tag: Tag) -> CallReader | None:
         """The reader of the method that applies calls with `tag`."""
         lineage = self.by_any_name.get(object_of(tag))
-        if lineage is None:
-            return None
-        generation = lineage.holding(versions.stored(lineage.names))
-        method = generation.method(tag)
-        return generation.reader(method) if method is not None else None
+        return lineage.holding(versions.stored(lineage.names)).reader(tag) if lineage is not None else None
 
     # -- reasons not to run -----------------------------------------------------------------------
 
@@ -214,7 +215,7 @@ class Code:
             if problems := self.refusals(after, history[-2]):
                 raise IncompatibleSchema(problems)
             self.foreseen = after.parameters | self.foreseen
-        announced = {tag for each in history for known in each.announced.values() for tag in known}
+        announced = {tag for each in history for tag in each.offered()}
         if problems := list(self._ambiguities(history[-1], announced)):
             raise IncompatibleSchema(problems)
         indexes = [index for index, _ in announcements]
@@ -237,29 +238,24 @@ class Code:
         found += self._learn_defaults(versions)
         if versions.cluster_version >= VERSION_5:
             found += self._reassigned(versions)
-        for lineage in self.lineages.values():
-            stored = versions.stored(lineage.names)
-            if stored is None:
-                continue
+        for lineage, stored, generation in self._held(versions):
             if len(both := [each for each in lineage.names if each in versions.recorded]) > 1:
                 found.append(f"{' and '.join(both)} are both stored, so one is not a former name of the other")
-            generation = lineage.at(stored.version)
             if generation is None:
                 found.append(_wrong_version(lineage, stored.version))
                 continue
-            if stored.state is not None:
-                changes = differences(stored.state, generation.schema.state, stored.name)
-                found += [remedies.of_state(each, generation.schema.version) for each in changes if each.is_fatal]
-                if before is not None:
-                    old = before.stored(lineage.names)
-                    had = {current_name(generation.schema.state, each) for each in names_in((old and old.state) or [])}
-                    found += _initial_values(versions, stored.name, generation, had)
-                    if old is not None and old.state is not None and old.state != stored.state:
-                        found += _changed_defaults(versions, stored.name, old.state, generation)
-                        self._extended.setdefault(generation, []).append(old.state)
-                    if before.cluster_version < VERSION_5 <= versions.cluster_version:
-                        for state in self._extended.get(generation, ()):
-                            found += _changed_defaults(versions, stored.name, state, generation, only_compound=True)
+            changes = _state_changes(stored, generation)
+            found += [remedies.of_state(each, generation.schema.version) for each in changes if each.is_fatal]
+            if stored.state is not None and before is not None:
+                old = before.stored(lineage.names)
+                had = {current_name(generation.schema.state, each) for each in names_in((old and old.state) or [])}
+                found += _initial_values(versions, stored.name, generation, had)
+                if old is not None and old.state is not None and old.state != stored.state:
+                    found += _changed_defaults(versions, stored.name, old.state, generation)
+                    self._extended.setdefault(generation, []).append(old.state)
+                if before.cluster_version < VERSION_5 <= versions.cluster_version:
+                    for state in self._extended.get(generation, ()):
+                        found += _changed_defaults(versions, stored.name, state, generation, only_compound=True)
             for each in (generation, lineage.newest):
                 found += _reused_signatures(versions, each)
             found += self._wrong_assumptions(versions, lineage, generation)
@@ -267,16 +263,13 @@ class Code:
 
     def _reassigned(self, versions: Versions) -> Iterator[str]:
         """The enums, in the state or in admitted commands, that give a value to another member."""
-        for lineage in self.lineages.values():
-            stored = versions.stored(lineage.names)
-            if stored is None or (generation := lineage.at(stored.version)) is None:
+        for lineage, stored, generation in self._held(versions):
+            if generation is None:
                 continue
-            own = generation.schema
-            changes = list(differences(stored.state, own.state, stored.name)) if stored.state is not None else []
+            changes = _state_changes(stored, generation)
             for tag, _ in versions.commands():
-                if object_of(tag) in lineage.names and tag in versions.parameters and (it := generation.method(tag)):
-                    parameters = generation.schema_of(it).parameters
-                    changes += differences(versions.parameters[tag], parameters, f"{name_of(tag)}()")
+                if object_of(tag) in lineage.names and tag in versions.parameters and (it := generation.reader(tag)):
+                    changes += differences(versions.parameters[tag], it.schema.parameters, f"{name_of(tag)}()")
             yield from (remedies.reassigned(each) for each in changes if each.kind == "reassigned")
 
     def _learn_defaults(self, versions: Versions) -> Iterator[str]:
@@ -292,9 +285,8 @@ class Code:
 
     def _wrong_assumptions(self, versions: Versions, lineage: ObjectLineage, generation: Generation) -> Iterator[str]:
         for tag, assumed in self._assumed.items():
-            method = generation.method(tag) if object_of(tag) in lineage.names else None
-            if method is not None and tag in versions.parameters:
-                own = generation.schema_of(method).parameters
+            if object_of(tag) in lineage.names and tag in versions.parameters and (it := generation.reader(tag)):
+                own = it.schema.parameters
                 if [current_name(own, name) for name in names_in(versions.parameters[tag])] != assumed:
                     yield (
                         f"calls of {name_of(tag)} were replayed by position before the log named their parameters,"
@@ -302,7 +294,7 @@ class Code:
                         " snapshot take` on the others and readmit it with an empty directory"
                     )
 
-    def _ambiguities(self, versions: Versions, announced: set[Tag]) -> Iterator[str]:
+    def _ambiguities(self, versions: Versions, announced: Container[Tag]) -> Iterator[str]:
         """Commands without recorded names whose arguments fit the new parameters in several ways.
 
         If the new signature is among the `announced`, the cluster already matches them by position.
@@ -327,20 +319,12 @@ class Code:
         """
         is_untried = trial is None
         found = [UpgradeFinding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
-        held = {
-            name: each.at(stored.version)
-            for name, each in self.lineages.items()
-            if (stored := versions.stored(each.names))
-        }
-        if None in held.values():
+        if any(generation is None for _, _, generation in self._held(versions)):
             return list(dict.fromkeys(found))
-        found += map(
-            UpgradeFinding, self._ambiguities(versions, {tag for each in versions.announced.values() for tag in each})
-        )
-        for name, generation in held.items():
-            stored = versions.stored(self.lineages[name].names)
-            if generation is not None and stored is not None and stored.state is not None:
-                for each in differences(stored.state, generation.schema.state, stored.name):
+        found += map(UpgradeFinding, self._ambiguities(versions, versions.offered()))
+        for _, stored, generation in self._held(versions):
+            if generation is not None and stored.state is not None:
+                for each in _state_changes(stored, generation):
                     if each.kind == "narrowed":
                         found.append(
                             UpgradeFinding(f"{each.path} changed {each.detail}; stored values must fit", is_untried)
@@ -371,8 +355,8 @@ class Code:
                 yield UpgradeFinding(remedies.missing_object(object_of(tag)))
             return
         generation = lineage.holding(versions.stored(lineage.names))
-        method = generation.method(tag)
-        if method is None:
+        reader = generation.reader(tag)
+        if reader is None:
             if not self.schema.removes(tag):
                 yield UpgradeFinding(remedies.missing_method(name))
             elif ":" in tag:
@@ -380,7 +364,7 @@ class Code:
                     f"{name} is removed; every node needs a snapshot from after its last call", may_be_logged
                 )
             return
-        own = generation.schema_of(method)
+        method, own = reader.method, reader.schema
         old = by_position(parameters, method) if isinstance(parameters, Command) else parameters
         for each in differences(old, own.parameters, f"{name}()"):
             if each.is_fatal or each.kind == "narrowed":
@@ -418,6 +402,10 @@ def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None, []
     return (tag, arguments) if type(tag) is str else (None, [])
+
+
+def _state_changes(stored: Stored, generation: Generation) -> list[Difference]:
+    return list(differences(stored.state, generation.schema.state, stored.name)) if stored.state is not None else []
 
 
 def by_position(old: Command, method: ObjectMethod) -> Shape:

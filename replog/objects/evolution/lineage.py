@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
 from itertools import count
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 import msgspec
 from msgspec import Raw
@@ -52,6 +52,8 @@ from replog.objects.state import Attributes
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 
+_S = TypeVar("_S", MethodSchema, ObjectSchema)
+
 
 class CallReader:
     """Reads the calls that other versions of the application make to one method."""
@@ -64,7 +66,7 @@ class CallReader:
         parameters[1] |= default_limits(method.defaults)
         for name, codec in zip(method.parameters, method.codecs, strict=True):
             parameters.append([name, name not in method.defaults, codec.model.shape(with_declarations=True)])
-        self.schema = MethodSchema(method.tag, parameters, method.result_shape, list(declaration.former))
+        self.schema = _as_decoded(MethodSchema(method.tag, parameters, method.result_shape, list(declaration.former)))
 
     @cached_property
     def _upgrade(self) -> Convert:
@@ -100,13 +102,12 @@ class Generation:
         self.base = next(at for at in count(top, -1) if at not in self.migrations or self.migrations[at].previous)
         if self.base not in self.migrations and min(self.migrations, default=top) < self.base:
             raise WrongClass(f"{cls.__name__}: the migration to version {self.base} is missing")
-        self.methods = {split(each.tag)[1]: each for each in hosted.methods.values()}
         codecs = dict(sorted(hosted.state.codecs.items()))
         state: Shape = ["Map", declaration.limits(cls.__name__, {name: name for name in codecs})]
         state += [[name, False, codec.model.shape(with_declarations=True)] for name, codec in codecs.items()]
-        self._readers = {name: CallReader(cls, method) for name, method in self.methods.items()}
+        self._readers = {split(each.tag)[1]: CallReader(cls, each) for each in hosted.methods.values()}
         methods = {name: each.schema for name, each in self._readers.items()}
-        _check_unique(cls.__name__, {name: each.former for name, each in methods.items()})
+        check_unique(cls.__name__, {name: each.former for name, each in methods.items()})
         values = sorted(vars(hosted.instance).items())
         self.initial = {name: InitialValue(hosted.state.codecs[name], value) for name, value in values}
         initial = {name: each.record for name, each in self.initial.items()}
@@ -115,16 +116,10 @@ class Generation:
         self.state = bare(self.schema.state)
         self.shapes: dict[str, Shape] = {name: shape for name, _, shape in self.schema.state[2:]}
 
-    def method(self, tag: str) -> ObjectMethod | None:
-        """The method of the same kind that takes over the calls with `tag`."""
-        method = self.methods.get(self.schema.method_name(split(tag)[1]) or "")
-        return method if method is not None and (method.kind == "command") == (":" in tag) else None
-
-    def schema_of(self, method: ObjectMethod) -> MethodSchema:
-        return self.schema.methods[split(method.tag)[1]]
-
-    def reader(self, method: ObjectMethod) -> CallReader:
-        return self._readers[split(method.tag)[1]]
+    def reader(self, tag: str) -> CallReader | None:
+        """That of the method of the same kind that takes over the calls with `tag`."""
+        found = self._readers.get(self.schema.method_name(split(tag)[1]) or "")
+        return found if found is not None and (found.method.kind == "command") == (":" in tag) else None
 
     def upgraded(self, attributes: Attributes, stored: Shape | None, keeps: Keeps = None) -> Attributes:
         """Convert attributes of the shape `stored`, if known. Raises `IncompatibleSchema`."""
@@ -291,12 +286,8 @@ def former_names(name: str, instance: Replicated) -> list[str]:
     return [*(binding.former if binding is not None else ()), *(declared(cls).former if name == cls.__name__ else ())]
 
 
-def check_names(lineages: Iterable[ObjectLineage], removed: Iterable[str]) -> None:
-    """Raise `WrongClass` if two objects claim one name."""
-    _check_unique("objects", {each.names[0]: each.names[1:] for each in lineages} | {"removed(...)": set(removed)})
-
-
-def _check_unique(where: str, former: dict[str, Any]) -> None:
+def check_unique(where: str, former: dict[str, Any]) -> None:
+    """Raise `WrongClass` if a name is claimed twice. `former` has the earlier names of each."""
     owners = {name: name for name in former}
     for name, names in former.items():
         for old in names:
@@ -304,9 +295,9 @@ def _check_unique(where: str, former: dict[str, Any]) -> None:
                 raise WrongClass(f"{where}: the name `{old}` is claimed by both {owners[old]} and {name}")
 
 
-def _as_decoded(schema: ObjectSchema) -> ObjectSchema:
+def _as_decoded(schema: _S) -> _S:
     """`schema` as it compares after a trip through the log."""
-    return msgspec.msgpack.decode(encode(schema), type=ObjectSchema)
+    return msgspec.msgpack.decode(encode(schema), type=type(schema))
 
 
 class _NotMigrated(UpgradePending, AttributeError):

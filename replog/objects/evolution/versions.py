@@ -177,7 +177,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
         settled = {name for name, each in agreed.items() if self._record(name, each, may_migrate=name in migrate)}
         if is_complete:
             self._record_oldest()
-        offered = {tag: command for known in self.announced.values() for tag, command in known.items()}
+        offered = self.offered()
         commands = [
             (tag, command)
             for tag, command in sorted(offered.items())
@@ -262,6 +262,10 @@ class Versions(msgspec.Struct, omit_defaults=True):
         """The admitted commands."""
         return (each for tags in self.admitted.values() for each in tags.items())
 
+    def offered(self) -> Commands:
+        """The commands that any member has."""
+        return {tag: command for known in self.announced.values() for tag, command in known.items()}
+
     def defaults(self, tag: Tag) -> dict[str, set[str]]:
         """By path, the members' defaults for what calls with `tag` lack."""
         found: dict[str, set[str]] = {}
@@ -285,7 +289,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
 
     def objects(self) -> set[str]:
         """The names of all objects that a member has."""
-        return {object_of(tag) for known in self.announced.values() for tag in known}
+        return {object_of(tag) for tag in self.offered()}
 
 
 def _succeeds(schema: Schema, name: str, old: ObjectSchema) -> bool:
