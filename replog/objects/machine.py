@@ -214,23 +214,24 @@ class ObjectMachine(VersionedStateMachine):
 
         It depends only on replicated state, so every node returns the same one at this index.
         """
-        if not self.versions.admitted:
+        versions, name, owner = self.versions, name_of(tag), object_of(tag)
+        schemas = versions.schemas.values()  # from cluster version 4 on
+        if not versions.admitted:
             return Declined(NOT_ANNOUNCED, "no node has announced its commands yet; try again in a moment")
-        if self.versions.schemas:
-            return _schema_refusal(self.versions, tag)
-        if self.versions.admits(tag):
-            return Declined(UPGRADE_PENDING, f"{name_of(tag)} needs cluster version 4")
-        objects = self.versions.objects()
-        if object_of(tag) not in objects:
-            return CommandError(UnknownCall.__name__, str(no_object(object_of(tag), objects)))
-        lacking = ", ".join(self.versions.without(tag)) or "a member"
-        if self.versions.admitted.get(name_of(tag)):
-            lacking += " (or this program: they have it with other parameters)"
-        return Declined(
-            UPGRADE_PENDING,
-            f"{name_of(tag)} can be used when every member runs a version of the application that has it;"
-            f" still to be upgraded: {lacking}",
-        )
+        if not schemas and versions.admits(tag):
+            return Declined(UPGRADE_PENDING, f"{name} needs cluster version 4")
+        if any(each.removes(tag) for each in schemas):
+            return Declined(UnknownCall.__name__, f"{name} was removed from the application")
+        if not (any(each.object_name(owner) for each in schemas) if schemas else owner in versions.objects()):
+            return CommandError(UnknownCall.__name__, str(no_object(owner, versions.objects())))
+        lacking = ", ".join(versions.without(tag))
+        reason = f"still to be upgraded: {lacking or 'a member'}"
+        if schemas and not lacking:
+            reason = f"the members disagree on the state of {owner}, or the leader's log shows a failed migration"
+        elif versions.admitted.get(name):
+            reason += f" (or {'the caller' if schemas else 'this program'}: they have it with other parameters)"
+        text = f"{name} can be used when every member runs a version of the application that has it; {reason}"
+        return Declined(UPGRADE_PENDING, text)
 
     def _apply_foreign(self, payload: bytes, *, is_decoded: bool, exact: bool) -> bytes | CommandError:
         """Apply a call that has no runner: it is malformed, not admitted, or from another version.
@@ -500,25 +501,6 @@ class ObjectMachine(VersionedStateMachine):
         self.versions = found.versions
         self._checked = {self.code.command_name(name): count for name, count in found.checked.items()}
         self._admit()
-
-
-def _schema_refusal(versions: Versions, tag: str) -> CommandError:
-    """Like `ObjectMachine._refusal`, from cluster version 4 on."""
-    name, schemas = name_of(tag), versions.schemas.values()
-    if any(each.removes(tag) for each in schemas):
-        return Declined(UnknownCall.__name__, f"{name} was removed from the application")
-    if not any(each.object_name(object_of(tag)) for each in schemas):
-        return CommandError(UnknownCall.__name__, str(no_object(object_of(tag), versions.objects())))
-    lacking = ", ".join(versions.without(tag))
-    if not lacking:
-        reason = f"the members disagree on the state of {object_of(tag)}, or the leader's log shows a failed migration"
-    elif versions.admitted.get(name):
-        reason = f"still to be upgraded: {lacking} (or the caller: they have it with other parameters)"
-    else:
-        reason = f"still to be upgraded: {lacking}"
-    return Declined(
-        UPGRADE_PENDING, f"{name} can be used when every member runs a version of the application that has it; {reason}"
-    )
 
 
 def _named(objects: Any, removed: list[str]) -> Iterator[tuple[str, Replicated]]:
