@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -18,7 +19,7 @@ from replog.objects.replicated import Applying, Binding, Replicated, set_state
 from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.undo import ShadowCopy
-from replog.objects.state import SMALL, Attributes, StateCodec
+from replog.objects.state import SMALL, TINY, Attributes, StateCodec
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
 
@@ -116,7 +117,7 @@ class Hosted:
         If only the result differs, the command stands and an error is logged: whether that is
         detected varies between nodes, so it must not affect their states.
         """
-        is_tiny = self.state.is_tiny
+        is_tiny = partial(self.state.encode_small, values_max=TINY)
         if not (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance)):
             return
         try:
@@ -239,7 +240,8 @@ class Hosted:
         """Undo all of a change or none, since half of one could corrupt the object."""
         if imprint.restore() and (encoded is None or encoded == self.state.encode_small(self.instance)):
             return True
-        if self._restore_from_shadow():
+        if self.shadow is not None and self.shadow.catch_up():
+            self.shadow.undo_all()
             return True
         if encoded is not None:
             self.replace(encoded)()
@@ -256,12 +258,6 @@ class Hosted:
         if message not in self._differed:
             self._differed.add(message)
             logger.error("%s", message)
-
-    def _restore_from_shadow(self) -> bool:
-        if self.shadow is None or not self.shadow.catch_up():
-            return False
-        self.shadow.undo_all()
-        return True
 
     def undo(self, method: ObjectMethod | None) -> None:
         """Roll back after `method` has raised. For `advance`, `method` is None."""
@@ -307,7 +303,7 @@ class Hosted:
         def put() -> None:
             set_state(self.instance, attributes)
             self.attributes_count = len(attributes)
-            if self.shadow is not None and copy is not None:
+            if self.shadow is not None:
                 self.shadow.reset(copy)
 
         return put

@@ -30,7 +30,7 @@ from replog.objects.replicated import Replicated
 Attributes = Mapping[str, msgspec.Raw]
 SMALL: Final = 10_000
 """The number of values that can be verified in a few milliseconds, or 50 with pydantic models."""
-_TINY: Final = 1_000
+TINY: Final = 1_000
 """The number of values that can be copied in a millisecond or two."""
 
 
@@ -83,10 +83,9 @@ class StateCodec:
             codec = self.codecs[name]
             try:
                 encoded[name] = msgspec.Raw(codec.encode(value) if may_tag or not codec.is_native else encode(value))
-            except Mismatch as error:
-                raise TypeError(f"{self._class}.{name} cannot be encoded: {describe(error, name)}") from error
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
-                raise TypeError(f"{self._class}.{name} cannot be encoded: {error}") from error
+                reason = describe(error, name) if isinstance(error, Mismatch) else error
+                raise TypeError(f"{self._class}.{name} cannot be encoded: {reason}") from error
         return encoded
 
     def nesting_defaultdicts(self) -> list[str]:
@@ -97,10 +96,10 @@ class StateCodec:
         """The attributes that begin as a `defaultdict`, or are known to hold one."""
         return [*self._factories, *self.nesting_defaultdicts()]
 
-    def encode_small(self, instance: Replicated) -> dict[str, msgspec.Raw] | None:
+    def encode_small(self, instance: Replicated, values_max: int = SMALL) -> dict[str, msgspec.Raw] | None:
         """Like `encode`, but return None if the state is large or cannot be encoded."""
         try:
-            return self.encode(instance) if survey(self._class, vars(instance), SMALL) is not None else None
+            return self.encode(instance) if survey(self._class, vars(instance), values_max) is not None else None
         except TypeError:
             return None
 
@@ -158,13 +157,6 @@ class StateCodec:
         except SnapshotCorrupt as error:
             raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True
-
-    def is_tiny(self, instance: Replicated) -> bool:
-        """Whether the state can be encoded, and copied in a millisecond or two."""
-        try:
-            return survey(self._class, vars(instance), _TINY) is not None and bool(self.encode(instance))
-        except TypeError:
-            return False
 
     def first_change(self, instance: Replicated, other: Mapping[str, Any]) -> str | None:
         """The name of the first attribute that differs in `other`, or None."""

@@ -103,9 +103,8 @@ class Copier:
 
     def _struct(self, value: Any) -> Any:
         """The fast path of `_record` for a mutable struct without a `__dict__`."""
-        return self._flat_struct(value) if _are_immutable(_as_tuple(value)) else self._record(value)
-
-    def _flat_struct(self, value: Any) -> Any:
+        if not _are_immutable(_as_tuple(value)):
+            return self._record(value)
         made = self.copies[id(value)] = value.__copy__()
         return made
 
