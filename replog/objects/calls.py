@@ -23,7 +23,6 @@ import inspect
 import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
-from copy import deepcopy
 from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, Union
@@ -113,7 +112,6 @@ class ObjectMethod:
         self.command = command
         """The signature, as announced to other application versions."""
         keywords = list(command.named)
-        self._has_names = bool(keywords)
         self.tag = self.name
         if noted.kind == "command":
             self.tag += f":{blake2b(encode([command.positional, command.named]), digest_size=3).hexdigest()}"
@@ -128,11 +126,8 @@ class ObjectMethod:
         self.is_native = all(each.is_native for each in self.codecs)
         """Whether msgspec supports the types of all parameters."""
         self._given = self.arguments
-        if not keywords and any(parameter.default is not parameter.empty for parameter in parameters):
-            given = [_field(parameter, hint) for parameter, (_, hint) in zip(parameters, fields, strict=True)]
-            self._given = msgspec.defstruct(
-                function.__name__, given, tag=self.tag, tag_field=_TAG_FIELD, array_like=True
-            )
+        if self.defaults and not keywords:
+            self._given = msgspec.defstruct(function.__name__, list(map(_field, parameters)))
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         result = hints.get("return", Any)
@@ -178,10 +173,15 @@ class ObjectMethod:
         return self._encode_values(self._exact_tag, self._bind(args, kwargs), self._converting_codecs)
 
     def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+        """The values of all `parameters`, in their order. Raises `TypeError`."""
         try:
-            return self.arranged(args, kwargs) if self._has_names else _as_tuple(self._given(*args, **kwargs))
+            if not self.command.named:  # a struct binds much faster than a signature
+                return _as_tuple(self._given(*args, **kwargs))
+            bound = self._signature.bind(None, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self.name}: {error}") from error
+        bound.apply_defaults()
+        return tuple(bound.arguments[name] for name in self.parameters)
 
     def _encode_values(self, tag: str, values: Sequence[Any], codecs: list[ValueCodec]) -> bytes:
         parts: list[Any] = [tag]
@@ -241,19 +241,18 @@ class ObjectMethod:
 
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
+        values = self._bind(args, kwargs)
         if not self.is_native:  # no earlier release has such a method
-            return self._encode_values(self.tag, self._bind(args, kwargs), self.codecs)
+            return self._encode_values(self.tag, values, self.codecs)
         try:
-            if self._has_names:
-                args, kwargs = self.arranged(args, kwargs), {}
-            payload = encode(self._given(*args, **kwargs))
+            payload = encode([self.tag, *values])
             read = self._decode(payload)
             if not round_trips(encode(read), payload):
                 raise TypeError(self._lost(read, payload))  # noqa: TRY301 - wrapped below like the others
         except msgspec.ValidationError as error:
-            raise TypeError(f"{self.name}: {self.explain(error)}") from None
+            raise TypeError(f"{self.name}: {self._explain(error)}") from None
         except OverflowError as error:
-            self._check_numbers(self.arranged(args, kwargs))
+            self._check_numbers(values)
             raise TypeError(f"{self.name}: {error}") from error
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(f"{self.name}: {error}") from error
@@ -274,13 +273,7 @@ class ObjectMethod:
         hint = inspect.formatannotation(self.arguments.__annotations__[name])
         return f"`{name}` is {before!r:.200}, and as {hint} the nodes would get {now!r:.200}; change its annotation"
 
-    def arranged(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-        """The values of all `parameters`, in their order. Raises `TypeError`."""
-        bound = self._signature.bind(None, *args, **kwargs)
-        bound.apply_defaults()
-        return tuple(bound.arguments[name] for name in self.parameters)
-
-    def explain(self, error: msgspec.ValidationError) -> str:
+    def _explain(self, error: msgspec.ValidationError) -> str:
         """The error with the parameter's name in place of its position."""
 
         def with_name(found: re.Match[str]) -> str:
@@ -291,35 +284,27 @@ class ObjectMethod:
 
         return _POSITION.sub(with_name, str(error))
 
-    def read_foreign(
-        self, arguments: list[Any], names: Sequence[str] = (), *, exact: bool = True
-    ) -> msgspec.Struct | None:
-        """Decode a call that another version of this method encoded.
+    def read_foreign(self, given: dict[str, Any], *, exact: bool = True) -> msgspec.Struct | None:
+        """Decode the arguments, by name, that another version of this method encoded.
 
-        `names` are the names of the trailing arguments. Returns None unless the call can be read in
-        full.
+        Returns None unless the call can be read in full.
         """
-        count = len(arguments) - len(names)
-        named = dict(zip(names, arguments[count:], strict=True))
-        if count > len(self.command.positional) or named.keys() - self.parameters[count:]:
+        if {*given, *self.defaults} != {*self.parameters}:
             return None
-        values = arguments[:count]
         if exact or not self.is_native:
-            return self._read_tagged(dict(zip(self.parameters, values, strict=False)) | named, exact=exact)
+            return self._read_tagged(given, exact=exact)
         try:
-            for name in self.parameters[count:]:
-                values.append(named[name] if name in named else plain(self._signature.parameters[name].default))
+            values = [given[name] if name in given else plain(self.defaults[name]) for name in self.parameters]
             call = self._decode(tags.write([self.tag, *values]))
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
-        (_, *read) = msgspec.msgpack.decode(encode(call))
-        return call if subsumes(read, values) else None
+        return call if subsumes(plain(call)[1:], values) else None
 
     def _read_tagged(self, given: dict[str, Any], *, exact: bool) -> msgspec.Struct | None:
-        """`read_foreign` for arguments by name, as `tags.parse` returns them."""
+        """`read_foreign` for arguments as `tags.parse` returns them."""
         try:
             encoded = [
-                tags.write(given[name]) if name in given else codec.encode(self._default(name))
+                tags.write(given[name]) if name in given else codec.encode(self.defaults[name])
                 for name, codec in zip(self.parameters, self.codecs, strict=True)
             ]
             call = self.decode_arguments(encoded, exact=exact)
@@ -327,11 +312,6 @@ class ObjectMethod:
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
         return call if all(map(round_trips_tagged, again, encoded)) else None
-
-    def _default(self, name: str) -> Any:
-        if name not in self.defaults:
-            raise TypeError(f"`{name}` is missing")
-        return self.defaults[name]
 
     def decode_result(self, data: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""
@@ -414,13 +394,13 @@ class _Nothing(msgspec.Struct, tag="", array_like=True):
     """A placeholder for the union of no calls."""
 
 
-def _field(parameter: inspect.Parameter, hint: Any) -> Any:
-    if parameter.default is parameter.empty:
-        return parameter.name, hint
+def _field(parameter: inspect.Parameter) -> Any:
     default = parameter.default
-    if isinstance(default, msgspec.Struct) or (isinstance(default, list | dict | set | bytearray) and default):
-        return parameter.name, hint, msgspec.field(default_factory=lambda: deepcopy(default))
-    return parameter.name, hint, default
+    if default is parameter.empty:
+        return parameter.name
+    if isinstance(default, msgspec.Struct | list | dict | set | bytearray):  # msgspec refuses mutable defaults
+        return parameter.name, Any, msgspec.field(default_factory=lambda: default)
+    return parameter.name, Any, default
 
 
 def is_of_result(error: BaseException) -> bool:
@@ -435,7 +415,7 @@ def is_of_result(error: BaseException) -> bool:
 
 
 def plain(value: Any) -> Any:
-    """Round-trip `value` through msgpack. Raises `TypeError` for `Parameter.empty`."""
+    """Round-trip `value` through msgpack."""
     return msgspec.msgpack.decode(encode(value))
 
 

@@ -159,10 +159,11 @@ class _Calls:
             raise _UnknownSignature(tag)
         reader, names = self._foreign[tag]
         if reader is not None:
-            if names is None or len(names) != len(arguments):
-                call = reader.method.read_foreign(arguments)
-            else:
+            call = None
+            if names is not None and len(names) == len(arguments):
                 call = reader.read(dict(zip(names, arguments, strict=True)))
+            elif len(arguments) <= len(reader.method.command.positional):
+                call = reader.method.read_foreign(dict(zip(reader.method.parameters, arguments, strict=False)))
             if call is not None:
                 return _change(command, reader.method, call)
         numbered = {str(number): _ANY.decode(tags.write(value)) for number, value in enumerate(arguments, 1)}

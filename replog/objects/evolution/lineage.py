@@ -85,7 +85,7 @@ class CallReader:
             named = tags.parse(data) if exact else msgspec.msgpack.decode(data)
         except (TypeError, ValueError, RecursionError):  # msgspec's errors are among them
             return None
-        return self.method.read_foreign(list(named.values()), list(named), exact=exact)
+        return self.method.read_foreign(named, exact=exact)
 
 
 class Generation:
