@@ -110,11 +110,9 @@ class Locks(Replicated):
     @command(undo=False, frees_space=True)
     def renew(self, name: str, owner: str, ttl_ms: int) -> bool:
         """Extend a held lock to `ttl_ms` from now. Returns False if `owner` does not hold it."""
-        queue = self.queues.get(name)
-        contender = queue.places.get(owner) if queue is not None else None
-        if queue is None or contender is None or not contender.token:
+        if not self.token(name, owner):
             return False
-        self.enter(name, owner, ttl_ms, queue.limit)
+        self.enter(name, owner, ttl_ms, self.queues[name].limit)
         return True
 
     @command(undo=False, frees_space=True)

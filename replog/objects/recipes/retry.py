@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, ParamSpec, TypeVar
 
 from replog.errors import ClientClosed, OutcomeUnknown, ReplogError, TryLater, UpgradePending
+from replog.net.scheduling import Tasks
 from replog.objects.interface import ObjectCalls
 
 _P = ParamSpec("_P")
@@ -15,15 +16,7 @@ PAUSE_SECONDS: Final = 0.5
 """The delay between attempts while no leader responds."""
 RESPONSE_SECONDS: Final = 0.5
 """Minimum wait for the cluster's first response, even if the caller's timeout is shorter."""
-_background_tasks: Final = set[asyncio.Task[Any]]()
-"""Strong references to background tasks."""
-
-
-def in_background(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
-    task = asyncio.get_running_loop().create_task(work)
-    _background_tasks.add(task)
-    task.add_done_callback(_background_tasks.discard)
-    return task
+in_background: Final = Tasks().start
 
 
 async def shielded(work: Coroutine[Any, Any, _R]) -> _R:
