@@ -83,6 +83,8 @@ def _factories(hint: Any) -> dict[str, Callable[[], Any]]:
 def _text(default: Any) -> str:
     value = default.value if isinstance(default, Enum) else default
     cls = type(value)
+    if cls in scalars.CLOCK_TYPES and repr(value.tzinfo) == object.__repr__(value.tzinfo):
+        raise TypeError(cls)  # the text would contain a memory address
     if cls in _SINGLE:
         return repr(int(value) if cls is float and value.is_integer() else value)
     if cls in scalars.REGISTERED or cls in scalars.BY_CLASS:

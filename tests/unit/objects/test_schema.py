@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, datetime, timedelta, tzinfo
 from enum import Enum
 from itertools import count
 from pathlib import Path
@@ -20,6 +21,7 @@ import replog
 from replog.errors import WrongClass
 from replog.objects import Counter
 from replog.objects.encoding.conversion import UnknownField, downgrader, upgrade_large
+from replog.objects.encoding.defaults import default_text
 from replog.objects.encoding.schema import bare, differences
 from replog.objects.encoding.shapes import extends, shape_of
 from replog.objects.encoding.values import ValueCodec
@@ -292,3 +294,15 @@ def test_a_reference_to_another_enclosing_record_is_no_extension():
 
     assert extends(tree(1), tree(1))
     assert not extends(tree(2), tree(1))
+
+
+def test_the_text_of_a_default_has_no_memory_address():
+    class Zone(tzinfo):
+        def utcoffset(self, _):
+            return timedelta(hours=1)
+
+    here, there = (datetime(2026, 1, 1, tzinfo=Zone()) for _ in range(2))
+
+    assert default_text([here]) == default_text([there])
+    assert "2026" in default_text(here.replace(tzinfo=UTC))
+    assert "2026" in default_text(here.replace(tzinfo=None))
