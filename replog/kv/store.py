@@ -520,8 +520,8 @@ class KeyValueStore(BuiltInStateMachine):
         self.check_revision(wanted.revision)
         wanted = replace(wanted, bytes_max=page_bytes_max if wanted.field == Field.KEY else sys.maxsize)
         page = find_range(self.versions, wanted)
-        yield page
         revision, limit = wanted.revision or self.revision, wanted.limit
+        yield page
         while page.more and page.items and limit != len(page.items):
             limit -= len(page.items) if limit else 0
             self.check_revision(revision)

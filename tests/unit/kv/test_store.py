@@ -105,6 +105,19 @@ def test_the_pages_of_a_range_add_up_to_it(field: Field, order: Order, limit: in
     assert items == found(store, field=field, order=order, limit=limit)
 
 
+def test_pages_do_not_show_a_write_that_follows_the_first() -> None:
+    store = KeyValueStore()
+    for key in (b"a", b"b", b"c"):
+        put(store, key, b"old")
+
+    values = []
+    for page in store.pages(Range(key=b"\0", end=TO_THE_END), 1):
+        values += [item.value for item in page.items]
+        put(store, b"c", b"new")
+
+    assert values == [b"old"] * 3
+
+
 def test_a_malformed_command_raises_and_changes_nothing() -> None:
     store = KeyValueStore()
 
