@@ -23,6 +23,7 @@ Pages are written bottom-up as they fill, so only one page per level is in memor
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from struct import Struct
 from struct import error as struct_error
 from typing import IO, Final
@@ -48,20 +49,9 @@ _PAGE_SIZES: Final = [1 << bits for bits in range(10, 17)]
 _CHECKSUM_BYTES: Final = 8
 _DEPTH_MAX: Final = 64
 _IS_BUCKET: Final = 1
-
-
-class _PageBuilder:
-    """A page that is being filled."""
-
-    __slots__ = ("children", "keys", "size_bytes", "values")
-
-    def __init__(self) -> None:
-        self.keys: list[bytes] = []
-        self.values: list[bytes] = []
-        """Of a leaf."""
-        self.children: list[int] = []
-        """The pages below a branch."""
-        self.size_bytes = HEAD.size
+_Child = tuple[bytes, int]
+"""The first key of a page, and its number."""
+_Branch = list[_Child]
 
 
 class BoltWriter:
@@ -90,60 +80,47 @@ class BoltWriter:
 
     def _write_tree(self, items: Iterable[tuple[bytes, bytes]], kind: int) -> int:
         """Write a tree and return its root page. `kind` is `_IS_BUCKET`, or 0 for values."""
-        leaf = _PageBuilder()
-        branches: list[_PageBuilder] = []
+        leaf: list[tuple[bytes, bytes]] = []
+        branches: list[_Branch] = []
         """From the leaves up."""
+        size_bytes = HEAD.size
         for key, value in items:
             item_bytes = LEAF_ELEMENT.size + len(key) + len(value)
-            if leaf.keys and leaf.size_bytes + item_bytes > PAGE_BYTES:
-                self._add_child(branches, 0, leaf.keys[0], self._write_leaf(leaf, kind))
-                leaf = _PageBuilder()
-            leaf.keys.append(key)
-            leaf.values.append(value)
-            leaf.size_bytes += item_bytes
-        page = self._write_leaf(leaf, kind)
-        first = leaf.keys[0] if leaf.keys else b""
-        level = 0
-        while level < len(branches):  # a page may become full, and begin another level
-            self._add_child(branches, level, first, page)
-            first, page = branches[level].keys[0], self._write_branch(branches[level])
-            level += 1
-        return page
+            if leaf and size_bytes + item_bytes > PAGE_BYTES:
+                self._add_child(branches, 0, self._write_leaf(leaf, kind))
+                leaf, size_bytes = [], HEAD.size
+            leaf.append((key, value))
+            size_bytes += item_bytes
+        child = self._write_leaf(leaf, kind)
+        for level, branch in enumerate(branches):  # a page may become full, and begin another level
+            self._add_child(branches, level, child)
+            child = self._write_branch(branch)
+        return child[1]
 
-    def _add_child(self, branches: list[_PageBuilder], level: int, key: bytes, page: int) -> None:
+    def _add_child(self, branches: list[_Branch], level: int, child: _Child) -> None:
         if level == len(branches):
-            branches.append(_PageBuilder())
+            branches.append([])
         branch = branches[level]
-        item_bytes = BRANCH_ELEMENT.size + len(key)
-        if len(branch.keys) > _BRANCH_CHILDREN_MIN and branch.size_bytes + item_bytes > PAGE_BYTES:
-            # The last child goes to the next page, so that this one never has a single child.
-            last_key, last_child = branch.keys.pop(), branch.children.pop()
-            self._add_child(branches, level + 1, branch.keys[0], self._write_branch(branch))
-            branch = branches[level] = _PageBuilder()
-            branch.keys.append(last_key)
-            branch.children.append(last_child)
-            branch.size_bytes += BRANCH_ELEMENT.size + len(last_key)
-        branch.keys.append(key)
-        branch.children.append(page)
-        branch.size_bytes += item_bytes
+        branch.append(child)
+        size_bytes = HEAD.size + sum([BRANCH_ELEMENT.size + len(key) for key, _ in branch])
+        if len(branch) >= 2 * _BRANCH_CHILDREN_MIN and size_bytes > PAGE_BYTES:
+            # The next page takes enough children from the start, since no more may follow.
+            self._add_child(branches, level + 1, self._write_branch(branch[:-_BRANCH_CHILDREN_MIN]))
+            del branch[:-_BRANCH_CHILDREN_MIN]
 
-    def _write_leaf(self, leaf: _PageBuilder, kind: int) -> int:
-        offset = LEAF_ELEMENT.size * len(leaf.keys)
-        elements: list[bytes] = []
-        contents: list[bytes] = []
-        for key, value in zip(leaf.keys, leaf.values, strict=True):
+    def _write_leaf(self, leaf: list[tuple[bytes, bytes]], kind: int) -> _Child:
+        elements, offset = [], LEAF_ELEMENT.size * len(leaf)
+        for key, value in leaf:
             elements.append(LEAF_ELEMENT.pack(kind, offset, len(key), len(value)))
-            contents += (key, value)
             offset += len(key) + len(value) - LEAF_ELEMENT.size
-        return self._append(LEAF, len(elements), b"".join(elements + contents))
+        return leaf[0][0] if leaf else b"", self._append(LEAF, len(leaf), b"".join(chain(elements, *leaf)))
 
-    def _write_branch(self, branch: _PageBuilder) -> int:
-        offset = BRANCH_ELEMENT.size * len(branch.keys)
-        elements: list[bytes] = []
-        for key, child in zip(branch.keys, branch.children, strict=True):
-            elements.append(BRANCH_ELEMENT.pack(offset, len(key), child))
+    def _write_branch(self, branch: _Branch) -> _Child:
+        elements, offset = [], BRANCH_ELEMENT.size * len(branch)
+        for key, page in branch:
+            elements.append(BRANCH_ELEMENT.pack(offset, len(key), page))
             offset += len(key) - BRANCH_ELEMENT.size
-        return self._append(BRANCH, len(elements), b"".join(elements + branch.keys))
+        return branch[0][0], self._append(BRANCH, len(branch), b"".join(elements + [key for key, _ in branch]))
 
     def _append(self, kind: int, count: int, body: bytes) -> int:
         """Returns the number of the page."""
