@@ -14,7 +14,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import accumulate
+from itertools import accumulate, chain
 from time import sleep, thread_time
 from typing import BinaryIO, Final, TypeVar
 
@@ -96,11 +96,7 @@ class StoreSnapshot:
 
     def write(self, sink: BinaryIO) -> None:
         """Raises `SnapshotCorrupt` if an item has been corrupted in memory."""
-        sink.write(_MAGIC)
-        _write_block(sink, self.head.stored())
-        for versions in self.parts():
-            _write_block(sink, items_of(versions))
-        sink.write(_LENGTH.pack(0))
+        _write_body(sink, self.head, map(items_of, self.parts()))
 
     def parts(self) -> Iterator[list[Version]]:
         """Yield all versions in order, in parts. Raises `SnapshotCorrupt` like `write`.
@@ -133,35 +129,42 @@ class StoreSnapshot:
 
 def write_state(sink: BinaryIO, head: Head, items: Iterable[Item]) -> None:
     """Write a snapshot body with the `head.count` items of another store."""
-    sink.write(_MAGIC)
-    _write_block(sink, head.stored())
+    _write_body(sink, head, _in_blocks(items))
+
+
+def _in_blocks(items: Iterable[Item]) -> Iterator[list[Item]]:
     block: list[Item] = []
     size_bytes = 0
     for item in items:
         block.append(item)
         size_bytes += len(item.key) + len(item.value)
         if size_bytes >= _BLOCK_BYTES:
-            _write_block(sink, block)
+            yield block
             block, size_bytes = [], 0
     if block:
-        _write_block(sink, block)
+        yield block
+
+
+def _write_body(sink: BinaryIO, head: Head, blocks: Iterable[list[Item]]) -> None:
+    sink.write(_MAGIC)
+    for data in map(_encoder.encode, chain([head.stored()], blocks)):
+        sink.write(_LENGTH.pack(len(data)))
+        sink.write(data)
     sink.write(_LENGTH.pack(0))
-
-
-def _write_block(sink: BinaryIO, content: tuple[object, ...] | list[Item]) -> None:
-    data = _encoder.encode(content)
-    sink.write(_LENGTH.pack(len(data)))
-    sink.write(data)
 
 
 def read_state(source: BinaryIO, versions: KeySpace) -> Head:
     """Read a whole snapshot body into the empty `versions`. Raises `SnapshotCorrupt`."""
-    magic = source.read(len(_MAGIC))
+    magic = read_magic(source)
     if magic == format_1_kv.SNAPSHOT_MAGIC:
         index, old = format_1_kv.read_snapshot(source)
         versions.restore(items_of(old.log), old.compacted, old.kept, old.sum)
         return Head(max(1, index), index, old.sum, index, 0, len(old), CompactionPolicy(), [], Auth(), [])
-    head = _read_head(magic, source)
+    if magic != _MAGIC:
+        raise SnapshotCorrupt(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
+    head = _read_block(source, _heads)
+    if head is None:
+        raise SnapshotCorrupt("key-value snapshot has no header")
     versions.restore(read_items(source, head.count), head.compacted, head.kept, head.sum)
     return head
 
@@ -177,24 +180,12 @@ def leases_of(head: Head, versions: KeySpace) -> Leases:
     return leases
 
 
-def check_format(source: BinaryIO) -> None:
-    """Raise `FormatUnknown` if a newer release wrote the body."""
-    _check_version(source.read(len(_MAGIC)))
-
-
-def _check_version(magic: bytes) -> None:
+def read_magic(source: BinaryIO) -> bytes:
+    """Raises `FormatUnknown` if a newer release wrote the body."""
+    magic = source.read(len(_MAGIC))
     if magic[:-1] == _MAGIC[:-1] and magic > _MAGIC:
         raise FormatUnknown("snapshot", magic[-1] - ord("0"), _VERSION, "key-value snapshot format")
-
-
-def _read_head(magic: bytes, source: BinaryIO) -> Head:
-    _check_version(magic)
-    if magic != _MAGIC:
-        raise SnapshotCorrupt(f"key-value snapshot begins with {magic!r}; allowed: {_MAGIC!r}")
-    head = _read_block(source, _heads)
-    if head is None:
-        raise SnapshotCorrupt("key-value snapshot has no header")
-    return head
+    return magic
 
 
 def read_items(source: BinaryIO, count: int) -> Iterator[Item]:

@@ -66,7 +66,7 @@ from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
-from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, check_format, leases_of, read_state
+from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, leases_of, read_magic, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import Transactions, check_operation, check_rules, plain_puts
 from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
@@ -615,7 +615,7 @@ class KeyValueStore(BuiltInStateMachine):
         )
 
     def check_snapshot(self, source: BinaryIO) -> None:
-        check_format(source)
+        read_magic(source)
 
     def _begin_replay(self) -> None:
         self.versions.is_replaying = True

@@ -20,7 +20,7 @@ from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, Malf
 from replog.filesystem import OS_FILE_SYSTEM, File
 from replog.kv.etcd.database.bolt import is_bolt
 from replog.kv.etcd.database.importing import EtcdDatabase
-from replog.kv.snapshot import check_format
+from replog.kv.snapshot import read_magic
 from replog.kv.store import KeyValueStore
 from replog.replica.sessions.format import Table, read_table
 from replog.storage.snapshots import files
@@ -62,7 +62,7 @@ class RestoreSource:
     def _verify_body(self, body: BinaryIO) -> Time:
         try:
             time = read_table(body).time
-            check_format(body)
+            read_magic(body)
         except MalformedMessage as error:
             if self.snapshot.cluster_version != VERSION_2:
                 raise BackupCorrupt(f"{self.path}: {error}") from None
