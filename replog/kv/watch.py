@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from threading import Lock
 from typing import Final, Protocol
 
@@ -67,25 +68,19 @@ class Watched(Protocol):
     on_written: Callable[[], None]
 
 
+@dataclass(slots=True, eq=False)
 class Watch:
     """A subscription to a key range, from a revision on."""
 
-    __slots__ = ("end", "is_established", "key", "next", "queue", "skipped")
-
-    def __init__(self, queue: WatchQueue, key: bytes, end: bytes, start: int) -> None:
-        """`start` is the first revision to report."""
-        self.queue = queue
-        self.key = key
-        self.end = end
-        self.next = start
-        """The revision to read from. Older ones are not wanted or were already delivered."""
-        self.skipped = 0
-        """Versions of that revision already read. Nonzero if `catch_up` stopped inside it."""
-        self.is_established = False
-        """The watch is established, so it may also read recently compacted history."""
-
-    def __repr__(self) -> str:
-        return f"<Watch {self.key!r} to {self.end!r} from revision {self.next}>"
+    queue: WatchQueue
+    key: bytes
+    end: bytes
+    next: int
+    """The revision to read from. Older ones are not wanted or were already delivered."""
+    skipped: int = 0
+    """Versions of that revision already read. Nonzero if `catch_up` stopped inside it."""
+    is_established: bool = False
+    """The watch is established, so it may also read recently compacted history."""
 
 
 _Events = Iterator[tuple[dict[Watch, None], list[Version] | None]]
@@ -346,7 +341,7 @@ class WatchQueue:
         watch = Watch(self, key, end, start or self.hub.store.revision + 1)
         self.hub.count_in(self._client, len(key) + len(end))
         if watch.next <= delivered:
-            self.fall_behind(watch)
+            self.behind[watch] = None
             self.wake()
         else:
             self.hub.join(watch)
@@ -375,10 +370,6 @@ class WatchQueue:
         """Make `watch` read its queued events, and those from `revision` on, from the history."""
         queued = self._queued.get(watch)
         watch.next = queued[0].revision if queued else revision
-        self.fall_behind(watch)
-
-    def fall_behind(self, watch: Watch) -> None:
-        """Make `watch` continue from the history, at its `next` revision."""
         self.hub.leave(watch)
         self._drop(watch)
         self.behind[watch] = None

@@ -82,15 +82,12 @@ class WatchService(Service):
         """Serve a stream until the client disconnects. Watches outlive the client's half-close."""
         if self._api.guard.is_early_for(call.caller):  # a watch is authorized only once
             await self._api.read()
-        watching = _Watching(self._api, stream, call, self._header)
         try:
-            await watching.run()
+            await _Watching(self._api, stream, call, self._header).run()
         except* Refused as refused:
             raise refused.exceptions[0] from None
         except* streams.StreamBroken as broken:
             raise broken.exceptions[0] from None
-        finally:
-            watching.close()
 
 
 class _Watched:
@@ -157,11 +154,10 @@ class _Watching:
         except (asyncio.CancelledError, ExceptionGroup) as error:
             error.__traceback__ = None  # in Python 3.11 the group's frame has the error: a cycle
             raise
-
-    def close(self) -> None:
-        self._queue.hub.forget_all(self._by_watch)
-        self._by_watch.clear()
-        self._watched.clear()
+        finally:
+            self._queue.hub.forget_all(self._by_watch)
+            self._by_watch.clear()
+            self._watched.clear()
 
     # -- requests ---------------------------------------------------------------------------------
 
