@@ -49,7 +49,6 @@ class EtcdApi(Backend):
     ) -> None:
         """`on_single_read` is called when an unbatched read has started. It must not raise."""
         super().__init__(node, options if options is not None else EtcdOptions())
-        self._is_raising_alarm = False
         methods = self._methods = methods_of(self)
         self.unary: dict[str, Answer] = {}
         self.streaming: dict[str, Converse] = {}
@@ -114,25 +113,16 @@ class EtcdApi(Backend):
 
     async def _poll(self) -> None:
         """Poll for what raises no event: a restored snapshot, timeouts and an exceeded quota."""
+        alarm = self.member_number, pb.NOSPACE
+        raising: asyncio.Task[None] | None = None
         while True:
             self.hub.poll()
             self._clock.poll(has_leader=self.has_leader)
             self._batcher.poll()
-            if not self.fits_quota(0):
-                self._raise_alarm()
+            # Writes through other nodes may have exceeded this node's quota.
+            if not self.fits_quota(0) and alarm not in self.store.alarms and (raising is None or raising.done()):
+                raising = self.later(self.execute(Alarm(*alarm, True)))
             await asyncio.sleep(POLL_SECONDS)
-
-    def _raise_alarm(self) -> None:
-        """Raise NOSPACE because writes through other nodes have exceeded this node's quota."""
-        if (self.member_number, pb.NOSPACE) not in self.store.alarms and not self._is_raising_alarm:
-            self._is_raising_alarm = True
-            self.later(self._propose_alarm())
-
-    async def _propose_alarm(self) -> None:
-        try:
-            await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
-        finally:
-            self._is_raising_alarm = False
 
 
 def methods_of(api: Backend) -> list[Rpc]:

@@ -88,8 +88,8 @@ class Guard:
         """The authenticated user. Raises `Refused` if there is none or the token is invalid."""
         token = call.token
         if not token:
-            if call.certificate_user:
-                return call.certificate_user
+            if call.caller.identity is not None:
+                return call.caller.identity.name
             raise Refused(*errors.USER_EMPTY)
         content, _, signature = token.removeprefix("Bearer ").rpartition(".")
         if not hmac.compare_digest(self._signature(content).encode(), signature.encode()):

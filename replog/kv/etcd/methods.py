@@ -40,11 +40,6 @@ class CallContext:
         return self.caller.quota_key(self.address)
 
     @property
-    def certificate_user(self) -> str:
-        """The name in the client certificate; empty if there is none."""
-        return self.caller.identity.name if self.caller.identity is not None else ""
-
-    @property
     def needs_leader(self) -> bool:
         return self.metadata.get(NEEDS_LEADER) == "true"
 
@@ -90,6 +85,11 @@ class Rpc:
     def package(self) -> str:
         return {"Lock": "v3lockpb", "Election": "v3electionpb"}.get(self.path.partition("/")[0], "etcdserverpb")
 
+    @property
+    def response(self) -> type[Message]:
+        """The auth methods that return only a header share one type."""
+        return getattr(pb, self.request.__name__.removesuffix("Request") + "Response", pb.AuthResponse)
+
 
 async def next_message(stream: Stream, options: EtcdOptions) -> bytes | None:
     """Like `Stream.read`, but raise `Refused` for an oversized message."""
@@ -124,15 +124,10 @@ def service_files(methods: Sequence[Rpc]) -> list[FileDescriptorProto]:
         )
         service_name, _, name = method.path.partition("/")
         service = next((each for each in file.service if each.name == service_name), None)
-        request = method.request.DESCRIPTOR
-        response = messages.message_types_by_name.get(
-            request.name.removesuffix("Request") + "Response",
-            pb.AuthResponse.DESCRIPTOR,  # shared by the methods that return only a header
-        )
         (service if service is not None else file.service.add(name=service_name)).method.add(
             name=name,
-            input_type=f".{request.full_name}",
-            output_type=f".{response.full_name}",
+            input_type=f".{method.request.DESCRIPTOR.full_name}",
+            output_type=f".{method.response.DESCRIPTOR.full_name}",
             client_streaming=method.path in TAKE_MANY,
             server_streaming=method.converse is not None,
         )

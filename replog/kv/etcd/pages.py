@@ -31,11 +31,8 @@ from replog.security.callers import Principal
 from replog.security.identity import ClientRole
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
-_ALIASES: Final = {
-    "kv/lease/revoke": "lease/revoke",
-    "kv/lease/timetolive": "lease/timetolive",
-    "kv/lease/leases": "lease/leases",
-}
+_ALIASES: Final = ("lease/revoke", "lease/timetolive", "lease/leases")
+"""These are also served below `kv/`."""
 _JSON: Final = "application/json"
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """JSON values per request, counted as commas and brackets, which base64 does not contain."""
@@ -57,22 +54,15 @@ _HTTP_STATUS: Final = {
     streams.UNAUTHENTICATED: 401,
 }
 """The HTTP status for each gRPC status; any other maps to 500."""
-_RESPONSES: Final[dict[str, type[Message]]] = {
-    "Watch/Watch": pb.WatchResponse,
-    "Lease/LeaseKeepAlive": pb.LeaseKeepAliveResponse,
-    "Maintenance/Snapshot": pb.SnapshotResponse,
-    "Election/Observe": pb.LeaderResponse,
-}
 
 
 class JsonPages:
     def __init__(self, api: Backend, methods: list[Rpc]) -> None:
         self._api = api
-        self._methods = {method.page: method for method in methods}
-        pages = {**{page: page for page in self._methods}, **_ALIASES}
-        self.needs: dict[str, ClientRole] = {
-            prefix + name: self._methods[page].role for name, page in pages.items() for prefix in _PREFIXES
-        }
+        pages = {method.page: method for method in methods}
+        pages |= {f"kv/{page}": pages[page] for page in _ALIASES}
+        self._methods = {prefix + page: method for page, method in pages.items() for prefix in _PREFIXES}
+        self.needs = {path: method.role for path, method in self._methods.items()}
         self.needs |= {"/version": ClientRole.READER, "/health": ClientRole.READER}
 
     async def answer(self, request: HttpRequest) -> Response | None:
@@ -81,10 +71,9 @@ class JsonPages:
             return _json(200, {"etcdserver": VERSION, "etcdcluster": VERSION.rpartition(".")[0] + ".0"})
         if request.path == "/health":
             return await self._health(request)
-        _, _, page = request.path.removeprefix("/").partition("/")
         if not request.path.startswith(_PREFIXES):
             return None
-        method = self._methods.get(_ALIASES.get(page, page))
+        method = self._methods.get(request.path)
         if method is None:
             return _failure(Refused(streams.NOT_FOUND, "Not Found"))
         if request.method != "POST":
@@ -186,7 +175,7 @@ class JsonPages:
         try:
             while (written := await stream.next_written()) is not None:
                 line = b'{"result":'
-                async for part in self._paced(json_codec.encode(Encoded(_RESPONSES[method.path], written))):
+                async for part in self._paced(json_codec.encode(Encoded(method.response, written))):
                     if len(line) > _WHOLE_BYTES_MAX:
                         yield line
                         line = b""

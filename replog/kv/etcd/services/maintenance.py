@@ -18,7 +18,7 @@ from replog.kv.etcd.backend import Backend, Service, number_of
 from replog.kv.etcd.database.buckets import write_database
 from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
-from replog.kv.etcd.services.members import MemberService
+from replog.kv.etcd.services.members import node_of
 from replog.kv.snapshot import StoreSnapshot
 from replog.kv.store import KeyValueStore
 from replog.kv.versions.past import HistoryCursor, all_at, written_to
@@ -117,10 +117,7 @@ class MaintenanceService(Service):
         api.guard.check_admin(call)
         if not api.node.is_leader:
             raise Refused(streams.FAILED_PRECONDITION, "etcdserver: not leader")
-        try:
-            target = MemberService(api).name_of(request.targetID)
-        except Refused:
-            raise Refused(*errors.BAD_TRANSFEREE) from None
+        target = node_of(api, request.targetID, errors.BAD_TRANSFEREE)
         await api.node.transfer_leadership(target)
         return pb.MoveLeaderResponse()
 

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from replog.client.admin import AdminClient
 from replog.errors import NotLeader, Unavailable
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Service, number_of
+from replog.kv.etcd.backend import Backend, Service, number_of
 from replog.kv.etcd.methods import CallContext
 from replog.net.streams import Refused
 from replog.node.services.admin import change_of
@@ -44,13 +44,6 @@ class MemberService(Service):
             for node, member in sorted(membership.members.items())
         ]
 
-    def name_of(self, number: int) -> NodeId:
-        """Raises `Refused`."""
-        for node in self._api.node.status().membership.members:
-            if number_of(node) == number:
-                return node
-        raise Refused(*errors.MEMBER_UNKNOWN)
-
     async def list(self, request: pb.MemberListRequest, _call: CallContext) -> pb.MemberListResponse:
         """Operators need this without a quorum, so a node with a log answers from local state."""
         self._api.gate.admit()
@@ -73,14 +66,14 @@ class MemberService(Service):
 
     async def remove(self, request: pb.MemberRemoveRequest, call: CallContext) -> pb.MemberRemoveResponse:
         self._api.guard.check_admin(call)
-        await self._change(MemberChange(kind=MemberChange.REMOVE, node=self.name_of(request.ID)))
+        await self._change(MemberChange(kind=MemberChange.REMOVE, node=node_of(self._api, request.ID)))
         # This node may be the one removed, and never learn of it.
         members = [member for member in self._members() if member.ID != request.ID]
         return pb.MemberRemoveResponse(header=self._api.header(0), members=members)
 
     async def update(self, request: pb.MemberUpdateRequest, call: CallContext) -> pb.MemberUpdateResponse:
         self._api.guard.check_admin(call)
-        node, address = self.name_of(request.ID), _address_of(request.peerURLs)
+        node, address = node_of(self._api, request.ID), _address_of(request.peerURLs)
         await self._check_unused(address, but_for=node)
         await self._change(MemberChange(kind=MemberChange.UPDATE_ADDRESS, node=node, address=address))
         members = self._members()
@@ -91,7 +84,7 @@ class MemberService(Service):
 
     async def promote(self, request: pb.MemberPromoteRequest, call: CallContext) -> pb.MemberPromoteResponse:
         self._api.guard.check_admin(call)
-        node = self.name_of(request.ID)
+        node = node_of(self._api, request.ID)
         if node in self._api.node.status().membership.voters:
             raise Refused(*errors.NOT_A_LEARNER)
         try:
@@ -134,6 +127,14 @@ class MemberService(Service):
         leaves_address = change.kind in (MemberChange.UPDATE_ADDRESS, MemberChange.REMOVE)
         if not (leaves_address and change.node == node.config.node_id):
             await self._api.read()
+
+
+def node_of(api: Backend, number: int, otherwise: tuple[int, str] = errors.MEMBER_UNKNOWN) -> NodeId:
+    """The member with this ID. Raises `Refused`."""
+    for node in api.node.status().membership.members:
+        if number_of(node) == number:
+            return node
+    raise Refused(*otherwise)
 
 
 def _address_of(urls: Sequence[str]) -> str:
