@@ -52,14 +52,14 @@ def screen(payloads: Sequence[bytes], versions: KeySpace) -> tuple[Sequence[byte
 def frees_space(payload: bytes) -> bool:
     """Whether a command is accepted on a nearly full disk: it adds no keys or leases."""
     try:
-        return payload.startswith(_REFUSAL) or not _adds_data(decode_command(payload))
+        return payload.startswith(_REFUSAL) or not adds_data(decode_command(payload))
     except InvalidCommand:
         return False
 
 
-def _adds_data(command: object) -> bool:
+def adds_data(command: object) -> bool:
     if isinstance(command, Transaction):
-        return any(map(_adds_data, (*command.success, *command.failure)))
+        return any(map(adds_data, (*command.success, *command.failure)))
     return isinstance(command, Put | Grant | Adopt)
 
 

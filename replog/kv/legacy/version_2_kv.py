@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replog.kv.commands import OTHER, Delete, InvalidCommand, Put, Transaction, decode_command
+from replog.kv.commands import OTHER, InvalidCommand, Transaction, decode_command, only_reads
 from replog.kv.errors import StoreRefusal, TooManyOperations
 from replog.kv.transactions import check_counts, check_rules
 
@@ -23,7 +23,7 @@ def ambiguity(payload: bytes) -> str:
         return ""
     try:
         command = decode_command(payload)
-        if type(command) is Transaction and _may_write(command):
+        if type(command) is Transaction and not only_reads(command):
             check_rules(command)
             check_limits(command)
     except TooManyOperations as error:
@@ -31,10 +31,3 @@ def ambiguity(payload: bytes) -> str:
     except (InvalidCommand, StoreRefusal, RecursionError):
         pass  # every build refuses it
     return ""
-
-
-def _may_write(transaction: Transaction) -> bool:
-    return any(
-        isinstance(each, Put | Delete) or (type(each) is Transaction and _may_write(each))
-        for each in (*transaction.success, *transaction.failure)
-    )

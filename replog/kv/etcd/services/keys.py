@@ -7,11 +7,12 @@ from contextlib import closing
 from itertools import chain
 
 from replog.kv import commands
-from replog.kv.commands import Compact, Decided, Deleted, Found, Put, Range, Transaction, Written
+from replog.kv.commands import Compact, Decided, Deleted, Found, Written
 from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import convert, errors
 from replog.kv.etcd.backend import Service
 from replog.kv.etcd.methods import CallContext, Encoded
+from replog.kv.screening import adds_data
 from replog.kv.transactions import check_operation, check_size
 from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
@@ -52,8 +53,7 @@ class KeyService(Service):
         transaction = convert.transaction_of(request)
         await api.query_time.wait()  # each of these phases takes some ms for the largest request
         check_size(transaction, api.options.operations_max)
-        kinds = _kinds_in(transaction)
-        if kinds <= {Range}:
+        if commands.only_reads(transaction):
             await api.read(stale=_may_be_stale(request))
             api.guard.check(call, transaction)
             answer = await api.query_time.finish(api.store.evaluate_in_steps(transaction))
@@ -61,7 +61,7 @@ class KeyService(Service):
             api.guard.check(call, transaction)
             check_operation(transaction)
             await api.query_time.wait()
-            answer = await api.execute(transaction, adds_data=Put in kinds)
+            answer = await api.execute(transaction, adds_data=adds_data(transaction))
         assert isinstance(answer.result, Decided)
         await api.query_time.wait()
         return await api.query_time.finish(convert.decided(api.header(answer.revision), answer.result))
@@ -131,11 +131,3 @@ def _check_count(request: pb.TxnRequest) -> None:
         if count > commands.OPERATIONS_MAX:
             raise TooManyOperations(commands.OPERATIONS_MAX)
         nested += [one.request_txn for one in (*each.success, *each.failure) if one.HasField("request_txn")]
-
-
-def _kinds_in(transaction: Transaction) -> set[type]:
-    """The types of its operations, including nested ones."""
-    kinds: set[type] = set()
-    for each in (*transaction.success, *transaction.failure):
-        kinds |= _kinds_in(each) if isinstance(each, Transaction) else {type(each)}
-    return kinds
