@@ -40,7 +40,7 @@ class StoredLease(Struct, array_like=True, gc=False):
 class Leases:
     """Invariant: a key is in the `keys` of the lease that its entry in `Versions.newest` names.
 
-    So `keys` may include deleted ones while `Versions.is_removing_range`.
+    So `keys` may include deleted ones while the `Removal` of a range is pending.
     """
 
     def __init__(self, leases: Iterable[StoredLease] = (), extended: Iterable[int] = ()) -> None:

@@ -68,7 +68,7 @@ from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, leases_of, read_magic, read_state
 from replog.kv.steps import finished
-from replog.kv.transactions import Transactions, check_operation, check_rules, plain_puts
+from replog.kv.transactions import MemoryTransactions, Transactions, check_operation, check_rules, plain_puts
 from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
 from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
@@ -125,7 +125,7 @@ class KeyValueStore(BuiltInStateMachine):
         """Called when the revision has grown, except by `restore`, which runs in another thread."""
         self.changing = Lock()
         """Held while `restore` swaps the state, which happens outside the node's thread."""
-        self._transactions = Transactions(self.versions, self.leases)
+        self._transactions: Transactions = MemoryTransactions(self.versions, self.leases)
         self._replog_corruption = MemoryCorruption()
         self.__digested = 0
         """The revision at the last `_replog_digest`."""
@@ -280,10 +280,11 @@ class KeyValueStore(BuiltInStateMachine):
 
     def __apply_bulk(self, transaction: Transaction) -> bytes | None:
         """Apply a bulk load. It needs no plan, which would take most of the time."""
-        if not self.versions.can_put_all or not (values := plain_puts(transaction)):
+        versions = self.versions
+        if not isinstance(versions, MemoryVersions) or versions.removals or not (values := plain_puts(transaction)):
             return None
         self.revision += 1
-        self.versions.put_all(self.revision, values)
+        versions.put_all(self.revision, values)
         return encode_answer(Answer(self.revision, Decided(succeeded=True, results=[Written()] * len(values))))
 
     def _apply_format_1(self, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
@@ -633,7 +634,7 @@ class KeyValueStore(BuiltInStateMachine):
         """
         versions = MemoryVersions()
         head = read_state(source, versions)
-        self._install(head, versions, Transactions)
+        self._install(head, versions, MemoryTransactions)
 
     def _install(self, head: Head, versions: KeySpace, transactions: type[Transactions]) -> None:
         former, leases = self.versions, leases_of(head, versions)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import operator
 import sys
+from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -53,9 +54,11 @@ from replog.kv.leases import Leases
 from replog.kv.ranges import FIELD_GETTERS, ITEM_BYTES, fitting, limit_of, select, select_from
 from replog.kv.steps import draining, finished
 from replog.kv.versions.keyspace import KeySpace
+from replog.kv.versions.order import Split
 from replog.kv.versions.removal import LARGE_MIN
 from replog.kv.versions.scans import count_at, count_past, scan, with_values
 from replog.kv.versions.version import MARK_MASK, Version
+from replog.kv.versions.versions import MemoryVersions
 from replog.wal.format.checksum import crc32
 
 _T = TypeVar("_T")
@@ -471,7 +474,7 @@ class OperationPlan:
         return not is_empty or (not isinstance(expected, bytes) and holds(0, expected))
 
 
-class Transactions:
+class Transactions(ABC):
     """Executes operations on the state of a store."""
 
     def __init__(self, versions: KeySpace, leases: Leases) -> None:
@@ -479,8 +482,6 @@ class Transactions:
         self._leases = leases
         self.copied_bytes = 0
         """The size of the values that the last command rewrote without carrying them."""
-        self._prepared: tuple[int, int, Any] | None = None
-        """The cached result of `_prepare_revoke`: lease, revision and what the engine prepared."""
         versions.on_superseded = leases.detach
 
     def run(self, operation: Operation, newest: int, *, encodes: bool = False) -> _Steps[tuple[Result, int]]:
@@ -538,24 +539,35 @@ class Transactions:
         versions.remove(revision, found)
         return Deleted(len(found), previous)
 
+    @abstractmethod
     def prepare_expiry(self, leases: Iterable[int], newest: int) -> _Steps[None]:
-        """Prepare to `revoke` `leases` in this order. Here only the first one is prepared."""
-        return self._prepare_revoke(next(iter(leases)), newest)
+        """The long, read-only part of revoking `leases` in order. Nothing may write meanwhile."""
 
-    def _prepare_revoke(self, lease: int, newest: int) -> _Steps[None]:
-        """The long, read-only part of `revoke`. Nothing may write between its steps."""
+    @abstractmethod
+    def revoke(self, lease: int, newest: int) -> int:
+        """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`."""
+
+
+class MemoryTransactions(Transactions):
+    _versions: MemoryVersions
+    _prepared: tuple[int, int, Split | None] | None = None
+    """The cached result of `prepare_expiry`: lease, revision and what the engine prepared."""
+
+    def prepare_expiry(self, leases: Iterable[int], newest: int) -> _Steps[None]:
+        """Only the first one is prepared."""
+        lease = next(iter(leases))
         versions, keys = self._versions, self._leases.find(lease).keys
         if self._prepared is not None and self._prepared[:2] == (lease, newest):
             return
-        for some in draining([*keys]) if versions.is_removing_range else ():
+        is_removing_range = any(isinstance(removal.scope, tuple) for removal in versions.removals)
+        for some in draining([*keys]) if is_removing_range else ():
             keys.difference_update([key for key in some if versions.live(key) is None])
             yield
         prepared = (yield from versions.prepare_leased(keys)) if is_large(keys) else None
         self._prepared = lease, newest, prepared
 
     def revoke(self, lease: int, newest: int) -> int:
-        """End a lease and its keys. Returns the store's new revision. Raises `LeaseUnknown`."""
-        finished(self._prepare_revoke(lease, newest))
+        finished(self.prepare_expiry([lease], newest))
         assert self._prepared is not None
         (_, _, prepared), self._prepared = self._prepared, None
         versions, keys = self._versions, self._leases.end(lease)

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
+from typing import ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
@@ -144,15 +144,6 @@ class KeySpace(ABC):
 
         Returns those revisions. An engine may stop early. No removal may be pending.
         """
-
-    @property
-    def can_put_all(self) -> bool:
-        """Whether a bulk load may skip planning, and call `put_all` in one step."""
-        return False
-
-    def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> None:
-        """`put` for many keys without leases."""
-        raise NotImplementedError
 
     def memory_needed(self) -> int:
         """The memory that it would take to delete all keys. Snapshots are streamed."""
@@ -292,19 +283,6 @@ class KeySpace(ABC):
     def is_removed(self, version: Version, revision: int) -> bool:
         """Whether an unfinished removal up to `revision` deletes `version`, the newest by then."""
         return any(removal.revision <= revision and removal.covers(version) for removal in self.removals)
-
-    @property
-    def is_removing_range(self) -> bool:
-        """Whether a pending range removal has keys that are still attached to their leases."""
-        return any(isinstance(removal.scope, tuple) for removal in self.removals)
-
-    def prepare_leased(self, keys: set[bytes]) -> Generator[None, None, Any]:
-        """Do the slow part of `remove_leased` in steps that change nothing; return `prepared`."""
-        raise NotImplementedError
-
-    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Any = None) -> None:
-        """Delete `keys`, the large key set of `lease`. Takes ownership of the set."""
-        raise NotImplementedError
 
     def deletion(self, removal: Removal, key: bytes) -> Version:
         """The tombstone that `removal`, one of `removals`, leaves for `key`."""

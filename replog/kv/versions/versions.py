@@ -224,11 +224,8 @@ class MemoryVersions(KeySpace):
         self.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
         return revisions
 
-    @property
-    def can_put_all(self) -> bool:
-        return not self.removals
-
     def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> None:
+        """`put` for many keys without leases. No removal may be pending."""
         newest, log, superseded = self.newest, self.log, []
         puts = [*map(encode_put, values, values.values())]
         for key, written in zip(values, puts, strict=True):
@@ -258,9 +255,11 @@ class MemoryVersions(KeySpace):
         self._remove_later(revision, (key, end), self._ordered().take(key, end), marks_sum)
 
     def prepare_leased(self, keys: set[bytes]) -> Generator[None, None, Split | None]:
+        """Do the slow part of `remove_leased` in steps that change nothing; return `prepared`."""
         return self._ordered().split(keys)
 
-    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Split | None = None) -> None:
+    def remove_leased(self, revision: int, lease: int, keys: set[bytes], prepared: Split | None) -> None:
+        """Delete `keys`, the large key set of `lease`. Takes ownership of the set."""
         self._remove_later(revision, lease, self._ordered().take_these(keys, prepared), None)
         self.removals[-1].leftover = keys
 
