@@ -26,8 +26,6 @@ _STEP_SECONDS_MIN: Final = 0.01
 """Each step counts as at least this long, so that a byte-by-byte client cannot stay forever."""
 _CLOSE_SECONDS_MAX: Final = 1.0
 """Time for an alert to reach the other end."""
-_RECORD_HEAD_BYTES: Final = 5
-"""The last two bytes are the record's length."""
 _RECORD_BYTES_MAX: Final = 16 * 1024
 """The maximum plaintext of a record. One read returns at most one record."""
 _SENT_BYTES_MAX: Final = 128 * 1024
@@ -65,8 +63,6 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         inner = getattr(self.tls, "_sslobj", self.tls)  # the methods of `tls` only call these
         self._read: Callable[[int], bytes] = inner.read
         self._write = inner.write
-        self._is_between_records = False
-        """All input has been delivered, and the protocol above is not paused."""
         self.above: asyncio.Protocol | None = None
         self._is_paused = False
         self._handshakes = handshakes
@@ -80,8 +76,6 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._is_reading_later = False
         self._is_kept_open = False
         """The other end has half-closed, and the protocol above wants to keep writing."""
-        self._has_ended = False
-        """The other end closed its side."""
         self._has_sent_close_notify = False
         self._discards_input = False
         """Either side has closed, or the connection is broken. Further input is discarded."""
@@ -100,22 +94,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._has_sent_close_notify:
             return
         self._incoming.write(data)
-        size = len(data) - _RECORD_HEAD_BYTES
-        if self._is_between_records and size > 0 and size == data[3] << 8 | data[4]:
-            # The common case is exactly one record. Nothing can follow it, so skip asking OpenSSL;
-            # each call adds microseconds to the latency of a single command.
-            try:
-                data = self._read(size)
-            except ssl.SSLError as error:
-                self._not_read(error)
-            else:
-                if data:
-                    self.above.data_received(data)  # type: ignore[union-attr]  # it has had records
-                    return
-                self._has_ended = self._discards_input = True
-            self._is_between_records = False
-            self._deliver(b"")
-        elif self._is_open:
+        if self._is_open:
             self._decrypt()
         else:
             self._step_later()
@@ -239,7 +218,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._flush()
 
     def pause_reading(self) -> None:
-        self._is_paused, self._is_between_records = True, False
+        self._is_paused = True
         if not self.is_closing():
             self._below.pause_reading()
 
@@ -278,50 +257,36 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _decrypt(self) -> bool:
         """Deliver complete records to the protocol above. Returns whether more may be buffered."""
-        self._is_between_records = False
-        if self.above is None or self._is_paused or self._discards_input:
+        above, incoming = self.above, self._incoming
+        if above is None or self._is_paused or self._discards_input:
             return False
-        pieces, size, is_more = [], 0, False
+        pieces, size, has_ended = [], 0, False
         try:
             while data := self._read(_RECORD_BYTES_MAX):
                 pieces.append(data)
-                size += len(data)
-                if not self._incoming.pending and not self._incoming.eof:
-                    self._is_between_records = True
+                if not incoming.pending and not incoming.eof:
                     break  # another read would only raise
-                if is_more := size >= _PLAIN_BYTES_MAX:
+                if (size := size + len(data)) >= _PLAIN_BYTES_MAX:
                     self._decrypt_later()
                     break
-            else:
-                self._has_ended = self._discards_input = True
+            has_ended = not data
+        except ssl.SSLWantReadError:
+            pass  # the last record is incomplete
+        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+            has_ended = True
         except ssl.SSLError as error:
-            self._not_read(error)
-        self._deliver(b"".join(pieces))
-        return is_more and not self._discards_input
-
-    def _deliver(self, data: bytes) -> None:
-        """Deliver `data`, followed by any EOF or error."""
-        above = self.above
-        assert above is not None
+            self._error = error
+        self._discards_input = has_ended or self._error is not None
         self._flush()  # TLS's own replies, such as to a key update
-        if data:
-            above.data_received(data)
+        if pieces:
+            above.data_received(b"".join(pieces))
         if self._error is not None:
             self._break(self._error)
-        elif self._has_ended:
+        elif has_ended:
             self._is_kept_open = bool(above.eof_received())
             if not self._is_kept_open:
                 self._below.close()
-
-    def _not_read(self, error: ssl.SSLError) -> None:
-        """Classify a failed read: an incomplete record, EOF or an error."""
-        if isinstance(error, ssl.SSLWantReadError):
-            return
-        self._discards_input = True
-        if isinstance(error, (ssl.SSLZeroReturnError, ssl.SSLEOFError)):
-            self._has_ended = True
-        else:
-            self._error = error
+        return size >= _PLAIN_BYTES_MAX and not self._discards_input
 
     def _flush(self) -> None:
         if self._outgoing.pending and not self.is_closing():
@@ -329,5 +294,5 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _break(self, error: Exception) -> None:
         """Abort after a TLS error, such as a corrupt record or an alert."""
-        self._error, self._discards_input, self._is_between_records = error, True, False
+        self._error, self._discards_input = error, True
         self._below.abort()  # the protocol above is notified in the next iteration
