@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from typing import Final, Self, TypeVar
 
 from google.protobuf.message import Message
@@ -30,6 +30,16 @@ class EtcdRefused(CallerError):
     def __init__(self, where: str, text: str) -> None:
         super().__init__(f"{where}: {text}")
         self.text = text
+
+
+@contextmanager
+def ignoring(*texts: str) -> Iterator[None]:
+    """Suppress an `EtcdRefused` whose message contains one of `texts`."""
+    try:
+        yield
+    except EtcdRefused as error:
+        if not any(text in error.text for text in texts):
+            raise
 
 
 class EtcdUnreachable(ReplogError):

@@ -11,7 +11,7 @@ from typing import Final
 
 from replog.errors import ReplogError
 from replog.kv.commands import Item
-from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, ignoring
 from replog.rpc.etcd import api_pb2 as pb
 
 EVERYTHING: Final = b"\0"
@@ -52,11 +52,8 @@ async def read_all(
     Raises `HistoryLost` if compaction keeps overtaking the read.
     """
     for _ in range(_READINGS_MAX if not revision else 1):
-        try:
+        with ignoring(_COMPACTED):
             return await _read(client, report, revision, keys_only)
-        except EtcdRefused as error:
-            if _COMPACTED not in error.text:
-                raise
     raise HistoryLost(f"{client.where} has compacted its history faster than it can be read")
 
 

@@ -8,13 +8,11 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Final, Protocol
 
-from google.protobuf.message import Message
-
 from replog.errors import CommandFailed, ProposalTooLarge
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TTL_SECONDS_MAX, Adopt, Item
 from replog.kv.errors import NotACopy
-from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, EtcdUnreachable, ignoring
 from replog.kv.mirror.reading import Progress, Reading, no_progress, read_all, read_leases
 from replog.net.scheduling import sleep_unless
 from replog.rpc.etcd import api_pb2 as pb
@@ -204,7 +202,8 @@ class Putting:
     async def _grant(self, leases: Mapping[int, int]) -> None:
         for lease, seconds in leases.items():
             request = pb.LeaseGrantRequest(ID=lease, TTL=seconds)
-            await self._quietly("LeaseGrant", request, pb.LeaseGrantResponse, "already exists")
+            with ignoring("already exists"):
+                await self._client.call("Lease/LeaseGrant", request, pb.LeaseGrantResponse)
             self._leases[lease] = seconds
             if seconds < self._seconds_min:
                 self._seconds_min = seconds
@@ -214,15 +213,9 @@ class Putting:
 
     async def _revoke(self, leases: set[int]) -> None:
         for lease in leases:
-            await self._quietly("LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse, "not found")
+            with ignoring("not found"):
+                await self._client.call("Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse)
             self._leases.pop(lease, None)
-
-    async def _quietly(self, method: str, request: Message, response: type[Message], done_already: str) -> None:
-        try:
-            await self._client.call(f"Lease/{method}", request, response)
-        except EtcdRefused as error:
-            if done_already not in error.text:
-                raise
 
     async def _renew(self) -> None:
         """Keep the leases alive at the target until their holders switch over from the source."""

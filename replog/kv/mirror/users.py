@@ -10,7 +10,7 @@ from secrets import token_urlsafe
 from google.protobuf.message import Message
 
 from replog.kv.auth import ROOT
-from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused, ignoring
 from replog.rpc.etcd import api_pb2 as pb
 
 
@@ -105,8 +105,5 @@ async def _copy_user(source: EtcdClient, target: EtcdClient, user: str) -> list[
 
 async def _change(target: EtcdClient, method: str, request: Message) -> None:
     """Apply an auth change idempotently."""
-    try:
+    with ignoring("already", "not granted"):
         await target.call(f"Auth/{method}", request, pb.AuthResponse)
-    except EtcdRefused as error:
-        if "already" not in error.text and "not granted" not in error.text:
-            raise
