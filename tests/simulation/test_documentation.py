@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 
 from replog.testing.mutants import ALL
-from replog.testing.properties.safety import SAFETY
+from replog.testing.properties import safety
 from replog.testing.simulator.profiles import ALL_PROFILES
 from tests import ROOT
 
 TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+SAFETY = sorted({*re.findall(r'[Bb]roken\(\s*"(S\d+)"', inspect.getsource(safety))}, key=lambda name: int(name[1:]))
 
 
 def test_every_property_stands_in_the_table_with_its_source() -> None:
-    assert re.findall(r"(?m)^\| (S\d+) \| .+ \| .+ \|$", TEXT) == [one.name for one in SAFETY]
+    assert re.findall(r"(?m)^\| (S\d+) \| .+ \| .+ \|$", TEXT) == SAFETY
 
 
 def test_the_number_of_mutants_is_current() -> None:

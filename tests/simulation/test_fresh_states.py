@@ -35,7 +35,7 @@ class Ages(Monitor):
     """Looks at each node after each of its steps."""
 
     def __init__(self, simulator: Started) -> None:
-        super().__init__(simulator.ledger, model=simulator.workload.model)
+        super().__init__(simulator.ledger)
         self.simulator = simulator
         self.commits: list[tuple[float, Index]] = [(-1.0, 0)]
         """When an index was first known to be committed, microseconds."""

@@ -15,7 +15,7 @@ from replog.raft import quorum
 from replog.testing.command import main
 from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, detect, planted
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
-from replog.testing.properties.safety import SAFETY
+from tests.simulation.test_documentation import SAFETY
 from tests.sweeps import sweep
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
@@ -47,7 +47,7 @@ def test_all_mutants_match_the_source() -> None:
 
 
 def test_every_mutant_says_which_property_of_ours_finds_it() -> None:
-    known = {one.name for one in SAFETY} | {"L1", "L2", "L3", CRASHES}
+    known = {*SAFETY, "L1", "L2", "L3", CRASHES}
 
     assert len(BY_NAME) == len(ALL) >= 42
     for mutant in ALL:

@@ -146,7 +146,7 @@ REGRESSIONS = {
             "replog.testing.simulator.node",
             "SimulatedNode._observed_turn",
             "self._storage.snapshots.append(effect)",
-            "world.properties.all.on_snapshot(record, effect.meta)",
+            "world.properties.on_snapshot(record, effect.meta)",
         ),
         snapshot_in_the_turn_that_commits_a_membership,
     ),
@@ -155,7 +155,7 @@ REGRESSIONS = {
         one_node_is_lost_and_another_has_a_torn_write,
     ),
     "S3 remembers the lost term of a single voter": (
-        Edit("replog.testing.properties.safety", "Monitor.write", "if replica.core.is_leader", "if False"),
+        Edit("replog.testing.properties.safety", "Monitor.write", "if core.is_leader and", "if False and"),
         single_voter_loses_its_first_write,
     ),
 }

@@ -10,14 +10,14 @@ matching (paper 5.3) is one comparison.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from zlib import crc32
 
 from replog.cluster_version import VERSION_2
 from replog.codec import decode_membership
 from replog.storage.interface import Recovered, Write
-from replog.types import EntryFrames, EntryKind, HardState, Index, Membership, NodeId, Term, Time
+from replog.types import EntryFrames, EntryKind, HardState, Index, Membership, NodeId, Term
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
 
@@ -113,14 +113,12 @@ class NodeRecord:
     """
     split_logs: list[LogMirror] = field(default_factory=list)
     """Its logs before corruption split them. A leader may still count their acknowledgements."""
-    alive: bool = False
     is_leader: bool = False
     term: Term = 0
     committed_index: Index = 0
     applied_index: Index = 0
-    turn_began_ms: float | None = None
+    turn_began_ms: float = 0.0
     """The real time at which its current or last turn read the clock."""
-    incarnation: int = 0
     supported_version: int = VERSION_2
     """The newest cluster version that its last process offered."""
     machine_version: int = VERSION_2
@@ -145,29 +143,17 @@ class Ledger:
 
     def __init__(self) -> None:
         self.records: dict[NodeId, NodeRecord] = {}
-        self.entry_chains: dict[tuple[Term, Index], int] = {}
-        self.leaders: dict[Term, NodeId] = {}
         self.memberships: list[tuple[Index, Membership]] = [(0, Membership())]
         """The first membership, and all that were committed, with their indexes."""
         self.commitments: list[Commitment] = [Commitment(0, 0, 0)]
         """By index. What was committed once never changes."""
-        self.digests: dict[Index, tuple[Time, int]] = {}
-        """The time of each command, and the digest of the state after it, from the first node that
-        applied it.
-        """
-        self.digests_by_time: dict[Time, int] = {}
-        """Digest of the state after each step of the cluster's clock, before the next command."""
         self.operation_index: dict[int, Index] = {}
         """Index at which each operation (by its number) was applied first."""
-        self.operation_result: dict[int, object] = {}
-        """What each operation gave when it was applied first."""
         self.machines_wake = True
         """Whether state machines may ask for the time to pass.
 
         One that always does would keep the log from coming to rest.
         """
-        self.now_ms: Callable[[], float] = lambda: 0.0
-        """The real time: that of the simulator."""
         self.acknowledged_index: Index = 0
         """The largest index whose result a client has got."""
 

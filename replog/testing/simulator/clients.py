@@ -177,7 +177,7 @@ class SimulatedClients:
         if request.done:
             return
         if error is None:
-            self._world.properties.all.on_read(node.node, future.result(), request.acknowledged_before)
+            self._world.properties.on_read(node.node, future.result(), request.acknowledged_before)
             error = node.read_refusal()
         if error is not None:
             self._failed(request, error)
@@ -262,7 +262,7 @@ class SimulatedClients:
         elif not request.done and attempt:
             self._world.coverage.add("results not kept")
             if min(limits.results, limits.all_results, limits.gaps) > 100:  # enough to keep every result
-                self._world.properties.all.on_reply(request.number, result)
+                self._world.properties.on_reply(request.number, result)
             self._end(request, "unknown")
 
     def _retry(self, request: ClientRequest, attempt: int, error: BaseException) -> None:
@@ -284,7 +284,7 @@ class SimulatedClients:
 
     def _applied(self, request: ClientRequest, result: bytes | CommandError) -> None:
         ledger = self._world.ledger
-        self._world.properties.all.on_reply(request.number, result)
+        self._world.properties.on_reply(request.number, result)
         if not request.done:
             index = ledger.operation_index.get(request.number)
             ledger.acknowledged_index = max(ledger.acknowledged_index, index or 0)

@@ -40,12 +40,12 @@ from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
 from replog.testing.properties.safety import Monitor
 from replog.testing.shell.cluster import PORT, VirtualCluster, VirtualNode
 from replog.testing.shell.hosts import HOST
-from replog.testing.simulator.clock import SECOND, VirtualClock
+from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.messages import MessageFaults
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.workload import WatchedMachine, Workload
-from replog.types import Index, NodeId, Numbers, SnapshotMeta, SnapshotWriter, Term, Time
+from replog.types import NodeId, Numbers, SnapshotMeta, SnapshotWriter, Time
 
 OpenStorage = Callable[[VirtualDisk, ReplicaConfig], Storage]
 Done = Callable[[asyncio.Future[Any]], object]
@@ -79,8 +79,6 @@ class World(Protocol):
     def sent(self, message: Message) -> None: ...
 
     def observe(self, node: SimulatedNode, effect: Observe) -> None: ...
-
-    def check_restored(self, node: NodeId, index: Index, application: Application) -> None: ...
 
     def on_node_failed(self, node: SimulatedNode, error: Exception) -> None: ...
 
@@ -136,7 +134,7 @@ class _ObservedStorage:
         self.snapshots = [each for each in self.snapshots if each.meta is not meta]
         try:
             # Not when the snapshot begins: that turn may not have written all it has committed.
-            world.properties.all.on_snapshot(record, meta)
+            world.properties.on_snapshot(record, meta)
             meta = self._storage.write_snapshot(meta, writer)
         except StorageError:
             world.coverage.add("snapshots failed")
@@ -220,7 +218,7 @@ class SimulatedNode:
             index = frames[-1].last_index + 1
         record.corrupted |= self.disk.bytes_flipped > 0
         mirror = world.ledger.recovered(record, found, frames)
-        world.properties.all.on_restart(record, found, mirror)
+        world.properties.on_restart(record, found, mirror)
         if found.salvaged_upto:
             record.split_logs.append(record.log)
         record.machine_version = VERSION_2
@@ -246,19 +244,17 @@ class SimulatedNode:
         self._owner = owner = group.started()
         replica = owner.replica
         if found.snapshot is not None:
-            world.check_restored(self.node, found.snapshot.index, replica.application)
+            machine.check_restored(found.snapshot.index, replica.application.sessions.time)
         record.log, record.durable_state, record.writing_state = mirror, found.hard_state, None
         record.snapshot_index = found.snapshot.index if found.snapshot is not None else 0
-        record.alive, record.is_leader, record.term = True, False, found.hard_state.term
+        record.term = found.hard_state.term
         record.committed_index, record.applied_index = replica.core.committed_index, replica.applied_index
-        record.incarnation = found.incarnation
-        record.match_seen = {}
         record.supported_version = replica.peers.announcer.supported_version()
         self.replica, self.machine = replica, machine
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
         assert process._endpoints is not None
         transport = process._endpoints.transport
-        self._send, vars(transport)["send"] = transport.send, partial(self._observed_send, replica)
+        self._send, vars(transport)["send"] = transport.send, self._observed_send
         vars(transport._inbound)["report_malformed"] = self._malformed
         # The simulated clients retry instead, because they also duplicate and delay their requests.
         owner.propose_again = lambda waiters, _, error: fail(waiters, error)
@@ -301,7 +297,7 @@ class SimulatedNode:
         if lost != (self.disk.sectors_lost, self.disk.names_lost):
             self.world.coverage.add("torn or lost on power cut")
         self.replica = self.machine = None
-        self.record.alive = self.record.is_leader = False
+        self.record.is_leader = False
 
     def _owner_ended(self, _: asyncio.Task[None]) -> None:
         """After a storage failure the process exits. Any other failure ends the run, in `stop`."""
@@ -318,10 +314,11 @@ class SimulatedNode:
         """Pass the replica's effects on to the owner unchanged, and check the properties."""
         world, record = self.world, self.record
         replies = [message for message in inputs.messages if type(message) is AppendEntriesReply]
-        applied_index, record.turn_began_ms = record.applied_index, world.ledger.now_ms()
+        applied_index = record.applied_index
+        record.turn_began_ms = world.clock.now_us / MILLISECOND * (1 + world.faults.drift)
         try:
             if self._uses_leases and lease_is_valid(replica.core._s, inputs.now_ticks):
-                self._check_lease(replica.core.term)
+                world.properties.on_lease(self.node, replica.core.term)
             for effect in Replica.turn(replica, inputs):
                 if machine.broken is not None:
                     break
@@ -333,7 +330,7 @@ class SimulatedNode:
                     world.observe(self, effect)
                 yield effect
                 if type(effect) is RestoreState:
-                    self._restored(replica, effect.meta)
+                    self._restored(replica, machine, effect.meta)
             if machine.broken is not None:
                 raise machine.broken
             world.properties.watch(record, replica)
@@ -341,7 +338,7 @@ class SimulatedNode:
                 replica.core.check()
             if replies and replica.core.is_leader:
                 for reply in replies:
-                    world.properties.all.on_acknowledged(record, replica, reply)
+                    world.properties.on_acknowledged(record, replica.core, reply)
         except AssertionError as error:
             world.clock.abort(error)
             raise
@@ -354,14 +351,6 @@ class SimulatedNode:
         faults = self.world.faults
         return bool(faults.resets or faults.retimings) and faults.drift * 200 <= self.config.cluster.lease_drift_percent
 
-    def _check_lease(self, term: Term) -> None:
-        """Clients rarely read from a deposed leader in time, so check the lease itself."""
-        for other in self.world.ledger.records.values():
-            if other.is_leader and other.term > term:
-                raise PropertyBroken(
-                    "S12", f"{self.node} has a lease in term {term}, but {other.node} leads a later one"
-                )
-
     def _begin_write(self, replica: Replica, write: Write) -> None:
         self.world.properties.write(self.record, replica, write)
         self._storage.writing = write
@@ -370,18 +359,18 @@ class SimulatedNode:
             crash()
             raise PowerCut
 
-    def _restored(self, replica: Replica, meta: SnapshotMeta) -> None:
+    def _restored(self, replica: Replica, machine: WatchedMachine, meta: SnapshotMeta) -> None:
         error = replica.state.quarantine.restore_error
         if error is None:
-            self.world.check_restored(self.node, meta.index, replica.application)
+            machine.check_restored(meta.index, replica.application.sessions.time)
             self.world.coverage.add("snapshots installed")
         elif not isinstance(error, (StorageError, OSError)):  # the node would retry for ever
             raise error
 
-    def _observed_send(self, replica: Replica, messages: Sequence[Message]) -> None:
+    def _observed_send(self, messages: Sequence[Message]) -> None:
         try:
             for message in messages:
-                self.world.properties.all.on_send(self.record, replica, message)
+                self.world.properties.on_send(self.record, message)
                 self.world.sent(message)
         except AssertionError as error:
             self.world.clock.abort(error)

@@ -77,7 +77,7 @@ def _play(simulator: Simulator) -> None:
         require_stable_leader(simulator)
     else:
         simulator.coverage.add(_NO_QUORUM)
-    simulator.properties.all.on_end(simulator.clients.close())
+    simulator.properties.on_end(simulator.clients.close(), simulator.workload.model)
 
 
 def _require_recovery(simulator: Simulator, corruption: Corruption) -> None:

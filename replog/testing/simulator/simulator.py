@@ -31,13 +31,13 @@ from replog.testing.properties.ledger import Ledger, PropertyBroken
 from replog.testing.properties.safety import Monitor
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.simulator.clients import SimulatedClients, generate_limits
-from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
+from replog.testing.simulator.clock import SECOND, VirtualClock
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.messages import MessageFaults
 from replog.testing.simulator.node import OpenStorage, SimulatedCluster, SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile, generate_faults
 from replog.testing.simulator.workload import KvWorkload, WatchedMachine, Workload
-from replog.types import Index, Member, Membership, NodeId, Role
+from replog.types import Member, Membership, NodeId, Role
 
 TRACE_LINES_MAX = 60
 
@@ -127,9 +127,8 @@ class Simulator:
         self.clock = VirtualClock(VirtualLoop(plan.seed))
         self.coverage = Coverage()
         self.ledger = Ledger()
-        self.ledger.now_ms = lambda: self.clock.now_us / MILLISECOND * (1 + self.faults.drift)
         self.workload: Workload = workload if workload is not None else self._generate_workload()
-        self.properties = Monitor(self.ledger, model=self.workload.model, without=plan.without)
+        self.properties = Monitor(self.ledger, without=plan.without)
         self.open_storage = open_storage
         self.messages = MessageFaults(
             self.clock, self.stream("network"), self.coverage, lambda each: self.nodes[each.source].send_late(each)
@@ -311,23 +310,6 @@ class Simulator:
         application = Application(machine, Failures("", seconds, logs=False), seconds)
         application.sessions = Sessions(self.session_limits)
         return application
-
-    def check_restored(self, node: NodeId, index: Index, application: Application) -> None:
-        """Compare a restored state with the one that other nodes replayed (S15)."""
-        machine = application.state_machine
-        assert isinstance(machine, WatchedMachine)
-        digest = self.workload.digest(machine.inner)
-        if digest is None:
-            return
-        ledger, now = self.ledger, application.sessions.time
-        at = index
-        while at > 0 and at not in ledger.digests:
-            at -= 1
-        time, expected = ledger.digests.get(at, (0, self.workload.digest(self.workload.machine())))
-        if time < now:  # the clock has advanced since the last command
-            expected = ledger.digests_by_time.get(now, expected)
-        if digest != expected:
-            raise PropertyBroken("S15", f"{node} restores a snapshot at {index} whose state is not the replayed one")
 
     def trace(self, text: str) -> None:
         line = f"{self.clock.now_us / SECOND:11.6f} #{self.clock.events}  {text}"

@@ -263,10 +263,10 @@ class WatchedMachine(StateMachine):
                 (result,) = inner.apply_batch(index, term, time, [payload])
                 results.append(result)
                 if (number := workload.number(payload)) is not None:
-                    self._properties.all.on_command(self._node, index, number, result)
+                    self._properties.on_command(self._node, index, number, result)
                 if (digest := workload.digest(inner)) is None:
                     digest = crc32(result if isinstance(result, bytes) else result.kind.encode())
-                self._properties.all.on_state(self._node, index, time, digest)
+                self._properties.on_state(self._node, index, time, digest)
         return results
 
     def advance(self, time: Time) -> None:
@@ -274,7 +274,7 @@ class WatchedMachine(StateMachine):
             self.inner.advance(time)
             digest = self._workload.digest(self.inner)
             if digest is not None:
-                self._properties.all.on_advanced(self._node, time, digest)
+                self._properties.on_advanced(self._node, time, digest)
 
     def begin_term(self, term: Term) -> None:
         with self._kept():
@@ -296,6 +296,11 @@ class WatchedMachine(StateMachine):
 
     def restore(self, source: BinaryIO) -> None:
         self.inner.restore(source)
+
+    def check_restored(self, index: Index, time: Time) -> None:
+        if (digest := self._workload.digest(self.inner)) is not None:
+            empty = self._workload.digest(self._workload.machine())
+            self._properties.on_restore(self._node, index, time, digest, empty)
 
     def snapshot_bytes(self) -> bytes:
         """The bytes that must be equal for equal states."""

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.progress import Progress
-from replog.replica.replica import Replica
 from replog.testing.properties.ledger import Ledger, LogMirror, NodeRecord, PropertyBroken
-from replog.testing.properties.safety import AcknowledgedSurvives, EqualStates, MatchIndex, SyncedQuorum
+from replog.testing.properties.safety import Monitor
 from replog.types import Index, Member, Membership, SnapshotMeta
 
 
@@ -33,16 +32,15 @@ class LeaderSeen:
         peer.log = LogMirror()
         peer.log.durable_last = 20
         ledger.records = {"n1": self.record, "n2": peer}
-        self.rule = MatchIndex(ledger)
+        self.rule = Monitor(ledger)
         self.progress = Progress("n2", 1, 0)
-        core = SimpleNamespace(
+        self.core = SimpleNamespace(
             _s=SimpleNamespace(peers={"n2": self.progress}), membership=SimpleNamespace(members={"n2": None})
         )
-        self.replica = cast("Replica", SimpleNamespace(core=core))
 
     def says(self, answer: AppendEntriesReply, match_index: Index) -> None:
         self.progress.match_index, self.progress.next_index = match_index, match_index + 1
-        self.rule.on_acknowledged(self.record, self.replica, answer)
+        self.rule.on_acknowledged(self.record, self.core, answer)
 
 
 def test_a_match_index_that_goes_back_is_broken() -> None:
@@ -87,7 +85,7 @@ def test_a_snapshot_carries_the_membership_committed_at_its_index_or_before() ->
     ledger = Ledger()
     first, second = membership("n1", "n2"), membership("n1", "n2", "n3")
     ledger.memberships = [(0, first), (30, second)]
-    rule, record = EqualStates(ledger), NodeRecord("n1")
+    rule, record = Monitor(ledger), NodeRecord("n1")
 
     for index, right in ((1, first), (29, first), (30, second), (31, second)):
         rule.on_snapshot(record, SnapshotMeta(index=index, term=1, membership=right))
@@ -109,8 +107,8 @@ def commits(index: Index, *, at_index: Membership, later: Membership | None, syn
     record = ledger.records["n1"]
     if later is not None:
         record.log.memberships = [(index + 1, later)]
-    core = SimpleNamespace(is_leader=True, membership_at=lambda _: at_index)
-    SyncedQuorum(ledger).on_commit(record, cast("Replica", SimpleNamespace(core=core)), index - 1, index)
+    core = SimpleNamespace(membership_at=lambda _: at_index)
+    Monitor(ledger)._synced_quorum(record, core, index)
 
 
 def test_a_commit_needs_a_quorum_of_the_membership_that_counted() -> None:
@@ -131,9 +129,9 @@ def test_a_commit_needs_the_leaders_own_sync() -> None:
 
 
 def test_synced_entries_may_await_repair_only_on_a_corrupt_disk() -> None:
-    rule, record = AcknowledgedSurvives(Ledger()), NodeRecord("n1")
+    rule, record = Monitor(Ledger()), NodeRecord("n1")
     record.log.durable_last = 20
-    found: Any = SimpleNamespace(snapshot=None, salvaged_upto=20)
+    found: Any = SimpleNamespace(hard_state=record.durable_state, snapshot=None, salvaged_upto=20)
 
     with pytest.raises(PropertyBroken, match="had synced up to 20"):
         rule.on_restart(record, found, LogMirror())
