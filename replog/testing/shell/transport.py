@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+from asyncio.transports import _FlowControlMixin
 from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Final
@@ -61,13 +62,15 @@ class VirtualSocket:
 
 READ_BYTES_MAX: Final = 256 * 1024
 """The limit of one read, as in asyncio."""
-HIGH_WATER_BYTES: Final = 64 * 1024
 _WRITES_AFTER_LOSS: Final = 5
 """As in asyncio, the log names a writer that does not notice that the connection is gone."""
 
 
-class VirtualTransport(asyncio.Transport):
-    """One end of a connection between two hosts."""
+class VirtualTransport(_FlowControlMixin):
+    """One end of a connection between two hosts, with asyncio's own write flow control."""
+
+    _maybe_pause_protocol: Callable[[], None]
+    _maybe_resume_protocol: Callable[[], None]
 
     def __init__(
         self,
@@ -80,7 +83,7 @@ class VirtualTransport(asyncio.Transport):
         on_closed: Callable[[VirtualTransport], None],
     ) -> None:
         """`context` is that of the code that called connect or listen: the protocol runs in it."""
-        super().__init__({"socket": sock, "sockname": sock.getsockname(), "peername": sock.getpeername()})
+        super().__init__({"socket": sock, "sockname": sock.getsockname(), "peername": sock.getpeername()}, loop)
         self.context = context
         self.host = context.get(HOST)
         self.closed = False
@@ -90,8 +93,6 @@ class VirtualTransport(asyncio.Transport):
         self._on_closed = on_closed
         self._buffer = bytearray()
         """Data that does not fit the send window yet."""
-        self._high, self._low = HIGH_WATER_BYTES, HIGH_WATER_BYTES // 4
-        self._writing_paused = False
         self._eof_written = False
         self._writes_after_loss = 0
         self._unread = bytearray()
@@ -180,7 +181,7 @@ class VirtualTransport(asyncio.Transport):
         if space > 0:
             self._sent.send(bytes(data[:space]))
         self._buffer += data[space:]
-        self._maybe_pause_writing()
+        self._maybe_pause_protocol()
 
     def can_write_eof(self) -> bool:
         return True
@@ -193,28 +194,10 @@ class VirtualTransport(asyncio.Transport):
             self._sent.end("eof")
 
     def abort(self) -> None:
-        self._fail(None)
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        if high is None:
-            high = HIGH_WATER_BYTES if low is None else 4 * low
-        if low is None:
-            low = high // 4
-        if not high >= low >= 0:
-            raise ValueError(f"high ({high!r}) must be >= low ({low!r}) must be >= 0")
-        self._high, self._low = high, low
-        self._maybe_pause_writing()
-
-    def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._low, self._high
+        self._lose(None)
 
     def get_write_buffer_size(self) -> int:
         return len(self._buffer)
-
-    def _maybe_pause_writing(self) -> None:
-        if len(self._buffer) > self._high and not self._writing_paused:
-            self._writing_paused = True
-            self._notify(self._protocol.pause_writing)
 
     def _flush(self) -> None:
         """Send as much as the window allows."""
@@ -223,9 +206,7 @@ class VirtualTransport(asyncio.Transport):
             return
         self._sent.send(bytes(self._buffer[:count]))
         del self._buffer[:count]
-        if self._writing_paused and len(self._buffer) <= self._low:
-            self._writing_paused = False
-            self._notify(self._protocol.resume_writing)
+        self._maybe_resume_protocol()
         if not self._buffer:
             if self._closing:
                 self._lose(None)
@@ -265,7 +246,7 @@ class VirtualTransport(asyncio.Transport):
     def broke(self, error: OSError) -> None:
         """The connection is lost, and the other side knows it or cannot be told."""
         self._peer_gone = True
-        self._fail(error)
+        self._lose(error)
 
     def vanish(self, *, notify: bool) -> None:
         """The process is gone: its protocol is not called again. `notify`: tell the peer."""
@@ -295,7 +276,7 @@ class VirtualTransport(asyncio.Transport):
             return
         unread = self._unread
         if unread:
-            self._deliver(link.piece(min(len(unread), READ_BYTES_MAX)))
+            self._call(self._deliver, link.piece(min(len(unread), READ_BYTES_MAX)))
             if (unread or self._end is not None) and self._reading:
                 self._read_later()
         elif self._end is not None:
@@ -311,20 +292,14 @@ class VirtualTransport(asyncio.Transport):
         """Give the protocol `count` bytes, or as many as its own buffer takes."""
         protocol: Any = self._protocol
         if not isinstance(protocol, asyncio.BufferedProtocol):
-            self._call(protocol.data_received, self._take(count))
+            protocol.data_received(self._take(count))
             return
-        buffer = self._call(protocol.get_buffer, count)
-        if buffer is None:
-            return
-        space = memoryview(buffer).cast("B")
+        space = memoryview(protocol.get_buffer(count)).cast("B")
         if not space:
-            error = RuntimeError("get_buffer() returned an empty buffer")
-            self._report(error)
-            self._fail(error)
-            return
+            raise RuntimeError("get_buffer() returned an empty buffer")
         count = min(count, len(space))
         space[:count] = self._take(count)
-        self._call(protocol.buffer_updated, count)
+        protocol.buffer_updated(count)
 
     def _take(self, count: int) -> bytes:
         data = bytes(self._unread[:count])
@@ -337,36 +312,21 @@ class VirtualTransport(asyncio.Transport):
         try:
             return callback(*arguments)
         except Exception as error:  # noqa: BLE001 - whatever a protocol raises
-            self._report(error)
-            self._fail(error)
+            message = f"a protocol raised {type(error).__name__}"
+            context = {"message": message, "exception": error, "transport": self, "protocol": self._protocol}
+            self._loop.call_exception_handler(context)
+            self._lose(error)
             return None
-
-    def _notify(self, callback: Callable[[], None]) -> None:
-        """As `_call`, but the connection stays."""
-        try:
-            callback()
-        except Exception as error:  # noqa: BLE001 - whatever a protocol raises
-            self._report(error)
-
-    def _report(self, error: Exception) -> None:
-        message = f"a protocol raised {type(error).__name__}"
-        context = {"message": message, "exception": error, "transport": self, "protocol": self._protocol}
-        self._loop.call_exception_handler(context)
 
     # -- the end ----------------------------------------------------------------------------------
 
-    def _fail(self, error: Exception | None) -> None:
+    def _lose(self, error: Exception | None) -> None:
         """Close now; what was not sent is lost."""
         if self._lost:
             return
         self._buffer.clear()
-        self._closing, self._reading = True, False
-        self._lose(error)
-
-    def _lose(self, error: Exception | None) -> None:
-        if not self._lost:
-            self._lost = True
-            self._loop.call_soon(self._notify_lost, error, context=self.context)
+        self._lost, self._closing, self._reading = True, True, False
+        self._loop.call_soon(self._notify_lost, error, context=self.context)
 
     def _notify_lost(self, error: Exception | None) -> None:
         try:
@@ -422,7 +382,7 @@ class VirtualServer(asyncio.AbstractServer):
         self._on_closed = on_closed
         self._serving = self._closed = False
         self._clients: dict[VirtualTransport, None] = {}
-        self._waiters: list[asyncio.Future[None]] = []
+        self._ended = asyncio.Event()
 
     @property
     def sockets(self) -> tuple[VirtualSocket, ...]:
@@ -463,10 +423,7 @@ class VirtualServer(asyncio.AbstractServer):
             transport.abort()
 
     async def wait_closed(self) -> None:
-        if not self._closed or self._clients:
-            waiter = self._loop.create_future()
-            self._waiters.append(waiter)
-            await waiter
+        await self._ended.wait()
 
     def accept(
         self, sent: Pipe, received: Pipe, sock: VirtualSocket, on_closed: Callable[[VirtualTransport], None]
@@ -501,10 +458,7 @@ class VirtualServer(asyncio.AbstractServer):
 
     def _maybe_wake(self) -> None:
         if self._closed and not self._clients:
-            for waiter in self._waiters:
-                if not waiter.done():
-                    waiter.set_result(None)
-            self._waiters.clear()
+            self._ended.set()
 
     def __repr__(self) -> str:
         host, port = self._sock.getsockname()
