@@ -28,11 +28,10 @@ assumes leaves no garbage, no zeros over data, and no torn sectors. Images with 
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import chain, pairwise
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -56,8 +55,6 @@ from replog.testing.disks.memory_files import (
     directory_of,
 )
 
-Tear = Sequence[tuple[int, bytes]]
-"""What reaches the disk of a torn write, by offset in that write. The rest reads as before."""
 Mark = Callable[[object], None]
 Run = Callable[[FileSystem, Mark], None]
 
@@ -77,13 +74,35 @@ class Marked:
 Recorded = FileOperation | Marked
 
 
+class _DiskState(NamedTuple):
+    """The inode of each path, and the content of each inode."""
+
+    names: dict[str, int]
+    contents: dict[int, bytes]
+
+    def after(self, operations: Iterable[Recorded]) -> _DiskState:
+        names, changed = dict(self.names), dict[int, Inode]()
+        for operation in operations:
+            if isinstance(operation, ContentOperation):
+                if (number := operation.inode) not in changed:
+                    changed[number] = Inode(number, self.contents.get(number, b""))
+                changed[number].apply(operation)
+            elif isinstance(operation, NameOperation):
+                apply_to_names(names, operation, 0 if isinstance(operation, Removed) else operation.inode)
+        return _DiskState(names, self.contents | {number: bytes(inode.content) for number, inode in changed.items()})
+
+    def files(self) -> dict[str, bytes]:
+        return {path: self.contents.get(number, b"") for path, number in sorted(self.names.items())}
+
+
 class RecordingFileSystem(MemoryFileSystem):
     """Records every operation. A crash is a prefix of `record`, applied to the files `base`."""
 
     def __init__(self, files: Mapping[str, bytes] | None = None, directories: Sequence[str] = ()) -> None:
         super().__init__(files, directories)
         self.record: list[Recorded] = []
-        self.base: Final = {path: Inode(inode.number, inode.content) for path, inode in self.inodes.items()}
+        names = {path: inode.number for path, inode in self.inodes.items()}
+        self.base: Final = _DiskState(names, {names[path]: content for path, content in self.files().items()})
         self.observe = lambda operation, _: self.record.append(operation)
 
     def mark(self, value: object) -> None:
@@ -112,38 +131,6 @@ def pending_operations(record: Sequence[Recorded], at: int) -> list[int]:
                     pending.append(position)
     pending.reverse()
     return pending
-
-
-class _DiskState:
-    """The names and contents of a disk while a record is applied to them."""
-
-    __slots__ = ("inodes", "names")
-
-    def __init__(self, base: Mapping[str, Inode]) -> None:
-        self.names = {path: inode.number for path, inode in base.items()}
-        self.inodes = {inode.number: Inode(inode.number, inode.content) for inode in base.values()}
-
-    def copy(self) -> _DiskState:
-        other = _DiskState({})
-        other.names = dict(self.names)
-        other.inodes = {number: Inode(number, inode.content) for number, inode in self.inodes.items()}
-        return other
-
-    def apply(self, operation: Recorded, tear: Tear | None = None) -> None:
-        if tear is not None and isinstance(operation, FileWritten):
-            for start, data in tear:
-                if data:
-                    self.inode(operation.inode).write(data, operation.offset + start)
-        elif isinstance(operation, ContentOperation):
-            self.inode(operation.inode).apply(operation)
-        elif isinstance(operation, NameOperation):
-            apply_to_names(self.names, operation, 0 if isinstance(operation, Removed) else operation.inode)
-
-    def inode(self, number: int) -> Inode:
-        return self.inodes.setdefault(number, Inode(number))
-
-    def files(self) -> dict[str, bytes]:
-        return {path: bytes(self.inode(number).content) for path, number in sorted(self.names.items())}
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,19 +182,11 @@ class CrashCoverage:
         self.kinds += other.kinds
 
 
-class Variant(NamedTuple):
-    """How to build one image: which pending operations are missing, and how writes are torn."""
-
-    at: int
+class _Variant(NamedTuple):
     label: str
-    left_out: frozenset[int] = frozenset()
-    tears: dict[int, Tear] = {}  # noqa: RUF012  # never changed
+    remains: Mapping[int, Sequence[FileWritten]]
+    """By position in the record: what reaches the disk in place of a lost or torn operation."""
     possible: bool = True
-    zeros: tuple[int, int, int] | None = None
-    """(position, start, stop): this piece of a write becomes zeros.
-
-    That is possible only where nothing but zeros was before.
-    """
 
 
 def describe(operation: Recorded) -> str:
@@ -259,28 +238,30 @@ def crash_images(
     recording: RecordingFileSystem, *, random_per_prefix: int = 0, chance: Random | None = None, first: int = 0
 ) -> Iterator[Image]:
     """The distinct images of a record, prefix by prefix."""
-    record = tuple(recording.record)
-    directories = frozenset(recording.directories)
-    seen: dict[tuple[int, bytes], bool] = {}
-    settled, settled_at, marks = _DiskState(recording.base), 0, 0
-    for at in range(len(record) + 1):
-        if at and isinstance(record[at - 1], Marked):
-            marks += 1
-        if at < first:
-            continue
-        pending = pending_operations(record, at)
-        horizon = pending[0] if pending else at
+    record, directories = tuple(recording.record), frozenset(recording.directories)
+    seen: dict[int, bool] = {}
+    settled, settled_at = recording.base, 0
+    for at in range(first, len(record) + 1):
+        marks = sum(isinstance(operation, Marked) for operation in record[:at])
+        pending = {position: record[position] for position in pending_operations(record, at)}
         # What comes before the first pending operation is on the disk in every image of this
         # prefix, and of all later ones. So it is applied only once.
-        for operation in record[settled_at:horizon]:
-            settled.apply(operation)
-        settled_at = max(settled_at, horizon)
-        for variant in _variants(record, at, pending, random_per_prefix, chance):
-            image = _build(settled, settled_at, record, variant, directories)
-            key = (marks, _digest(image))
-            if image.possible > seen.get(key, -1):
-                seen[key] = image.possible
-                yield image
+        horizon = min(pending, default=at)
+        settled, settled_at = settled.after(record[settled_at:horizon]), horizon
+        variants: list[Iterable[_Variant]] = [_losses(pending)]
+        for position, operation in pending.items():
+            if isinstance(operation, FileWritten):
+                before = settled.after(record[horizon:position]).contents.get(operation.inode, b"")
+                variants.append(_tears(position, operation, before[operation.offset :]))
+        if pending and chance is not None:
+            variants.append(_random_variant(pending, chance, number) for number in range(random_per_prefix))
+        for label, remains, possible in chain(*variants):
+            reached = (each for position in range(horizon, at) for each in remains.get(position, [record[position]]))
+            files = settled.after(reached).files()
+            key = hash((marks, *files.items()))
+            if possible > seen.get(key, -1):
+                seen[key] = possible
+                yield Image(at, label, files, possible, directories)
 
 
 def _check_image(image: Image, record: Sequence[Recorded], check: Check, coverage: CrashCoverage) -> None:
@@ -300,56 +281,16 @@ def _check_image(image: Image, record: Sequence[Recorded], check: Check, coverag
         coverage.refused += 1
 
 
-def _digest(image: Image) -> bytes:
-    digest = hashlib.blake2b(digest_size=16)
-    for path, content in image.files.items():
-        digest.update(f"{len(path)}:{path}:{len(content)}:".encode())
-        digest.update(content)
-    return digest.digest()
-
-
-def _build(
-    settled: _DiskState, settled_at: int, record: Sequence[Recorded], variant: Variant, directories: frozenset[str]
-) -> Image:
-    state = settled.copy()
-    possible = variant.possible
-    for position in range(settled_at, variant.at):
-        if position in variant.left_out:
-            continue
-        operation = record[position]
-        if variant.zeros is not None and variant.zeros[0] == position and isinstance(operation, FileWritten):
-            _, start, stop = variant.zeros
-            possible = possible and not any(
-                state.inode(operation.inode).content[operation.offset + start : operation.offset + stop]
-            )
-        state.apply(operation, variant.tears.get(position))
-    return Image(variant.at, variant.label, state.files(), possible, directories)
-
-
-def _variants(
-    record: Sequence[Recorded], at: int, pending: Sequence[int], random_count: int, chance: Random | None
-) -> Iterator[Variant]:
-    yield Variant(at, "all reached the disk")
-    if not pending:
-        return
-    everything = frozenset(pending)
-    contents = frozenset(position for position in pending if isinstance(record[position], ContentOperation))
-    names = frozenset(position for position in pending if isinstance(record[position], NameOperation))
-    yield Variant(at, "no pending write reached the disk", everything)
-    if contents and names:
-        yield Variant(at, "only pending directory entries reached the disk", contents)
-        yield Variant(at, "only pending file contents reached the disk", names)
-    for position in pending:
-        what = f"operation {position} ({describe(record[position])})"
-        yield Variant(at, f"without {what}", frozenset((position,)))
-        yield Variant(at, f"of the pending only {what}", everything - {position})
-    for position in pending:
-        operation = record[position]
-        if isinstance(operation, FileWritten):
-            yield from _splits(at, position, operation)
-    if chance is not None:
-        for number in range(random_count):
-            yield _random_variant(record, at, pending, chance, number)
+def _losses(pending: Mapping[int, Recorded]) -> Iterator[_Variant]:
+    contents = {position for position, operation in pending.items() if isinstance(operation, ContentOperation)}
+    yield _Variant("all reached the disk", {})
+    yield _Variant("no pending write reached the disk", dict.fromkeys(pending, ()))
+    yield _Variant("only pending directory entries reached the disk", dict.fromkeys(contents, ()))
+    yield _Variant("only pending file contents reached the disk", dict.fromkeys(pending.keys() - contents, ()))
+    for position, operation in pending.items():
+        what = f"operation {position} ({describe(operation)})"
+        yield _Variant(f"without {what}", {position: ()})
+        yield _Variant(f"of the pending only {what}", dict.fromkeys(pending.keys() - {position}, ()))
 
 
 def thirds_of(write: FileWritten) -> list[tuple[int, int]]:
@@ -362,37 +303,36 @@ def thirds_of(write: FileWritten) -> list[tuple[int, int]]:
     return list(pairwise(cuts))
 
 
-def _splits(at: int, position: int, write: FileWritten) -> Iterator[Variant]:
+def _torn(write: FileWritten, *pieces: tuple[int, bytes]) -> list[FileWritten]:
+    """The writes of `pieces`, by their offset in `write`. The rest reads as before."""
+    return [FileWritten(write.path, write.inode, write.offset + start, data) for start, data in pieces if data]
+
+
+def _tears(position: int, write: FileWritten, overwritten: bytes) -> Iterator[_Variant]:
     what, data = f"operation {position}", write.data
     for start, stop in write.pieces():
-        yield Variant(at, f"{what} only before its byte {start}", tears={position: [(0, data[:start])]})
-        yield Variant(at, f"{what} only from its byte {stop} on", tears={position: [(stop, data[stop:])]})
+        yield _Variant(f"{what} only before its byte {start}", {position: _torn(write, (0, data[:start]))})
+        yield _Variant(f"{what} only from its byte {stop} on", {position: _torn(write, (stop, data[stop:]))})
     for unit, pieces in (("sector", write.pieces()), ("block", write.pieces(BLOCK_BYTES)), ("third", thirds_of(write))):
         for start, stop in pieces:
             size = stop - start
-            for fate, filler in (("missing", b""), ("zero", bytes(size)), ("garbage", (_GARBAGE * size)[:size])):
-                yield Variant(
-                    at,
-                    f"{what}, {unit} at its bytes {start} to {stop} {fate}",
-                    tears={position: [(0, data[:start]), (start, filler), (stop, data[stop:])]},
-                    possible=unit != "third" and fate != "garbage",
-                    zeros=(position, start, stop) if fate == "zero" else None,
-                )
+            for fate, filler, possible in (
+                ("missing", b"", True),
+                ("zero", bytes(size), not any(overwritten[start:stop])),
+                ("garbage", (_GARBAGE * size)[:size], False),
+            ):
+                label = f"{what}, {unit} at its bytes {start} to {stop} {fate}"
+                remains = _torn(write, (0, data[:start]), (start, filler), (stop, data[stop:]))
+                yield _Variant(label, {position: remains}, possible and unit != "third")
 
 
-def _random_variant(
-    record: Sequence[Recorded], at: int, pending: Sequence[int], chance: Random, number: int
-) -> Variant:
-    left_out: set[int] = set()
-    tears: dict[int, Tear] = {}
-    for position in pending:
-        operation = record[position]
+def _random_variant(pending: Mapping[int, Recorded], chance: Random, number: int) -> _Variant:
+    lost, torn = [], {}
+    for position, operation in pending.items():
         choice = chance.random()
         if choice < 0.3:
-            left_out.add(position)
+            lost.append(position)
         elif isinstance(operation, FileWritten) and choice < 0.7:
-            kept = [piece for piece in operation.pieces() if chance.random() < 0.5]
-            tears[position] = [(start, operation.data[start:stop]) for start, stop in kept]
-    return Variant(
-        at, f"random subset {number}: without {sorted(left_out)}, torn {sorted(tears)}", frozenset(left_out), tears
-    )
+            kept = [(start, operation.data[start:stop]) for start, stop in operation.pieces() if chance.random() < 0.5]
+            torn[position] = _torn(operation, *kept)
+    return _Variant(f"random subset {number}: without {lost}, torn {list(torn)}", dict.fromkeys(lost, ()) | torn)
