@@ -54,25 +54,24 @@ def check(
     for operation in operations:
         if operation.outcome != "refused":
             by_key[operation.key].append(operation)
-    open_keys = [_Key(key, by_key[key], chosen) for key in sorted(by_key)]
+    open_keys = {key: _relevant(by_key[key], chosen) for key in sorted(by_key)}
     decided: list[KeyResult] = []
-    for lenient, budget in _rounds(configurations_max, open_keys):
-        undecided: list[_Key] = []
-        for number, key in enumerate(open_keys):
-            result = key.search(budget, lenient=lenient)
+    undecided: dict[str, KeyResult] = {}
+    for lenient, budget in _rounds(configurations_max, list(open_keys.values())):
+        for key, searched in list(open_keys.items()):
+            if lenient and _is_complete(searched):
+                continue
+            result = KeySearch(key, searched, chosen, budget, lenient=lenient).run()
             if result.verdict is Verdict.NOT_LINEARIZABLE:
-                left_out = sorted(other.name for other in undecided + open_keys[number + 1 :])
-                return CheckResult(verdict=result.verdict, keys=(result, *_by_name(decided)), left_out=tuple(left_out))
+                del open_keys[key]
+                return CheckResult(verdict=result.verdict, keys=(result, *_by_name(decided)), left_out=tuple(open_keys))
             if result.verdict is Verdict.UNDECIDED:
-                key.last = result
-                undecided.append(key)
-            else:
+                undecided[key] = result
+            elif not lenient:  # the lenient search can only refute
+                del open_keys[key]
                 decided.append(result)
-        open_keys = undecided
-    failed = [key.last for key in open_keys if key.last is not None]
-    return CheckResult(
-        verdict=Verdict.UNDECIDED if failed else Verdict.LINEARIZABLE, keys=(*failed, *_by_name(decided))
-    )
+    verdict = Verdict.UNDECIDED if open_keys else Verdict.LINEARIZABLE
+    return CheckResult(verdict=verdict, keys=(*(undecided[key] for key in open_keys), *_by_name(decided)))
 
 
 def _by_name(results: Iterable[KeyResult]) -> list[KeyResult]:
@@ -98,35 +97,21 @@ def _require_checkable(operations: Sequence[Operation], model: Model) -> None:
         model.step(initial, operation)
 
 
-class _Key:
-    """A key that is not decided yet."""
-
-    def __init__(self, name: str, operations: Sequence[Operation], model: Model) -> None:
-        ordered = sorted(operations, key=lambda operation: (operation.start, operation.end))
-        dropped = model.without_influence(ordered)
-        self.name = name
-        self.last: KeyResult | None = None
-        """The newest result. It left the key undecided."""
-        self._model = model
-        self._operations = tuple(operation for position, operation in enumerate(ordered) if position not in dropped)
-        self.is_complete = all(operation.outcome == "ok" for operation in self._operations)
-        """Whether no operation is of unknown outcome."""
-
-    def search(self, budget: int, *, lenient: bool) -> KeyResult:
-        """Search within `budget`. The lenient search can only refute."""
-        if not lenient:
-            return KeySearch(self.name, self._operations, self._model, budget).run()
-        assert self.last is not None
-        if self.is_complete:
-            return self.last
-        result = KeySearch(self.name, self._operations, self._model, budget, lenient=True).run()
-        return result if result.verdict is Verdict.NOT_LINEARIZABLE else self.last
+def _relevant(operations: Sequence[Operation], model: Model) -> tuple[Operation, ...]:
+    """The operations of one key that can explain a response, by start time."""
+    ordered = sorted(operations, key=lambda operation: (operation.start, operation.end))
+    dropped = model.without_influence(ordered)
+    return tuple(operation for position, operation in enumerate(ordered) if position not in dropped)
 
 
-def _rounds(configurations_max: int, keys: Sequence[_Key]) -> list[tuple[bool, int]]:
+def _is_complete(operations: Sequence[Operation]) -> bool:
+    return all(operation.outcome == "ok" for operation in operations)
+
+
+def _rounds(configurations_max: int, keys: Sequence[Sequence[Operation]]) -> list[tuple[bool, int]]:
     """The searches for each undecided key, cheapest first: (lenient, budget)."""
     budgets = [budget for budget in _FIRST_BUDGETS if budget < configurations_max]
     if len(keys) == 1:  # there is no other key that a cheap round could refute
-        budgets = [] if keys[0].is_complete else budgets[-1:]
+        budgets = [] if _is_complete(keys[0]) else budgets[-1:]
     cheap = [(False, budget) for budget in budgets]
     return [*cheap, (True, configurations_max), (False, configurations_max)] if cheap else [(False, configurations_max)]
