@@ -11,12 +11,12 @@ import re
 from typing import Any, Final
 
 _TOKEN: Final = re.compile(
-    r"""[\s,]*(?:;[^\n]*[\s,]*)*(?:(?P<open>\#?\{|\[|\()|(?P<close>[\]})])|(?P<text>"(?:[^"\\]|\\.)*")|(?P<hide>\#_)|(?P<tag>\#[\w./:-]+)|(?P<atom>[^\s,"\[\](){};]+))"""
+    r"""(?P<open>\#?\{|\[|\()|(?P<text>"(?:[^"\\]|\\.)*")|(?P<tag>\#[\w./:-]+)|(?P<atom>[^\s,"\[\](){};]+)"""
 )
+_BLANK: Final = re.compile(r"[\s,]+|;[^\n]*|\#_")
 _CLOSING: Final = {"{": "}", "#{": "}", "[": "]", "(": ")"}
 _ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r"}
 _DEPTH_MAX: Final = 50
-_BLANK: Final = re.compile(r"[\s,]*(?:;[^\n]*[\s,]*)*")
 
 
 class EdnMalformed(ValueError):
@@ -50,25 +50,19 @@ def parse_edn_forms(text: str) -> list[tuple[int, Any]]:
     return forms
 
 
-def _skip(text: str, offset: int) -> int:
-    """The offset of the next value: after blanks, comments and what ``#_`` hides."""
-    while True:
-        match = _BLANK.match(text, offset)
-        offset = match.end() if match is not None else offset
-        if not text.startswith("#_", offset):
-            return offset
-        offset = _value(text, offset + 2, 0)[1]
+def _skip(text: str, offset: int, depth: int = 0) -> int:
+    """The offset of the next token: after blanks, comments and what ``#_`` hides."""
+    while match := _BLANK.match(text, offset):
+        offset = _value(text, match.end(), depth + 1)[1] if match[0] == "#_" else match.end()
+    return offset
 
 
 def _value(text: str, offset: int, depth: int) -> tuple[Any, int]:
-    match = _TOKEN.match(text, offset)
-    while match is not None and match["hide"]:
-        match = _TOKEN.match(text, _value(text, match.end(), depth + 1)[1])
-    if match is None or match["close"] or depth > _DEPTH_MAX:
+    if depth > _DEPTH_MAX or not (match := _TOKEN.match(text, _skip(text, offset, depth))):
         raise EdnMalformed(f"offset {offset}: a value is expected")
     offset = match.end()
     if match["tag"]:
-        return _value(text, offset, depth)
+        return _value(text, offset, depth + 1)
     if match["text"]:
         return re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[1]), match["text"][1:-1]), offset
     if match["atom"]:
@@ -78,20 +72,15 @@ def _value(text: str, offset: int, depth: int) -> tuple[Any, int]:
 
 def _collection(text: str, offset: int, opening: str, depth: int) -> tuple[Any, int]:
     items: list[Any] = []
-    while True:
-        match = _TOKEN.match(text, offset)
-        while match is not None and match["hide"]:
-            offset = _value(text, match.end(), depth)[1]
-            match = _TOKEN.match(text, offset)
-        if match is None:
-            raise EdnMalformed(f"offset {offset}: {opening} is never closed")
-        if match["close"]:
-            if match["close"] != _CLOSING[opening]:
-                raise EdnMalformed(f"offset {match.start('close')}: {match['close']} closes {opening}")
-            offset = match.end()
-            break
-        item, offset = _value(text, offset, depth)
+    while _TOKEN.match(text, following := _skip(text, offset, depth)):
+        item, offset = _value(text, following, depth)
         items.append(item)
+    closing = text[following : following + 1]
+    if closing not in _CLOSING.values():
+        raise EdnMalformed(f"offset {offset}: {opening} is never closed")
+    if closing != _CLOSING[opening]:
+        raise EdnMalformed(f"offset {following}: {closing} closes {opening}")
+    offset = following + 1
     if opening != "{":
         return items, offset
     if len(items) % 2:

@@ -260,3 +260,13 @@ def test_edn_values_are_read() -> None:
 def test_broken_edn_is_refused(text: str) -> None:
     with pytest.raises(EdnMalformed):
         parse_edn(text)
+
+
+@pytest.mark.parametrize("text", ["[1 ; 2]", "[1 " + ";" * 40, "#tag " * 5000, "#_" * 5000], ids=lambda text: text[:8])
+def test_edn_that_ends_in_a_comment_or_a_prefix_is_refused(text: str) -> None:
+    with pytest.raises(EdnMalformed):
+        parse_edn(text)
+
+
+def test_edn_comments_and_hidden_values_are_skipped() -> None:
+    assert parse_edn("#_0 [1 ; 2]\n #_ #_ 3 [4] 5 #_6] ; 7") == [1, 5]
