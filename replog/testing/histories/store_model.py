@@ -58,6 +58,7 @@ EXPIRED: Final = "expired"
 KINDS: Final = frozenset({"txn", "put", "delete", "range", "grant", "renew", "revoke", "watch", EXPIRED})
 _FIELDS: Final = ("key", "value", "revision", "created", "version", "lease")
 _RELATIONS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {"=": eq, "!=": ne, ">": gt, "<": lt}
+_SHAPE_ERRORS: Final = (TypeError, ValueError, LookupError)
 _Item = tuple[Any, ...]
 _Items = dict[str, _Item]
 _State = tuple[str, int, frozenset[int]]
@@ -85,7 +86,7 @@ def complete(history: Iterable[Operation]) -> list[Operation]:
     ]
     try:
         return operations + _ends_of_leases(operations)
-    except (TypeError, ValueError) as error:
+    except _SHAPE_ERRORS as error:
         raise HistoryMalformed(f"a lease does not match the store model: {error}") from None
 
 
@@ -162,14 +163,22 @@ class StoreModel:
         for operation in history:
             if operation.kind not in KINDS:
                 raise HistoryMalformed(f"{_location(operation)}: kind {operation.kind!r} is not in the store model")
-            if operation.outcome == "ok":
+            if operation.outcome != "ok":
+                continue
+            try:
                 leases = _leases_of(operation)
-                self._used |= leases
-                if _error_of(operation) or operation.result == 0:
-                    self._lost |= leases
-                if operation.kind == "watch":
-                    watches[operation.key].append(operation)
-        self._groups = {key: _KeyGroup(key, seen) for key, seen in watches.items()}
+                self.is_pure(operation)  # the search must not fail on it later
+            except _SHAPE_ERRORS as error:
+                raise _mismatch(operation, error) from None
+            self._used |= leases
+            if _error_of(operation) or operation.result == 0:
+                self._lost |= leases
+            if operation.kind == "watch":
+                watches[operation.key].append(operation)
+        try:
+            self._groups = {key: _KeyGroup(key, seen) for key, seen in watches.items()}
+        except _SHAPE_ERRORS as error:
+            raise HistoryMalformed(f"a watch does not match the store model: {error}") from None
         for operation in history:
             group, revision = self._groups.get(operation.key), _revision_of(operation)
             if operation.outcome == "ok" and (group is None or revision > group.covered):
@@ -183,9 +192,8 @@ class StoreModel:
     def step(self, state: Any, operation: Operation) -> tuple[bool, Hashable]:
         try:
             return self._step(state, operation)
-        except (TypeError, ValueError, IndexError, KeyError) as error:
-            shape = f"{operation.describe()} does not match the store model"
-            raise HistoryMalformed(f"{_location(operation)}: {shape} ({error!r})") from None
+        except _SHAPE_ERRORS as error:
+            raise _mismatch(operation, error) from None
 
     def _step(self, state: _State, operation: Operation) -> tuple[bool, _State]:
         if operation.key not in self._groups:  # nothing in it was answered
@@ -292,7 +300,7 @@ class StoreModel:
             if operation.outcome == "unknown"
             and (
                 operation.kind in ("range", "renew", "watch")
-                or (operation.kind in ("grant", "revoke", EXPIRED) and operation.args[0] not in self._used)
+                or (operation.kind in ("grant", "revoke", EXPIRED) and self._used.isdisjoint(operation.args[:1]))
             )
         )
 
@@ -409,6 +417,11 @@ def _revision_of(operation: Operation) -> int:
 
 def _location(operation: Operation) -> str:
     return f"client {operation.client}, start {operation.start}"
+
+
+def _mismatch(operation: Operation, error: Exception) -> HistoryMalformed:
+    shape = f"{operation.describe()} does not match the store model"
+    return HistoryMalformed(f"{_location(operation)}: {shape} ({error!r})")
 
 
 def _as_tuples(value: Any) -> Any:

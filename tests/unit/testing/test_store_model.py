@@ -154,6 +154,11 @@ def test_no_client_is_told_that_a_lease_has_ended_while_it_lives(missed: Operati
         ([PUT, watch(2, A1), watch(5, since=4)], "no watch has seen the revisions 3 to 3"),
         ([replace(PUT, kind="get"), SEEN], "kind 'get' is not in the store model"),
         ([SEEN, op("put", ["a"], 2, 0, 1)], "does not match the store model"),
+        ([replace(SEEN, result=None)], "does not match the store model"),
+        ([replace(SEEN, args=())], "does not match the store model"),
+        ([watch(2, ["a", None])], "does not match the store model"),
+        ([SEEN, replace(MOVED, args=())], "does not match the store model"),
+        ([SEEN, replace(MOVED, result=[3])], "does not match the store model"),
     ],
 )
 def test_a_history_that_cannot_be_checked_is_refused(history: list[Operation], says: str) -> None:
