@@ -397,7 +397,7 @@ def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
             for report, cpu_seconds in results:
                 totals.add(report, cpu_seconds)
                 if report.broken is not None:
-                    out.write(report.describe() + "\n")
+                    out.write(report.describe(f" --mutant {chosen.mutant!r}" if chosen.mutant else "") + "\n")
                 if totals.runs % _REPORTED_RUNS == 0:
                     print(totals.lines()[0], file=out, flush=True)
                     _write_json(chosen.json, totals)

@@ -250,6 +250,7 @@ def test_a_sweep_that_finds_something_fails_and_says_how_to_see_it_again(process
     assert code == 1
     assert "BROKEN S8" in out.getvalue()
     assert "reproduce: python -m replog.testing run --profile crash-loop --seed 1 --fault-seconds 1" in out.getvalue()
+    assert "--fault-seconds 1 --mutant 'vote reply before sync'" in out.getvalue()
     assert "FAILED crash-loop 1 1 S8" in out.getvalue()
 
 
