@@ -256,7 +256,7 @@ class VirtualTransport(_FlowControlMixin):
 
     def _as_owner(self, step: Callable[[], None]) -> None:
         """Do `step` as the process to which the connection belongs; later if that is paused."""
-        if self.host is not None and self.host.paused:
+        if self.host is not None and (self.host.paused or self.host.blocked):
             self._loop.call_soon(step, context=self.context)
         else:
             self.context.run(step)

@@ -352,3 +352,26 @@ def test_a_small_message_costs_few_calls() -> None:
         return calls.counts().total() / 10_000
 
     assert 1 < run(main()) < 60
+
+
+def test_a_blocked_process_reads_nothing() -> None:
+    received: list[float] = []
+
+    class Slow(asyncio.Protocol):
+        def data_received(self, data: bytes) -> None:
+            received.append(seconds())
+            loop.block(5)
+
+    async def main() -> None:
+        with network().host("n1"):
+            server = await loop.create_server(Slow, "n1", 7000)
+        transport, _ = await loop.create_connection(asyncio.Protocol, "n1", 7000)
+        for pause in (1, 20):
+            transport.write(b"x")
+            await asyncio.sleep(pause)
+        transport.close()
+        server.close()
+
+    run(main(), loop=(loop := VirtualLoop()))
+
+    assert received[1] - received[0] >= 5
