@@ -238,7 +238,7 @@ CORE: tuple[Mutant, ...] = (
         name="no up-to-date check",
         breaks="a vote is granted regardless of the candidate's log",
         edits=(edit(RaftLog.is_up_to_date, "return ", "return True or "),),
-        kills=(Seed(profile="crash-loop", seed=15, breaks=("S4",)),),
+        kills=(Seed(profile="crash-loop", seed=16, breaks=("S4",)),),
     ),
     Mutant(
         name="longer log wins",
@@ -350,6 +350,6 @@ CORE: tuple[Mutant, ...] = (
         name="snapshot carries an uncommitted membership",
         breaks="a snapshot records the membership in force, committed or not",
         edits=(edit(Snapshots.describe, "= self._applier.membership", "= self._core.membership"),),
-        kills=(Seed(profile="membership", seed=32, breaks=("S15",)),),
+        kills=(Seed(profile="membership", seed=41, breaks=("S15",)),),
     ),
 )

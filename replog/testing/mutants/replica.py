@@ -173,7 +173,7 @@ SESSIONS: tuple[Mutant, ...] = (
         name="clock taken from the wall",
         breaks="each leader writes its own clock into the entries",
         edits=(edit(Clock.now, "self._began + max(0, self._now_ms - self._began_ms)", "self._now_ms"),),
-        kills=(Seed(profile="crash-loop", seed=4, breaks=("S17",)),),
+        kills=(Seed(profile="crash-loop", seed=5, breaks=("S17",)),),
     ),
     Mutant(
         name="time of a new leader goes back",

@@ -11,40 +11,34 @@ a node, or arrive late, twice, at a different node, or long after the response.
 
 from __future__ import annotations
 
-from asyncio import Future
-from dataclasses import dataclass
+import asyncio
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 from typing import Any, Final
 
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.deprecated import testing as old_names
-from replog.errors import (
-    CommandFailed,
-    NotLeader,
-    OutcomeUnknown,
-    ReplogError,
-    SessionExpired,
-    TryElsewhere,
-    TryLater,
-)
+from replog.errors import CommandFailed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, TryElsewhere, TryLater
 from replog.replica.pending import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX, Limits
 from replog.rpc import client_pb2 as pb
 from replog.statemachine import CommandError
-from replog.testing.histories.history import NEVER, Operation, Outcome
+from replog.testing.histories.history import Operation, Outcome
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import MILLISECOND, SECOND
 from replog.testing.simulator.node import SimulatedNode, World
 from replog.testing.simulator.workload import Step
 from replog.types import Index, NodeId, Numbers, Refusal
 
-_REQUEST_US_MAX: Final = 800
-_TIMEOUT_US: Final = 3 * SECOND
+_TIMEOUT_SECONDS: Final = 3.0
 _RETRY_US_MAX: Final = 6 * SECOND
 """How long a client with a session retries."""
-_ATTEMPT_US_MAX: Final = 900 * MILLISECOND
+_ATTEMPT_SECONDS: Final = (0.09, 0.9)
 """How long it waits before it tries another node."""
+
+_Failure = BaseException | Numbers | Refusal
+"""Why an attempt has no result. `Numbers`: those that a node assigned before it was deposed."""
 
 
 def generate_limits(random: Random) -> Limits:
@@ -60,289 +54,186 @@ def generate_limits(random: Random) -> Limits:
     )
 
 
-class Numbered:
-    """The numbers of one command, and what its client knows."""
-
-    def __init__(self, sessions: SessionSource, given: Numbers | None = None) -> None:
-        self.batch = NumberedBatch(sessions, given)
-        self._sessions = sessions
-        self.maybe_appended = given is not None
-        """An attempt has an unknown outcome."""
-        self.attempts = 0
-
-    def numbers(self, command: bytes, known_time: int) -> Numbers:
-        """For the next attempt. `known_time`: the cluster's time, as the client knows it."""
-        self.batch.welcomed(known_time)
-        propose = pb.Propose(commands=[command])
-        self.batch.fill(propose)
-        self.attempts += 1
-        return Numbers(propose.session, propose.first_number, propose.opens, propose.settled, propose.drawn)
-
-    def may_retry(self, error: ReplogError) -> bool:
-        """Whether another attempt may get a response."""
-        if isinstance(error, SessionExpired):
-            self._sessions.cluster_time = error.time
-            return not self.maybe_appended and self.batch.renew()
-        if isinstance(error, OutcomeUnknown):
-            self.maybe_appended = True
-        return True
-
-
-@dataclass(slots=True)
-class ClientRequest:
+@dataclass(frozen=True, slots=True)
+class _Request:
     """An operation in flight."""
 
     client: int
     number: int
     step: Step
-    start_us: int
     acknowledged_before: Index
-    index: Index | None = None
-    """Where its command was applied, or its read index."""
-    done: bool = False
-    numbered: Numbered | None = None
-    """Set if the command may be retried."""
+    response: asyncio.Future[tuple[bytes | CommandError, Index | None]]
+    """The first result of any attempt, with the index at which it was applied or read."""
 
 
 class SimulatedClients:
-    """All clients of a run. `history` is what they recorded, in the order of the responses."""
+    """All clients of a run."""
 
     def __init__(self, world: World, random: Random, retry_random: Random, limits: Limits) -> None:
         self._world, self._random, self._retry_random, self._limits = world, random, retry_random, limits
         self._generate = old_names.method_of(world.workload, "generate", "draw")
-        self._count = world.faults.clients
         self._number = 0
         self._target: dict[int, NodeId] = {}
-        self._open: dict[int, ClientRequest] = {}
-        self.history: list[Operation] = []
-        self.completed = 0
-        """Operations that succeeded."""
-        self.running = False
-        self.operations_max: int | None = None
+        self.history: dict[int, Operation] = {}
+        """By number, without refused operations. Those in flight have an unknown outcome."""
+        self.running = True
         self._retry_share = retry_random.choice((0.0, 0.5, 1.0))
         self._duplicate_share = retry_random.choice((0.0, 0.05, 0.3))
         self._duplicate_us_max = retry_random.choice((5 * MILLISECOND, 500 * MILLISECOND, 4 * SECOND))
-        self._sessions_max = retry_random.choice((1, 2, 100))
+        new_id = partial(retry_random.getrandbits, 63)
+        self._sessions = [SessionSource(self._session_seconds, new_id) for _ in range(retry_random.choice((1, 2, 100)))]
         """Clients share sessions, so that the commands of one overtake each other."""
-        self._sessions: dict[int, SessionSource] = {}
 
-    def begin(self) -> None:
-        self.running = True
-        for client in range(self._count):
-            self._world.clock.after(int(self._random.random() * 50 * MILLISECOND), self._next, client)
+    def _session_seconds(self) -> float:
+        """Scaled, because the client's limits assume sessions of `SESSION_MS_MAX`."""
+        return self._world.clock.now_us / SECOND * SESSION_MS_MAX / self._limits.idle_ms
 
-    # --- Requests
+    def begin(self, operations_max: int | None = None) -> None:
+        for client in range(self._world.faults.clients):
+            self._world.clock.spawn(self._run(client, operations_max))
 
-    def _next(self, client: int) -> None:
-        """Generate and send one operation, if clients are running."""
-        if not self.running or (self.operations_max is not None and self._number >= self.operations_max):
-            return
-        self.send(client, self._choose(client))
+    async def _run(self, client: int, operations_max: int | None) -> None:
+        faults, uniform = self._world.faults, self._random.uniform
+        await asyncio.sleep(uniform(0, 0.05))
+        while self.running and (operations_max is None or self._number < operations_max):
+            retries = self._retry_random.random() < self._retry_share
+            _, outcome = await self.perform(client, self._presumed_leader(client), retries=retries)
+            mean_seconds = faults.clients / faults.operations_per_second
+            await asyncio.sleep(uniform(0.004, 0.024) if outcome == "refused" else uniform(0, 2 * mean_seconds))
 
-    def _choose(self, client: int) -> NodeId:
-        return self._target.get(client) or self._any_node(self._random)
+    def _presumed_leader(self, client: int) -> SimulatedNode:
+        return self._world.nodes[self._target[client]] if client in self._target else self._any_node()
 
-    def _any_node(self, random: Random) -> NodeId:
-        names = [name for name, node in self._world.nodes.items() if not node.retired]
-        return names[int(random.random() * len(names))]
+    def _any_node(self) -> SimulatedNode:
+        return self._random.choice([node for node in self._world.nodes.values() if not node.retired])
 
-    def send(self, client: int, node: NodeId) -> ClientRequest:
-        """Send a new operation of `client` to `node`."""
-        world = self._world
+    async def perform(self, client: int, node: SimulatedNode, *, retries: bool = False) -> tuple[Step, Outcome]:
+        """Generate an operation, send it to `node`, and record it."""
+        world, clock = self._world, self._world.clock
         self._number = number = self._number + 1
         step = self._generate(self._random, number)
-        request = ClientRequest(client, number, step, world.clock.now_us, world.ledger.acknowledged_index)
-        self._open[number], self._target[client] = request, node
-        if step.payload is not None and client < self._count and self._retry_random.random() < self._retry_share:
-            request.numbered = Numbered(self._sessions_of(client))
-            self._attempt(request)
-        else:
-            world.clock.after(100 + int(self._random.random() * _REQUEST_US_MAX), self._arrive, request, node)
-        world.clock.after(_TIMEOUT_US if request.numbered is None else _RETRY_US_MAX, self._give_up, request)
-        return request
-
-    def _arrive(self, request: ClientRequest, name: NodeId) -> None:
-        node = self._world.nodes.get(name)
-        if node is None or not node.up:
-            self._end(request, "refused", elsewhere=True)
-        elif request.step.payload is None:
-            node.read(partial(self._read_done, request, node))
-        elif self._random.random() < 0.1:
-            node.propose_group([request.step.payload], partial(self._command_done, request))
-        else:
-            node.propose(request.step.payload, partial(self._command_done, request))
-
-    def _read_done(self, request: ClientRequest, node: SimulatedNode, future: Future[Index]) -> None:
-        error = future.exception()
-        if request.done:
-            return
-        if error is None:
-            self._world.properties.on_read(node.node, future.result(), request.acknowledged_before)
-            error = node.read_refusal()
-        if error is not None:
-            self._failed(request, error)
-        else:
-            assert node.machine is not None
-            self._respond(request, node.machine.query(request.step.query), future.result())
-
-    def _command_done(self, request: ClientRequest, future: Future[Any]) -> None:
-        match _outcome(future):
-            case Refusal(message=message):
-                raise PropertyBroken("S13", f"operation {request.number} was sent once, and refused: {message}")
-            case bytes() | CommandError() as result:
-                self._applied(request, result)
-            case _ if request.done:
-                pass
-            case Interrupted() as error if self._retry_share and (numbers := error.numbers_of(future)) is not None:
-                # Continue with the numbers that the node assigned before it lost its leadership.
-                request.numbered = Numbered(self._sessions_of(request.client), numbers)
-                self._attempt(request)
-            case error:
-                self._failed(request, error)
-
-    def _failed(self, request: ClientRequest, error: BaseException) -> None:
-        if isinstance(error, NotLeader) and error.leader is not None:
-            self._target[request.client] = error.leader
-            self._end(request, "refused")
-        elif isinstance(error, (TryElsewhere, TryLater)) or request.step.payload is None:
-            self._end(request, "refused", elsewhere=True)
-        else:
-            self._give_up(request)
-
-    def _give_up(self, request: ClientRequest) -> None:
-        if not request.done:
-            self._world.coverage.add("operations of unknown outcome")
-            self._end(request, "unknown", elsewhere=True)
-
-    # --- Retries. A command's attempts are counted from 1; 0 is a duplicate made by the network.
-
-    def _sessions_of(self, client: int) -> SessionSource:
-        def seconds() -> float:  # scaled, because the client's limits assume sessions of `SESSION_MS_MAX`
-            return self._world.clock.now_us / SECOND * SESSION_MS_MAX / self._limits.idle_ms
-
-        if (name := client % self._sessions_max) not in self._sessions:
-            self._sessions[name] = SessionSource(seconds, partial(self._retry_random.getrandbits, 63))
-        return self._sessions[name]
-
-    def _attempt(self, request: ClientRequest) -> None:
-        """Send a numbered command to the presumed leader."""
-        if request.done:
-            return
-        assert request.numbered is not None
-        assert request.step.payload is not None
-        world, after, random = self._world, self._world.clock.after, self._retry_random.random
-        name = self._target[request.client] = self._choose(request.client)
-        known_time = world.nodes[name].cluster_time if random() < 0.5 else 0  # it may have connected long ago
-        numbers = request.numbered.numbers(request.step.payload, known_time)
-        attempt = request.numbered.attempts
-        if attempt > 1:
-            world.coverage.add("commands sent again")
-        after(100 + int(random() * _REQUEST_US_MAX), self._attempt_arrives, request, attempt, name, numbers)
-        after(int((0.1 + 0.9 * random()) * _ATTEMPT_US_MAX), self._retry, request, attempt, OutcomeUnknown("timed out"))
-        if random() < self._duplicate_share:
-            late_us = int(random() * self._duplicate_us_max)
-            after(late_us, self._attempt_arrives, request, 0, self._any_node(self._retry_random), numbers)
-
-    def _attempt_arrives(self, request: ClientRequest, attempt: int, name: NodeId, numbers: Numbers) -> None:
-        node = self._world.nodes.get(name)
-        assert request.step.payload is not None
-        if node is None or not node.up:
-            self._retry(request, attempt, NotLeader())
-        else:
-            node.propose_group([request.step.payload], partial(self._attempt_done, request, attempt), numbers)
-
-    def _attempt_done(self, request: ClientRequest, attempt: int, future: Future[Any]) -> None:
-        result, limits = _outcome(future), self._limits
-        if isinstance(result, BaseException):
-            self._retry(request, attempt, result)
-        elif not isinstance(result, Refusal):
-            self._applied(request, result)
-        elif isinstance(result.error, SessionExpired):
-            self._retry(request, attempt, result.error)
-        elif not request.done and attempt:
-            self._world.coverage.add("results not kept")
-            if min(limits.results, limits.all_results, limits.gaps) > 100:  # enough to keep every result
-                self._world.properties.on_reply(request.number, result)
-            self._end(request, "unknown")
-
-    def _retry(self, request: ClientRequest, attempt: int, error: BaseException) -> None:
-        """Retry after a failed attempt, unless a later one has begun or the outcome is known."""
-        if request.done or request.numbered is None or attempt != request.numbered.attempts:
-            return
-        assert isinstance(error, ReplogError)
-        if isinstance(error, SessionExpired):
-            self._world.coverage.add("sessions expired")
-        if not request.numbered.may_retry(error):
-            self._end(request, "unknown")
-            return
-        self._target.pop(request.client, None)
-        if isinstance(error, NotLeader) and error.leader is not None:
-            self._target[request.client] = error.leader
-        self._world.clock.after(int(self._retry_random.random() * 40 * MILLISECOND), self._attempt, request)
-
-    # --- Responses
-
-    def _applied(self, request: ClientRequest, result: bytes | CommandError) -> None:
-        ledger = self._world.ledger
-        self._world.properties.on_reply(request.number, result)
-        if not request.done:
-            index = ledger.operation_index.get(request.number)
-            ledger.acknowledged_index = max(ledger.acknowledged_index, index or 0)
-            self._respond(request, result, index)
-
-    def _respond(self, request: ClientRequest, response: bytes | CommandError, index: Index | None) -> None:
-        request.index, result = index, self._world.workload.result(request.step, response)
-        self._world.clock.after(50 + int(self._random.random() * _REQUEST_US_MAX), self._receive, request, result)
-
-    def _receive(self, request: ClientRequest, result: Any) -> None:
-        if not request.done:
-            if request.numbered is not None:
-                request.numbered.batch.answered(1)
-            self.completed += 1
-            self._end(request, "ok", result)
-
-    def _end(self, request: ClientRequest, outcome: Outcome, result: Any = None, *, elsewhere: bool = False) -> None:
-        request.done = True
-        if request.numbered is not None:
-            request.numbered.batch.settle()
-        self._open.pop(request.number, None)
-        clock, faults = self._world.clock, self._world.faults
-        if outcome != "refused":
-            self.history.append(self._operation(request, outcome, result))
-        if elsewhere:
-            self._target.pop(request.client, None)
-        if request.client < self._count and self.running:
-            mean_us = self._count * SECOND / faults.operations_per_second
-            wait_us = (
-                int(self._random.random() * 2 * mean_us)
-                if outcome != "refused"
-                else int((0.2 + self._random.random()) * 20 * MILLISECOND)
-            )
-            clock.after(wait_us, self._next, request.client)
-
-    def _operation(self, request: ClientRequest, outcome: Outcome, result: Any) -> Operation:
-        step = request.step
-        return Operation(
-            client=str(request.client),
-            key=step.key,
-            kind=step.kind,
-            args=step.args,
-            result=result,
-            start=request.start_us,
-            end=self._world.clock.now_us if outcome == "ok" else NEVER,
-            outcome=outcome,
-            index=request.index if outcome == "ok" else None,
+        request = _Request(client, number, step, world.ledger.acknowledged_index, clock.loop.create_future())
+        called = self.history[number] = Operation(
+            client=str(client), key=step.key, kind=step.kind, args=step.args, start=clock.now_us, outcome="unknown"
         )
+        if retries and step.payload is not None:
+            await self._retry(request, node, None)
+        elif isinstance(failure := await self._attempt(request, node, None, _TIMEOUT_SECONDS), Numbers):
+            await self._retry(request, node, failure)
+        elif failure is not None and (step.payload is None or isinstance(failure, (TryElsewhere, TryLater))):
+            del self.history[number]
+            return step, "refused"
+        if not request.response.done():
+            world.coverage.add("operations of unknown outcome")
+            return step, "unknown"
+        response, index = request.response.result()
+        result = world.workload.result(step, response)
+        await asyncio.sleep(self._latency_us() / SECOND)
+        self.history[number] = replace(called, outcome="ok", result=result, end=clock.now_us, index=index)
+        world.coverage.add("operations answered")
+        return step, "ok"
 
-    def close(self) -> list[Operation]:
-        """The history, with the operations that are still in flight as unknown."""
-        for request in list(self._open.values()):
-            self.history.append(self._operation(request, "unknown", None))
-        self._open.clear()
-        return self.history
+    async def _retry(self, request: _Request, node: SimulatedNode, given: Numbers | None) -> None:
+        """Send a numbered command until it has a result, or cannot get one any more."""
+        world, clock, random, limits = self._world, self._world.clock, self._retry_random, self._limits
+        sessions = self._sessions[request.client % len(self._sessions)]
+        batch, maybe_appended = NumberedBatch(sessions, given), given is not None
+        until_us = clock.now_us + _RETRY_US_MAX
+        while not request.response.done() and clock.now_us < until_us:
+            batch.welcomed(node.cluster_time if random.random() < 0.5 else 0)  # it may have connected long ago
+            batch.fill(propose := pb.Propose(commands=[b""]))
+            numbers = Numbers(propose.session, propose.first_number, propose.opens, propose.settled, propose.drawn)
+            if random.random() < self._duplicate_share:
+                self._send(request, self._any_node(), numbers, random.randrange(self._duplicate_us_max))
+            match await self._attempt(request, node, numbers, random.uniform(*_ATTEMPT_SECONDS)):
+                case None:
+                    break
+                case Refusal(error=SessionExpired() as expired):
+                    world.coverage.add("sessions expired")
+                    sessions.cluster_time = expired.time
+                    if maybe_appended or not batch.renew():
+                        break
+                case Refusal() as refusal:
+                    world.coverage.add("results not kept")
+                    if min(limits.results, limits.all_results, limits.gaps) > 100:  # enough to keep every result
+                        world.properties.on_reply(request.number, refusal)
+                    break
+                case error:
+                    assert isinstance(error, ReplogError)
+                    maybe_appended |= isinstance(error, OutcomeUnknown)
+            await asyncio.sleep(random.uniform(0, 0.04))
+            world.coverage.add("commands sent again")
+            node = self._presumed_leader(request.client)
+        if request.response.done():
+            batch.answered(1)
+        batch.settle()
+
+    async def _attempt(
+        self, request: _Request, node: SimulatedNode, numbers: Numbers | None, seconds: float
+    ) -> _Failure | None:
+        """Send `request` once. Returns None as soon as this attempt or another has a result."""
+        failed = self._send(request, node, numbers, self._latency_us())
+        replies: list[asyncio.Future[Any]] = [request.response, failed]
+        await asyncio.wait(replies, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+        if request.response.done():
+            self._target[request.client] = node.node
+            return None
+        failure = failed.result() if failed.done() else OutcomeUnknown("timed out")
+        self._target.pop(request.client, None)
+        if isinstance(failure, NotLeader) and failure.leader is not None:
+            self._target[request.client] = failure.leader
+        return failure
+
+    def _latency_us(self) -> int:
+        return self._random.randrange(100, 900)
+
+    def _send(
+        self, request: _Request, node: SimulatedNode, numbers: Numbers | None, delay_us: int
+    ) -> asyncio.Future[_Failure]:
+        """Deliver `request`, and check the node's reply even if the client no longer waits."""
+        world, ledger, payload = self._world, self._world.ledger, request.step.payload
+        failed: asyncio.Future[_Failure] = world.clock.loop.create_future()
+
+        def arrive() -> None:
+            if not node.up:
+                failed.set_result(NotLeader())
+            elif payload is None:
+                node.read(read_done)
+            elif numbers is not None or self._random.random() < 0.1:
+                node.propose_group([payload], command_done, numbers)
+            else:
+                node.propose(payload, command_done)
+
+        def read_done(future: asyncio.Future[Index]) -> None:
+            if (error := future.exception()) is None:
+                world.properties.on_read(node.node, future.result(), request.acknowledged_before)
+                error = node.read_refusal()
+            if error is not None:
+                failed.set_result(error)
+            else:
+                assert node.machine is not None
+                request.response.set_result((node.machine.query(request.step.query), future.result()))
+
+        def command_done(future: asyncio.Future[Any]) -> None:
+            match _outcome(future):
+                case Refusal(message=message) if numbers is None:
+                    raise PropertyBroken("S13", f"operation {request.number} was sent once, and refused: {message}")
+                case Interrupted() as error if numbers is None and self._retry_share:
+                    failed.set_result(error.numbers_of(future))
+                case Refusal() | BaseException() as failure:
+                    failed.set_result(failure)
+                case result:
+                    world.properties.on_reply(request.number, result)
+                    index = ledger.operation_index.get(request.number)
+                    ledger.acknowledged_index = max(ledger.acknowledged_index, index or 0)
+                    if not request.response.done():
+                        request.response.set_result((result, index))
+
+        world.clock.after(delay_us, arrive)
+        return failed
 
 
-def _outcome(future: Future[Any]) -> bytes | CommandError | BaseException:
+def _outcome(future: asyncio.Future[Any]) -> bytes | CommandError | BaseException:
     """The result or error of one command, whether it was proposed alone or as a group."""
     match future.exception():
         case None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from threading import get_ident
-from typing import Any, Final, TypeVarTuple, cast
+from typing import Any, Final, TypeVar, TypeVarTuple, cast
 
 from replog.security import audit
 from replog.testing.disks.virtual import PowerCut
@@ -25,6 +25,7 @@ SECOND: Final = 1_000_000
 
 _LOGGERS: Final = (audit.logger, *(named_logger(f"replog{part}") for part in ("", ".net", ".node", ".transport")))
 
+_T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
 
 
@@ -52,6 +53,12 @@ class VirtualClock:
 
     def at(self, time_us: int, action: Callable[[*_Ts], object], *arguments: *_Ts) -> None:
         self.loop.call_at(START_SECONDS + time_us / SECOND, action, *arguments, context=self._context)
+
+    def spawn(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+        """Run `work` outside all nodes. Its exception ends the run."""
+        task = self.loop.create_task(work, context=self._context)
+        task.add_done_callback(asyncio.Task.result, context=self._context)
+        return task
 
     def pause(self, name: str, duration_us: int) -> None:
         """Freeze the process on a host, as SIGSTOP does."""

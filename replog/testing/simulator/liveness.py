@@ -121,11 +121,11 @@ def require_operations(simulator: Simulator) -> None:
         if leader is None:
             simulator.seconds(0.1)
             continue
-        request = simulator.clients.send(1_000_000 + attempts, leader.node)
-        while not request.done:  # it has a timeout
+        task = simulator.clock.spawn(simulator.clients.perform(1_000_000 + attempts, leader))
+        while not task.done():  # it has a timeout
             simulator.seconds(0.01)
-        if simulator.clients.history and simulator.clients.history[-1].client == str(request.client):
-            done["read" if request.step.payload is None else "write"] += simulator.clients.history[-1].outcome == "ok"
+        step, outcome = task.result()
+        done["read" if step.payload is None else "write"] += outcome == "ok"
     if min(done.values()) < _OPERATIONS:
         raise PropertyBroken(
             "L1",

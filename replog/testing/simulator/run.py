@@ -47,19 +47,18 @@ def run(
         report.broken = PropertyBroken("assertion", _where(error))
         report.broken.__cause__ = error
     if history is not None:
-        history += simulator.clients.close()
+        history += simulator.clients.history.values()
     _count(simulator)
     report.events, report.virtual_us = simulator.clock.events, simulator.clock.now_us
     report.digest, report.trace = simulator.digest, list(simulator.traced)
-    report.operations = simulator.clients.completed
+    report.operations = simulator.coverage.counts.setdefault("operations answered", 0)
     return report
 
 
 def _play(simulator: Simulator) -> None:
     plan = simulator.plan
     simulator.start_cluster()
-    simulator.clients.operations_max = plan.operations_max
-    simulator.clients.begin()
+    simulator.clients.begin(plan.operations_max)
     faults = SimulatorFaults(simulator, int(plan.fault_seconds * SECOND))
     faults.begin()
     simulator.seconds(plan.fault_seconds)
@@ -67,7 +66,6 @@ def _play(simulator: Simulator) -> None:
         return
     simulator.clients.running = False
     faults.heal()
-    simulator.clients.operations_max = None
     if simulator.faults.corruption:
         _require_recovery(simulator, faults.corruption)
     elif has_quorum(simulator):
@@ -77,7 +75,7 @@ def _play(simulator: Simulator) -> None:
         require_stable_leader(simulator)
     else:
         simulator.coverage.add(_NO_QUORUM)
-    simulator.properties.on_end(simulator.clients.close(), simulator.workload.model)
+    simulator.properties.on_end(list(simulator.clients.history.values()), simulator.workload.model)
 
 
 def _require_recovery(simulator: Simulator, corruption: Corruption) -> None:
@@ -103,7 +101,6 @@ def _count(simulator: Simulator) -> None:
     coverage = simulator.coverage
     coverage.add("events", simulator.clock.events)
     coverage.add("virtual seconds", simulator.clock.now_us // SECOND)
-    coverage.add("operations answered", simulator.clients.completed)
     coverage.add("entries committed", simulator.ledger.committed_index)
     for node in simulator.nodes.values():
         coverage.add("syncs", node.disk.syncs)
