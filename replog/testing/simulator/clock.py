@@ -89,6 +89,15 @@ class VirtualClock:
         self.loop.stop()
 
     @contextmanager
+    def aborting(self, kind: type[BaseException]) -> Iterator[None]:
+        """An error of this kind ends the run, even if a caller catches it."""
+        try:
+            yield
+        except kind as error:
+            self.abort(error)
+            raise
+
+    @contextmanager
     def entered(self, loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
         """Make `loop` the running loop in place of the caller's, and mute the nodes' log."""
         outer, thread = asyncio._get_running_loop(), get_ident()

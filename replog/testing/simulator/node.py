@@ -222,7 +222,7 @@ class SimulatedNode:
         if found.salvaged_upto:
             record.split_logs.append(record.log)
         record.machine_version = VERSION_2
-        machine = WatchedMachine(world.workload, self.node, world.properties)
+        machine = WatchedMachine(world.workload, self.node, world.properties, world.clock)
         self._storage = _ObservedStorage(self, storage)
         ticks = cluster.election_timeout_ticks_min, cluster.election_timeout_ticks_max
         process = VirtualNode(
@@ -316,12 +316,10 @@ class SimulatedNode:
         replies = [message for message in inputs.messages if type(message) is AppendEntriesReply]
         applied_index = record.applied_index
         record.turn_began_ms = world.clock.now_us / MILLISECOND * (1 + world.faults.drift)
-        try:
+        with world.clock.aborting(AssertionError):
             if self._uses_leases and lease_is_valid(replica.core._s, inputs.now_ticks):
                 world.properties.on_lease(self.node, replica.core.term)
             for effect in Replica.turn(replica, inputs):
-                if machine.broken is not None:
-                    break
                 if type(effect) is Persist:
                     self._begin_write(replica, as_write(effect.change))
                 elif type(effect) is TakeSnapshot:
@@ -331,17 +329,12 @@ class SimulatedNode:
                 yield effect
                 if type(effect) is RestoreState:
                     self._restored(replica, machine, effect.meta)
-            if machine.broken is not None:
-                raise machine.broken
             world.properties.watch(record, replica)
             if world.check_core:
                 replica.core.check()
             if replies and replica.core.is_leader:
                 for reply in replies:
                     world.properties.on_acknowledged(record, replica.core, reply)
-        except AssertionError as error:
-            world.clock.abort(error)
-            raise
         if self.apply_us and record.applied_index != applied_index:
             self._loop.block(self.apply_us / SECOND)
 
@@ -368,13 +361,10 @@ class SimulatedNode:
             raise error
 
     def _observed_send(self, messages: Sequence[Message]) -> None:
-        try:
+        with self.world.clock.aborting(AssertionError):
             for message in messages:
                 self.world.properties.on_send(self.record, message)
                 self.world.sent(message)
-        except AssertionError as error:
-            self.world.clock.abort(error)
-            raise
         self._send([*filter(self.world.messages.passes, messages)])
 
     def _malformed(self, where: str, _: object, error: Exception) -> None:

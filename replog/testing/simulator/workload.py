@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Hashable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, BinaryIO, Protocol
@@ -20,6 +19,7 @@ from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
 from replog.testing.properties.safety import Monitor
+from replog.testing.simulator.clock import VirtualClock
 from replog.types import Entry, Index, NodeId, SnapshotWriter, Term, Time
 
 _MASK = (1 << 64) - 1
@@ -233,32 +233,23 @@ class WatchedMachine(StateMachine):
     none, it reports that of the command's result.
 
     A replica takes whatever a state machine raises for a result. So an exception of a property, or
-    one that the state machine should not raise, is kept in `broken` for the simulator.
+    one that the state machine should not raise, aborts the run.
     """
 
-    def __init__(self, workload: Workload, node: NodeId, properties: Monitor) -> None:
-        self.broken: BaseException | None = None
+    def __init__(self, workload: Workload, node: NodeId, properties: Monitor, clock: VirtualClock) -> None:
         self.inner = workload.machine()
-        self._workload, self._node, self._properties = workload, node, properties
+        self._workload, self._node, self._properties, self._clock = workload, node, properties, clock
 
     def apply(self, entry: Entry) -> bytes:
         result = self.apply_batch(entry.index, entry.term, entry.time, [entry.payload])[0]
         assert isinstance(result, bytes)
         return result
 
-    @contextmanager
-    def _kept(self) -> Iterator[None]:
-        try:
-            yield
-        except BaseException as error:
-            self.broken = self.broken or error
-            raise
-
     def apply_batch(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
     ) -> list[bytes | CommandError]:
         inner, workload, results = self.inner, self._workload, list[bytes | CommandError]()
-        with self._kept():
+        with self._clock.aborting(BaseException):
             for index, payload in enumerate(payloads, first_index):
                 (result,) = inner.apply_batch(index, term, time, [payload])
                 results.append(result)
@@ -270,14 +261,14 @@ class WatchedMachine(StateMachine):
         return results
 
     def advance(self, time: Time) -> None:
-        with self._kept():
+        with self._clock.aborting(BaseException):
             self.inner.advance(time)
             digest = self._workload.digest(self.inner)
             if digest is not None:
                 self._properties.on_advanced(self._node, time, digest)
 
     def begin_term(self, term: Term) -> None:
-        with self._kept():
+        with self._clock.aborting(BaseException):
             self.inner.begin_term(term)
 
     def set_cluster_version(self, version: int) -> None:
@@ -291,7 +282,7 @@ class WatchedMachine(StateMachine):
         return self.inner.query(request)
 
     def snapshot(self) -> SnapshotWriter:
-        with self._kept():
+        with self._clock.aborting(BaseException):
             return self.inner.snapshot()
 
     def restore(self, source: BinaryIO) -> None:
