@@ -22,6 +22,7 @@ usual counts as several.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final
 
@@ -35,29 +36,32 @@ _STEPS_MAX: Final = 1_000_000
 _NOT_TRIED: Final = -2
 
 
+@dataclass(slots=True)
 class _Frame:
     """One choice of the search: the configuration it was made in, and what may come next."""
 
-    __slots__ = ("candidates", "done", "first", "hidden", "state", "unknown")
+    parent: _Frame | None
+    state: int
+    first: int = 0
+    """The first completed operation that is not done."""
+    done: int = 0
+    """Which completed operations from `first` on are done, as bits.
 
-    def __init__(self, state: int, first: int, done: int, unknown: int, *, hidden: bool = False) -> None:
-        self.state = state
-        self.first = first
-        """The first completed operation that is not done."""
-        self.done = done
-        """Which completed operations from `first` on are done, as bits.
+    So a configuration grows with the number of clients, not with the length of the history.
+    """
+    unknown: int = 0
+    """Which operations of unknown outcome are done, as bits."""
+    length: int = 0
+    """How many operations are done."""
+    hidden: bool = False
+    """Whether an operation of unknown outcome was done last, and nothing has seen it yet.
 
-        So a configuration grows with the number of clients, not with the length of the history.
-        """
-        self.unknown = unknown
-        """Which operations of unknown outcome are done, as bits."""
-        self.hidden = hidden
-        """Whether an operation of unknown outcome was done last, and nothing has seen it yet.
-
-        The next operation must see it, or it was done for nothing.
-        """
-        self.candidates: list[tuple[int, int]] = []
-        """(operation, state after it). The best one is last."""
+    The next operation must see it, or it was done for nothing.
+    """
+    added: list[int] = field(default_factory=list)
+    """The operations that were done since `parent`, in order."""
+    candidates: list[tuple[int, int]] = field(default_factory=list)
+    """(operation, state after it). The best one is last."""
 
 
 class KeySearch:
@@ -84,6 +88,12 @@ class KeySearch:
         self._states: list[Any] = []
         self._state_numbers: dict[Any, int] = {}
         self._steps: dict[int, int] = {}
+        self._tried: dict[int, int | list[int]] = {}
+        """The sets of unknown operations that each configuration was tried with.
+
+        This is what takes the memory, so a single set is stored without a list.
+        """
+        self._tried_hidden: set[tuple[int, int]] = set()
         self._must = [operation.outcome == "ok" for operation in operations]
         self._pure = [operation.outcome == "ok" and model.is_pure(operation) for operation in operations]
         self._blind = [model.is_blind(operation) for operation in operations]
@@ -107,14 +117,20 @@ class KeySearch:
         self._next = [*range(1, len(events) + 2), 0]
         self._previous = [0, *range(len(events) + 1)]
 
-    def _lift(self, position: int) -> None:
+    def _do(self, frame: _Frame, position: int) -> None:
+        if self._must[position]:
+            frame.done |= 1 << self._number_among[position] - frame.first
+        else:
+            frame.unknown |= 1 << self._number_among[position]
+        frame.added.append(position)
+        frame.length += 1
         following, previous = self._next, self._previous
         for event in (self._calls[position], self._responses[position]):
             if event:
                 before, after = previous[event], following[event]
                 following[before], previous[after] = after, before
 
-    def _unlift(self, position: int) -> None:
+    def _undo(self, position: int) -> None:
         following, previous = self._next, self._previous
         for event in (self._responses[position], self._calls[position]):
             if event:
@@ -141,7 +157,7 @@ class KeySearch:
             self._steps[slot] = after
         return after
 
-    def _enter(self, frame: _Frame, path: list[int]) -> int:
+    def _enter(self, frame: _Frame) -> int:
         """Do what fits and changes nothing, then list what else may come next.
 
         Returns the event that the search cannot pass without doing something: a response, or the
@@ -149,32 +165,24 @@ class KeySearch:
         """
         following, must, pure = self._next, self._must, self._pure
         operation_of, is_call = self._operation_of, self._is_call
-        frame_state, first, done = frame.state, frame.first, frame.done
         completed: list[tuple[int, int, int]] = []
         uncertain: dict[int, tuple[int, int]] = {}
         event: int = following[0]
         while is_call[event]:
             position = operation_of[event]
-            after = self._step(frame_state, position)
-            if pure[position]:
-                if after >= 0:
-                    before = self._previous[event]
-                    self._lift(position)
-                    path.append(position)
-                    done |= 1 << self._number_among[position] - first
-                    frame.hidden = False
-                    event = following[before]
-                    continue
-            elif after >= 0:
-                if must[position]:
+            after = self._step(frame.state, position)
+            if after >= 0:
+                if pure[position]:
+                    event, frame.hidden = self._previous[event], False
+                    self._do(frame, position)
+                elif must[position]:
                     completed.append((self._responses[position], position, after))
-                elif after != frame_state:
+                elif after != frame.state:
                     uncertain.setdefault(self._class[position], (position, after))
             event = following[event]
-        if done & 1:
-            in_a_row = (~done & done + 1).bit_length() - 1
-            frame.first, done = first + in_a_row, done >> in_a_row
-        frame.done = done
+        if frame.done & 1:
+            in_a_row = (~frame.done & frame.done + 1).bit_length() - 1
+            frame.first, frame.done = frame.first + in_a_row, frame.done >> in_a_row
         if frame.hidden:
             blind = self._blind
             completed = [one for one in completed if not blind[one[1]]]
@@ -183,94 +191,68 @@ class KeySearch:
         frame.candidates = [*uncertain.values(), *((position, after) for _, position, after in completed)]
         return event
 
-    def run(self) -> KeyResult:
-        path: list[int] = []
-        frame = _Frame(self._number(self._model.initial()), 0, 0, 0)
-        stack: list[tuple[_Frame, int]] = []
-        tried_before: dict[int, int | list[int]] = {}
-        """The sets of unknown operations that each configuration was tried with, mostly one.
+    def _is_new(self, frame: _Frame) -> bool:
+        """Remember a configuration, unless one that was tried subsumes it."""
+        unknown, configuration = frame.unknown, frame.done << 64 | frame.first << 32 | frame.state
+        stored = self._tried.get(configuration, ())
+        tried = (stored,) if isinstance(stored, int) else stored
+        for fewer in tried:
+            if not fewer & ~unknown:
+                return False
+        if frame.hidden:
+            # It can do less than others, so it subsumes none. But it need not be tried twice.
+            is_new = (configuration, unknown) not in self._tried_hidden
+            self._tried_hidden.add((configuration, unknown))
+            return is_new
+        kept = [more for more in tried if unknown & ~more]
+        self._tried[configuration] = [*kept, unknown] if kept else unknown
+        return True
 
-        This is what takes the memory.
-        """
-        hidden_before: set[tuple[int, int]] = set()
-        furthest, furthest_length, furthest_path, furthest_states = -1, 0, [], set[int]()
-        is_kept = True
-        """Whether `furthest_path` is a copy. It is made only when the path gets shorter."""
-        event = self._enter(frame, path)
-        stack.append((frame, 0))
-        visited = 1
-        while True:
-            if event == self._end:
-                return self._result(Verdict.LINEARIZABLE, path, visited)
+    def run(self) -> KeyResult:
+        frame = best = _Frame(None, self._number(self._model.initial()))
+        visited, furthest, states = 1, -1, set[int]()
+        while (event := self._enter(frame)) != self._end:
             if event > furthest:
-                furthest, furthest_length, furthest_states, is_kept = event, len(path), {frame.state}, False
+                furthest, best, states = event, frame, {frame.state}
             elif event == furthest:
-                furthest_states.add(frame.state)
-                if len(path) > furthest_length:
-                    furthest_length, is_kept = len(path), False
-            unknown, configuration = frame.unknown, frame.done << 64 | frame.first << 32 | frame.state
-            tried = tried_before.get(configuration)
-            if tried is not None and (
-                not tried & ~unknown if type(tried) is int else any(not fewer & ~unknown for fewer in tried)  # type: ignore[union-attr]  # a list
-            ):
-                frame.candidates = []
-            elif frame.hidden:
-                # A hidden configuration can do less than others, so it does not subsume them. But
-                # it need not be tried twice itself.
-                frame.candidates = [] if (configuration, unknown) in hidden_before else frame.candidates
-                hidden_before.add((configuration, unknown))
-            else:
-                tried_before[configuration] = unknown if tried is None else _add(tried, unknown)
-            if not frame.candidates and not is_kept:
-                furthest_path, is_kept = path[:furthest_length], True
+                best = frame if frame.length > best.length else best
+                states.add(frame.state)
+            if not self._is_new(frame):
+                frame.candidates.clear()
             while not frame.candidates:
-                _, length = stack.pop()
-                while len(path) > length:
-                    self._unlift(path.pop())
-                if not stack:
-                    blocked = self._operation_of[furthest]
-                    return self._result(Verdict.NOT_LINEARIZABLE, furthest_path, visited, blocked, furthest_states)
-                frame = stack[-1][0]
+                if frame.parent is None:
+                    return self._result(Verdict.NOT_LINEARIZABLE, best, visited, self._operation_of[furthest], states)
+                for position in reversed(frame.added):
+                    self._undo(position)
+                frame = frame.parent
             if self._spent + visited >= self._budget:
-                return self._result(Verdict.UNDECIDED, furthest_path if is_kept else path[:furthest_length], visited)
+                return self._result(Verdict.UNDECIDED, best, visited)
             visited += 1
             position, after = frame.candidates.pop()
-            length = len(path)
-            done, unknown, must = frame.done, frame.unknown, self._must[position]
-            if must:
-                done |= 1 << self._number_among[position] - frame.first
-            elif not self._lenient:
-                unknown |= 1 << self._number_among[position]
+            must = self._must[position]
+            frame = _Frame(frame, after, frame.first, frame.done, frame.unknown, frame.length, not must)
             if must or not self._lenient:
-                self._lift(position)
-                path.append(position)
-            frame = _Frame(after, frame.first, done, unknown, hidden=not must)
+                self._do(frame, position)
             self._spent += (frame.done.bit_length() + frame.unknown.bit_length()) // _UNIT_BITS
-            event = self._enter(frame, path)
-            stack.append((frame, length))
+        return self._result(Verdict.LINEARIZABLE, frame, visited)
 
     def _result(
-        self, verdict: Verdict, path: list[int], visited: int, blocked: int | None = None, states: Iterable[int] = ()
+        self, verdict: Verdict, end: _Frame | None, visited: int, blocked: int | None = None, states: Iterable[int] = ()
     ) -> KeyResult:
+        backwards: list[int] = []
+        while end is not None:
+            backwards += reversed(end.added)
+            end = end.parent
         shown = tuple(sorted(self._model.show(self._states[state]) for state in states))
         return KeyResult(
             key=self._key,
             verdict=verdict,
             operations=self._operations,
-            order=tuple(path),
+            order=tuple(reversed(backwards)),
             blocked=blocked,
             states=shown[:8],
             configurations=visited,
         )
-
-
-def _add(tried: int | list[int], unknown: int) -> int | list[int]:
-    """`tried` with the set `unknown`, and without the sets that contain it.
-
-    A single set is stored without a list.
-    """
-    kept = [more for more in ([tried] if isinstance(tried, int) else tried) if unknown & ~more]
-    return [*kept, unknown] if kept else unknown
 
 
 def _numbers_by_outcome(must: Sequence[bool]) -> list[int]:
