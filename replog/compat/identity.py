@@ -12,7 +12,7 @@ from typing import ClassVar, NamedTuple
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
 from replog.config import ClusterConfig, first_difference
-from replog.deprecated import attributes
+from replog.deprecated.aliases import renamed_attributes
 from replog.errors import PeerRefused
 from replog.replica.admission.table import A_MEMBER, NOT_RESTORED, ORIGIN, FieldMismatch
 from replog.rpc import raft_pb2 as pb
@@ -54,7 +54,7 @@ def _ignore(*_arguments: object) -> None:
     return
 
 
-@attributes.of_identity
+@renamed_attributes(judge="validate_hello", judge_accepted="validate_accepted")
 @dataclass(slots=True, kw_only=True)
 class Identity:
     """This node's side of the handshake, with callbacks into the node's state."""

@@ -78,16 +78,10 @@ def add_property(cls: type, name: str, advice: str, read: Callable[[Any], Any]) 
     setattr(cls, name, Alias(f"{cls.__name__}.{name}", advice, read))
 
 
-def add_internal(cls: type, advice_by_name: Mapping[str, str]) -> None:
-    """Keep attributes under their former public names now that they begin with an underscore."""
-    for name, advice in advice_by_name.items():
-        add_renamed(cls, name, f"_{name}", f"it is internal; {advice}")
-
-
 def add_renamed(cls: type, name: str, new: str, advice: str = "") -> None:
     """Keep the attribute `new` under its former `name`."""
     advice = advice or f"use {new}"
-    target = getattr(cls, new)
+    target = getattr(cls, new, None)  # None: an attribute of the instance
     if inspect.isfunction(target):
         # The lookup goes through the instance, since a subclass may override the method.
         forward = functools.wraps(target)(lambda self, /, *args, **kwargs: getattr(self, new)(*args, **kwargs))
@@ -140,14 +134,23 @@ def accept_keywords(
     return accepting
 
 
+def renamed_attributes(**renamed: str) -> Callable[[_Class], _Class]:
+    """Keep the former names of a class's methods and attributes."""
+
+    def decorate(cls: _Class) -> _Class:
+        for old, new in renamed.items():
+            add_renamed(cls, old, new)
+        return cls
+
+    return decorate
+
+
 def renamed_fields(**renamed: str) -> Callable[[_Class], _Class]:
     """Keep the former names of a dataclass's fields, as arguments and as attributes."""
 
     def decorate(cls: _Class) -> _Class:
         cls.__init__ = accept_keywords(cls.__init__, cls.__name__, renamed, old_wins=True)
-        for old, new in renamed.items():
-            add_renamed(cls, old, new)
-        return cls
+        return renamed_attributes(**renamed)(cls)
 
     return decorate
 

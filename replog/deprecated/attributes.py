@@ -12,14 +12,14 @@ from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
 from replog.deprecated.aliases import (
-    Alias,
     accept_keywords,
-    add_internal,
     add_method,
     add_overridable,
     add_property,
     add_renamed,
     current_names,
+    renamed_attributes,
+    renamed_fields,
     warn,
 )
 from replog.errors import SnapshotCorrupt
@@ -29,7 +29,8 @@ _Class = TypeVar("_Class", bound=type[Any])
 
 
 def of_object_access(cls: _Class) -> _Class:
-    add_internal(cls, dict.fromkeys(("before_objects", "in_older_words", "objects_ready"), "use call() or read()"))
+    for name in ("before_objects", "in_older_words", "objects_ready"):
+        add_renamed(cls, name, f"_{name}", "it is internal; use call() or read()")
     cls.__dir__ = current_names  # type: ignore[assignment]
     return cls
 
@@ -85,13 +86,7 @@ def _count(read: Callable[[Any], int], node: Any) -> int:
 
 
 _STATUS_FIELDS: Final = {"shut_out_by_epoch": "fenced_by_epoch", "founding": "bootstrap_pending"}
-
-
-def of_node_status(cls: _Class) -> _Class:
-    cls.__init__ = accept_keywords(cls.__init__, "NodeStatus", _STATUS_FIELDS, old_wins=True)
-    for old, new in _STATUS_FIELDS.items():
-        add_renamed(cls, old, new)
-    return cls
+of_node_status = renamed_fields(**_STATUS_FIELDS)
 
 
 def with_old_status_keys(fields: dict[str, Any]) -> dict[str, Any]:
@@ -139,26 +134,15 @@ def of_blocking_changes(cls: _Class) -> _Class:
     return cls
 
 
-def of_identity(cls: _Class) -> _Class:
-    add_renamed(cls, "judge", "validate_hello")
-    add_renamed(cls, "judge_accepted", "validate_accepted")
-    return cls
-
-
 def of_etcd_api(cls: _Class) -> _Class:
     cls.__init__ = accept_keywords(cls.__init__, "EtcdApi", {"on_lone_read": "on_single_read"})
     methods = {"ask": "execute", "has_room": "fits_quota", "tell_refused": "audit_refusal"}
     add_overridable(cls, methods, keywords={"needs_room": "adds_data"})
-    cls.rooms = Alias(
-        "EtcdApi.rooms", "use call_quotas", attrgetter("call_quotas"), lambda api, new: setattr(api, "call_quotas", new)
-    )
+    add_renamed(cls, "rooms", "call_quotas")
     return cls
 
 
-def of_key_value_store(cls: _Class) -> _Class:
-    add_renamed(cls, "look", "evaluate")
-    add_renamed(cls, "look_in_steps", "evaluate_in_steps")
-    return cls
+of_key_value_store = renamed_attributes(look="evaluate", look_in_steps="evaluate_in_steps")
 
 
 def of_open_log(function: _Function) -> _Function:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
-from replog.deprecated.aliases import accept_keywords, add_renamed, is_deprecated, warn
+from replog.deprecated.aliases import accept_keywords, is_deprecated, warn
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
-_Class = TypeVar("_Class", bound=type[Any])
 
 MUTANTS = {
     "clock goes on from replaced entries": "clock continues from replaced entries",
@@ -22,17 +21,6 @@ MUTANTS = {
 
 def of_check_state_machine(function: _Function) -> _Function:
     return cast("_Function", accept_keywords(function, "check_state_machine", {"rubbish": "malformed"}))
-
-
-def of_virtual_disk(cls: _Class) -> _Class:
-    for old, new in (("room_bytes", "free_bytes"), ("rot", "flip_bits"), ("bytes_rotted", "bytes_flipped")):
-        add_renamed(cls, old, new)
-    return cls
-
-
-def of_workload(cls: _Class) -> _Class:
-    add_renamed(cls, "draw", "generate")
-    return cls
 
 
 def method_of(instance: object, name: str, former: str) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from replog.deprecated.aliases import renamed_fields
+from replog.deprecated.aliases import renamed_attributes
 
 EXPECTED: Final = (
     "elections",
@@ -53,7 +53,7 @@ INJECTED: Final = (
 """The injected faults, without those of single messages, which would outnumber them."""
 
 
-@renamed_fields(strikes="injected")
+@renamed_attributes(strikes="injected")
 class Coverage:
     """Counters by name."""
 

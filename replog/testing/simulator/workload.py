@@ -14,7 +14,7 @@ from random import Random
 from typing import Any, BinaryIO, Protocol
 from zlib import crc32
 
-from replog.deprecated import testing as old_names
+from replog.deprecated.aliases import renamed_attributes
 from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
@@ -161,7 +161,7 @@ class KvModel(RegisterModel):
         return super().step(state, operation)
 
 
-@old_names.of_workload
+@renamed_attributes(draw="generate")
 @dataclass(slots=True, kw_only=True)
 class KvWorkload:
     """Puts, gets, cas and deletes over a few keys.
