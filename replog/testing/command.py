@@ -203,36 +203,26 @@ def _check(chosen: argparse.Namespace, out: TextIO) -> int:
     except (HistoryMalformed, OSError) as error:
         if chosen.json:
             out.write(json.dumps({"file": chosen.file, "verdict": "refused", "reason": str(error)}) + "\n")
-        reason = str(error) if chosen.file in str(error) else f"{chosen.file}: {error}"
-        print(f"replog.testing check: {reason}", file=sys.stderr)  # noqa: T201 - a command line prints
-        return EXIT_UNUSABLE
-    hints = _hints(chosen, history, result, model)
-    if chosen.json:
-        out.write(json.dumps(_as_json(chosen, history, result, model, hints)) + "\n")
-    else:
-        out.writelines(line + "\n" for line in _verdict_lines(chosen, history, result, model, hints))
+        raise _UsageError(error if chosen.file in str(error) else f"{chosen.file}: {error}") from None
+    report = _as_json(chosen, history, result, model)
+    out.write((json.dumps(report) if chosen.json else _as_text(report)) + "\n")
     if chosen.html:
         Path(chosen.html).write_text(to_html(result, chosen.file), encoding="utf-8", errors="backslashreplace")
     return EXIT[result.verdict]
 
 
-def _verdict_lines(
-    chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model, hints: Sequence[str]
-) -> list[str]:
-    count = len(result.keys) + len(result.left_out)
-    keys = f"{count} key{'s' * (count != 1)}"
-    lines = [*map(_reason, result.failed), *hints]
-    lines.append(f"{chosen.file}: {result.verdict.value} ({len(history)} operations, {keys}, model {model.name})")
-    if result.left_out:
-        lines.append(f"{len(result.left_out)} keys were not fully searched: one failed key refutes the history")
-    if chosen.html:
-        lines.append(f"picture: {chosen.html}")
-    return lines
+def _as_text(report: dict[str, Any]) -> str:
+    size = f"{report['operations']} operations, {report['keys']} key{'s' * (report['keys'] != 1)}"
+    lines = [*(key["reason"] for key in report["failed"]), *report["notes"]]
+    lines.append(f"{report['file']}: {report['verdict']} ({size}, model {report['model']})")
+    if report["keys_left_out"]:
+        lines.append(f"{report['keys_left_out']} keys were not fully searched: one failed key refutes the history")
+    if report["picture"]:
+        lines.append(f"picture: {report['picture']}")
+    return "\n".join(lines)
 
 
-def _as_json(
-    chosen: argparse.Namespace, history: Sequence[Operation], result: CheckResult, model: Model, hints: Sequence[str]
-) -> dict[str, Any]:
+def _as_json(chosen: argparse.Namespace, history: list[Operation], result: CheckResult, model: Model) -> dict[str, Any]:
     return {
         "file": chosen.file,
         "verdict": result.verdict.value,
@@ -250,7 +240,7 @@ def _as_json(
             }
             for key in result.failed
         ],
-        "notes": list(hints),
+        "notes": _hints(chosen, history, result, model),
         "picture": chosen.html,
     }
 
