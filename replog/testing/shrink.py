@@ -39,18 +39,14 @@ def shrink(report: Report, run: Callable[[Plan], Report], *, runs_max: int = RUN
     heals = report.plan.heals and report.virtual_us >= report.plan.fault_seconds * SECOND
     best = replace(report, plan=replace(report.plan, faults=report.faults, heals=heals))
     runs, steps = 0, list[str]()
-    progress = True
-    while progress and runs < runs_max:
-        progress = False
-        for step, plan in _smaller(best):
-            if runs >= runs_max:
-                break
-            runs += 1
-            found = run(plan)
-            if found.broken is not None and found.broken.name == name and _size(found) < _size(best):
-                best, progress = found, True
-                steps.append(step)
-                break
+    candidates = _smaller(best)
+    while runs < runs_max and (candidate := next(candidates, None)):
+        step, plan = candidate
+        runs += 1
+        found = run(plan)
+        if found.broken is not None and found.broken.name == name and _size(found) < _size(best):
+            best, candidates = found, _smaller(found)
+            steps.append(step)
     return Shrunk(report=best, runs=runs, steps=tuple(steps))
 
 

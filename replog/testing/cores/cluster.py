@@ -267,7 +267,6 @@ class CoreCluster:
         """
         self.leaders: dict[Term, NodeId] = {}
         self.votes: dict[tuple[Term, NodeId], NodeId] = {}
-        self.dropped: list[CoreMessage] = []
 
     def add(self, config: CoreConfig, initial: Membership, draw_timeout: Callable[[], int]) -> CoreNode:
         node = CoreNode(self, config, CoreDisk(initial=initial), draw_timeout)
@@ -292,9 +291,7 @@ class CoreCluster:
         if isinstance(message, AppendEntriesReply) and message.rejected_prev_index is None:
             assert message.match_index <= disk.last_index, f"S8: {message} before the entries are durable"
         link = (message.source, message.target)
-        if link in self.cut or message.target not in self.nodes:
-            self.dropped.append(message)
-        else:
+        if link not in self.cut and message.target in self.nodes:
             self.links.setdefault(link, deque()).append(message)
 
     @staticmethod

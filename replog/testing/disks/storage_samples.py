@@ -83,7 +83,6 @@ def send(
     storage: Storage, meta: SnapshotMeta, body: bytes, *, chunk_bytes: int = 64, start: int = 0, stop: int | None = None
 ) -> tuple[int, bool]:
     """Send the chunks of a snapshot from `start` up to `stop`. Returns the last response."""
-    response = (start, False)
     offset = start
     while True:
         data = body[offset : offset + chunk_bytes]

@@ -10,7 +10,7 @@ expose one class of bug quickly, and only its number of nodes is random.
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, replace
 from random import Random
 from typing import Final
 
@@ -84,8 +84,7 @@ class FaultProfile:
 
     def active(self) -> list[str]:
         """Names of the faults that are on, always in the same order."""
-        calm, mine = _CALM, asdict(self)
-        return [field.name for field in fields(self) if mine[field.name] != calm[field.name] and field.name in _SHOWN]
+        return [name for name, calm in _CALM.items() if name in _SHOWN and getattr(self, name) != calm]
 
     def describe(self) -> str:
         mine = asdict(self)

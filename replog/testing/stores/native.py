@@ -10,13 +10,6 @@ from replog.kv import commands as kv
 from replog.kv.client import KeyValueClient
 from replog.testing.stores.access import STATE_ERRORS, NoResponse, Refused, WatchCompacted, shown
 
-FIELDS: Final = {
-    "version": kv.Field.VERSION,
-    "created": kv.Field.CREATED,
-    "revision": kv.Field.REVISION,
-    "value": kv.Field.VALUE,
-    "lease": kv.Field.LEASE,
-}
 RELATIONS: Final = {
     "=": kv.Relation.EQUAL,
     ">": kv.Relation.GREATER,
@@ -55,12 +48,12 @@ class NativeStore:
                 response = await client.execute(
                     transaction_of(self._prefix, conditions, then, otherwise), timeout=timeout
                 )
-                return [response.revision, *self._result(response.result)]
+                return [response.revision, *result_of(response.result, self._prefix)]
             case "range", (wanted, *how):
                 page = await client.range(
                     range_of(self._prefix, wanted), consistency=how[0] if how else "linearizable", timeout=timeout
                 )
-                return [page.revision, self._result(page.result)]
+                return [page.revision, result_of(page.result, self._prefix)]
             case "grant", (lease, ttl):
                 return (await client.execute(kv.Grant(lease, ttl), timeout=timeout)).revision
             case "renew", (lease,):
@@ -71,9 +64,6 @@ class NativeStore:
 
     def _key(self, key: str) -> bytes:
         return self._prefix + key.encode()
-
-    def _result(self, result: kv.Result) -> Any:
-        return result_of(result, self._prefix)
 
     async def compact(self, revision: int, seconds: float) -> None:
         try:
@@ -125,7 +115,7 @@ def transaction_of(
         kv.Compare(
             prefix + key.encode(),
             RELATIONS[relation],
-            FIELDS[field],
+            kv.Field[field.upper()],
             expected.encode() if field == "value" else expected,
         )
         for key, field, relation, expected in conditions
