@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Literal
 
 from replog.errors import StorageError, WrongClass
 from replog.objects.encoding import tags
@@ -109,6 +109,11 @@ def query_batch(machine: StateMachine, requests: Sequence[bytes]) -> list[object
     if len(responses) != len(requests):
         raise StateMachineFault("query", f"query_batch returned {len(responses)} responses for {len(requests)} queries")
     return [error_result(each) if isinstance(each, Exception) else each for each in responses]
+
+
+def notify(machine: StateMachine, method: Literal["advance", "begin_term", "set_cluster_version"], value: int) -> None:
+    with _must_not_raise("results", f"{method} raised"):
+        getattr(machine, method)(value)
 
 
 def state_digest(machine: StateMachine) -> bytes:

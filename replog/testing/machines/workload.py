@@ -104,18 +104,18 @@ class NumberedMachine(StateMachine):
         self.time = time
         self._workload.steps.setdefault(self.applied_index, set()).add((time, 0))
         with self._workload.noting_faults():
-            self.inner.advance(time)
+            hooks.notify(self.inner, "advance", time)
 
     def begin_term(self, term: Term) -> None:
         self.term = term
         self._workload.steps.setdefault(self.applied_index, set()).add((self.time, term))
         with self._workload.noting_faults():
-            self.inner.begin_term(term)
+            hooks.notify(self.inner, "begin_term", term)
 
     def set_cluster_version(self, version: int) -> None:
         self.cluster_version = version
         with self._workload.noting_faults():
-            self.inner.set_cluster_version(version)
+            hooks.notify(self.inner, "set_cluster_version", version)
 
     def wakes_at(self) -> Time | None:
         return self.inner.wakes_at()

@@ -204,6 +204,14 @@ def test_an_exception_out_of_replog_is_not_blamed_on_the_state_machine(monkeypat
         check_state_machine(machines.Counter, COUNTS, seeds=1, processes=False)
 
 
+@pytest.mark.parametrize("method", ["advance", "begin_term", "set_cluster_version"])
+def test_an_exception_between_commands_is_the_state_machines_fault(method: str) -> None:
+    machine = machines.counter(**{method: machines.raises(ValueError("a mistake"))})
+
+    with pytest.raises(StateMachineFault, match=f"{method} raised ValueError: a mistake"):
+        check_state_machine(machine, COUNTS, seeds=1, processes=False)
+
+
 def test_a_machine_that_was_not_given_every_command_is_not_to_blame() -> None:
     workload = CommandsWorkload(machines.Counter, lambda _: b"1", (), compare_snapshots=True)
     whole, wronged = workload.machine(), workload.machine()
