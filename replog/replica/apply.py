@@ -203,7 +203,7 @@ class Applier:
             else:
                 # One leader wrote the whole span, so its commands are all of one format.
                 apply = application.apply if frames.kinds[at] == _COMMAND else application.apply_format_1
-                results, are_bytes = apply(first, term, sessions.time, frames.payloads, at, at + count)
+                results, are_bytes = apply(first, term, sessions.time, frames.payloads[at : at + count])
                 if results and are_bytes:
                     joined = b"".join(results)  # type: ignore[arg-type]  # they are all bytes
                     sessions.applied(origins, first, results, len(joined))
@@ -229,7 +229,7 @@ class Applier:
         if known is not None:
             self.sessions.without_effect.add(index)
             return [known]
-        results, _ = self.application.apply(index, term, self.sessions.time, [payload], 0, 1)
+        results, _ = self.application.apply(index, term, self.sessions.time, [payload])
         if results:
             self.sessions.late(origin.session, number, results[0])
             self._count(index, results)

@@ -126,58 +126,48 @@ class Application:
         return self.now() > self._turn_ends
 
     def apply(
-        self,
-        first: Index,
-        term: Term,
-        time: Time,
-        payloads: Sequence[bytes],
-        start: int,
-        end: int,
-        may_pause: bool = True,
+        self, first: Index, term: Term, time: Time, payloads: list[bytes], may_pause: bool = True
     ) -> tuple[list[Result], bool]:
-        """Apply `payloads[start:end]`, whose first command has index `first`.
+        """Apply the commands from the index `first` on.
 
         Returns the results, which cover only a prefix if the time budget runs out, and whether they
         are all bytes. With `may_pause` there may be none: a long command takes several turns.
         """
-        machine, count = self.state_machine, end - start
-        given = payloads[start:end]  # a copy, which the application may modify
+        machine, count = self.state_machine, len(payloads)
         began = self.now()
         results: Any
         if type(machine).apply_batch is StateMachine.apply_batch:
-            results = apply_each(machine.apply, first, term, time, given, seconds=self.now, until=self._turn_ends)
+            results = apply_each(machine.apply, first, term, time, payloads, seconds=self.now, until=self._turn_ends)
             count = len(results)
         else:
             try:
                 if may_pause and self.hooks._can_pause:
-                    results = self.hooks._apply_some(first, term, time, given, lambda: self.is_turn_over)
+                    results = self.hooks._apply_some(first, term, time, payloads[:], lambda: self.is_turn_over)
                     if not (count := len(results)):
                         self.paused_seconds += self.now() - began
                         return [], True
                 else:
-                    results = machine.apply_batch(first, term, time, given)
+                    results = machine.apply_batch(first, term, time, payloads[:])  # it may modify its list
             except (ApplicationOutdated, LocalFailure):
                 raise  # the errors that stop the node
             except BaseException as error:  # noqa: BLE001 - any exception is the command's result
                 reraise_if_interrupt(error)
-                results = self._apply_singly(first, term, time, payloads[start:end], error)
+                results = self._apply_singly(first, term, time, payloads, error)
         are_bytes = type(results) is list and len(results) == count and set(map(type, results)) == _ONLY_BYTES
         if not are_bytes:
             results = self._checked(first, results, count)
         self._measure(first, count, self.now() - began)
         return results, are_bytes
 
-    def apply_format_1(
-        self, first: Index, term: Term, time: Time, payloads: Sequence[bytes], start: int, end: int
-    ) -> tuple[list[Result], bool]:
+    def apply_format_1(self, first: Index, term: Term, time: Time, payloads: list[bytes]) -> tuple[list[Result], bool]:
         """As `apply`, for commands that were proposed under data format 1.
 
         They are ordinary commands, except to the key-value store, whose encoding has changed.
         """
         apply = forwarded_hook(self.state_machine, "_apply_format_1")
         if apply is None:
-            return self.apply(first, term, time, payloads, start, end, may_pause=False)
-        results = self._checked(first, apply(first, payloads[start:end]), end - start)
+            return self.apply(first, term, time, payloads, may_pause=False)
+        results = self._checked(first, apply(first, payloads[:]), len(payloads))
         # A subscriber to the log would decode them as commands of today: its history begins later.
         self.sessions.without_effect = Ranges(first + len(results) - 1)
         return results, set(map(type, results)) == _ONLY_BYTES
@@ -194,8 +184,8 @@ class Application:
             return [CommandError.of(error)]
         self.failures.add("apply_batch", first, error)
         results: list[Result] = []
-        for position in range(len(payloads)):
-            results += self.apply(first + position, term, time, payloads, position, position + 1, may_pause=False)[0]
+        for index, payload in enumerate(payloads, first):
+            results += self.apply(index, term, time, [payload], may_pause=False)[0]
         return results
 
     def _checked(self, first: Index, results: Any, count: int) -> list[Result]:

@@ -89,6 +89,6 @@ def test_a_command_that_takes_long_is_named_in_the_log_with_its_index_and_its_ti
     application = Application(Stuck(), Failures("n1", clock), clock)
     for index, seconds in enumerate([b"0.01", b"3.0", b"0.01"], 7):
         application.begin_turn()
-        application.apply(index, 1, 0, [seconds], 0, 1)
+        application.apply(index, 1, 0, [seconds])
 
     assert caplog.messages == ["n1: apply at index 8 took 3.00 s; the node was blocked meanwhile"]
