@@ -8,13 +8,13 @@ The more readers wait, the less often they are woken and the larger their pages.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 from replog.errors import IndexUnknown, TryLater
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
-from replog.node.driver.running import RunningGroup
 from replog.types import Index, Page
 
 _PAGES_KEPT: Final = 16
@@ -24,10 +24,22 @@ _STALL_SECONDS: Final = 0.1
 """The retry interval while the disk is stalled."""
 
 
+class _Group(Protocol):
+    """What the feed needs of `replog.node.group.Group`, which imports it."""
+
+    def started(self) -> Owner: ...
+
+    def running(self) -> Owner: ...
+
+    async def read_in_turn(self, read: Callable[[], Page]) -> Page: ...
+
+    async def read_barrier(self) -> Index: ...
+
+
 class ChangeFeed:
     """The change feed of one group. Use it only on the node's event loop."""
 
-    def __init__(self, group: RunningGroup) -> None:
+    def __init__(self, group: _Group) -> None:
         self._group = group
         self._share = BackgroundBudget()
         self._pages: dict[Index, Page] = {}

@@ -603,7 +603,10 @@ class Group:
 
     async def query_until_true(self, request: bytes, seconds: float) -> object:
         """See `NodeObjects.wait_for`. Returns None if the group has no replicated objects."""
-        return await self.objects.wait_for(self, seconds, request) if self.objects is not None else None
+        if self.objects is None:
+            return None
+        self.running()
+        return await self.objects.wait_for(seconds, request)
 
     async def check_objects(self, names: Sequence[str]) -> None:
         """Raise `UnknownCall` unless the cluster has replicated objects of these names."""

@@ -14,7 +14,6 @@ from typing import Any, Final
 from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
-from replog.node.driver.running import RunningGroup
 from replog.node.gate import Gate
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
@@ -91,7 +90,7 @@ class NodeObjects:
 
     # -- waiting ----------------------------------------------------------------------------------
 
-    async def wait_for(self, group: RunningGroup, seconds: float, request: bytes) -> object:
+    async def wait_for(self, seconds: float, request: bytes) -> object:
         """Wait until a local query returns a true value, and return it; None after `seconds`.
 
         The query is re-evaluated after each batch of commands, unless the gate is closed.
@@ -112,9 +111,8 @@ class NodeObjects:
         peers = self._workers[hosted.name].waiting if is_worker else self._by_key.setdefault(key, {})
         peers[future] = None
         try:
-            owner = group.running()
-            with owner.commit_waiters:
-                if not _may_read(owner.gate):
+            with self._owner.commit_waiters:
+                if not _may_read(self._owner.gate):
                     self._notify(key)
                     self._poll()
                 elif is_worker:
@@ -125,7 +123,7 @@ class NodeObjects:
                     if self._poll_timer is None:
                         self._poll_anyway()
                     await asyncio.wait([future], timeout=seconds)
-                    if not future.done() and _may_read(owner.gate):
+                    if not future.done() and _may_read(self._owner.gate):
                         self._poll_for(future)
                 return future.result() if future.done() else None
         finally:
