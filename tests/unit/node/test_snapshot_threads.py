@@ -17,7 +17,8 @@ def test_a_state_is_neither_kept_nor_replaced_after_a_failed_flush():
 
     async def keep(threads):
         config = SimpleNamespace(node=SimpleNamespace(node_id="n1"))
-        replica = SimpleNamespace(config=config, snapshots=SimpleNamespace(on_flushed=lambda _: None))
+        state = SimpleNamespace(snapshots=SimpleNamespace(on_flushed=lambda _: None))
+        replica = SimpleNamespace(config=config, state=state)
         snapshots = SnapshotThreads(replica, None, threads)
         snapshots.take(Flush(fail))
         await snapshots.keep(KeepState(lambda: pytest.fail("it took another checkpoint"), lambda _: None))
