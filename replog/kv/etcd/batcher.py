@@ -37,6 +37,7 @@ logger = named_logger("replog.etcd")
 
 _DISK_SECONDS_MAX: Final = 0.01
 """How long the keys of one batch are read from disk before the event loop gets its turn."""
+_STEP_BYTES_MAX: Final = 1024 * 1024
 _HALVED_MIN: Final = 32
 """A batch of this many disk reads is answered in halves. Clients then send their next requests, and
 those get their quorum round, while the second half is read.
@@ -63,7 +64,7 @@ class RequestBatcher:
         self._keys: list[bytes] = []
         """Parallel to `_reading`."""
         self._stepping = asyncio.Lock()
-        """Held by the batch that is being answered in steps from disk."""
+        """Held by the batch that is being answered in steps."""
         self._waiting_bytes = 0
         self._in_flight: dict[_CallBatch, float] = {}
         """The batches in flight and their deadlines, in deadline order."""
@@ -263,7 +264,7 @@ class RequestBatcher:
                 return
 
     def _answers_to(self, keys: Sequence[bytes], *, is_step: bool = False) -> dict[bytes, bytes]:
-        """Encode one response per distinct key. On disk, only as many as time allows."""
+        """Encode one response per distinct key, as far as their size and the disk's speed allow."""
         api = self._api
         versions = api.store.versions
         due: Iterable[bytes] = keys
@@ -274,10 +275,13 @@ class RequestBatcher:
         find = versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
         answers: dict[bytes, bytes] = {}
+        left_bytes = _STEP_BYTES_MAX
         for key in due:
             if key not in answers:
                 found = find(key)
-                answers[key] = found_one(header, found) if found is not None and found.version else header
+                answer = answers[key] = found_one(header, found) if found is not None and found.version else header
+                if (left_bytes := left_bytes - len(answer)) < 0:
+                    break
         return answers
 
 
