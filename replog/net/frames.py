@@ -272,7 +272,7 @@ class FramedConnection(asyncio.Protocol):
         try:
             self._slot.grow(change)
         except Busy as busy:
-            self._error = busy
+            self._error, self._partial = busy, bytearray()  # other connections read before this one ends
             self.close(RESOURCE_EXHAUSTED, str(busy))
         else:
             self._counted_bytes += change

@@ -37,6 +37,7 @@ from replog.node.status_page.view import StatusPage
 from replog.objects.evolution.versions import are_alike
 from replog.raft.events import LeaderChanged
 from replog.replica.effects import MessageRejected, Observe
+from replog.replica.memory import Memory
 from replog.replica.replica import Replica
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
@@ -50,6 +51,7 @@ logger = named_logger("replog")
 _HEALTH_SECONDS: Final = 0.25
 """Interval of housekeeping, including updates of the gRPC health status."""
 _MONITORING_CONNECTIONS_MAX: Final = 64
+_PROPOSALS_PART: Final = 8
 _PEERS_PART: Final = 8
 """A separate peer listener gets 1/n of the process's connection slots."""
 
@@ -179,10 +181,19 @@ class Endpoints:
         owner.persister.on_duration = self.collector.observe_persist
         peer_address = await self._bind()
         self.identity.address = self.identity.address or peer_address
+        self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)
         if self.services is not None:
             self.services.start(self._audit)
         self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")
+
+    def _fit_to(self, memory: Memory) -> None:
+        shared = self._client_service.shared
+        for listener in self._host.listeners:
+            listener.slots.queues = shared.messages, shared.proposals
+            listener.slots.can_grow = lambda size_bytes: memory.can_grow(size_bytes + memory.unit_bytes)
+        if memory.limit_bytes:  # an appended command must be applied, so those in flight must fit the margin
+            shared.proposals.limit = min(shared.proposals.limit, memory.limit_bytes // _PROPOSALS_PART)
 
     async def _bind(self) -> str:
         """Returns the address for peers."""

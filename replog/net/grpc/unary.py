@@ -6,11 +6,13 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Final
 
+from replog.errors import Busy
 from replog.net import streams
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
 from replog.net.http2 import wire
 from replog.net.http2.streams import NO_RECEIVER, Http2Stream, Receiver, SmallRequest
+from replog.net.slots import UNCHECKED_BYTES
 from replog.net.streams import Refused
 from replog.security.callers import Principal
 from replog.text.loggers import named_logger
@@ -58,6 +60,8 @@ class UnaryCall(SmallRequest):
             return
         connection, number = self.connection, self.number
         size, prefix, before_data = _response_parts(len(message))
+        if size > UNCHECKED_BYTES and self._fails_for_memory(size):
+            return
         if (
             size > self.window
             or size > connection.send_window
@@ -73,8 +77,17 @@ class UnaryCall(SmallRequest):
 
     def reply_in_parts(self, parts: Sequence[bytes]) -> None:
         """As `reply` with the concatenation of `parts`, without copying a large message."""
-        if not self.is_over:
-            self._send([PREFIX.pack(0, sum(map(len, parts))), *parts])
+        size = sum(map(len, parts))
+        if not (self.is_over or (size > UNCHECKED_BYTES and self._fails_for_memory(size))):
+            self._send([PREFIX.pack(0, size), *parts])
+
+    def _fails_for_memory(self, size: int) -> bool:
+        """What goes straight to the write buffer is in no quota."""
+        try:
+            self.connection.slot.check_memory(size)
+        except Busy as busy:
+            self.fail(streams.UNAVAILABLE, f"the response was dropped: {busy}")  # the call may have had an effect
+        return self.is_over
 
     def _send(self, parts: Sequence[bytes]) -> None:
         self.is_over, stream = True, self.to_stream()

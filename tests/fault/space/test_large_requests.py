@@ -4,6 +4,8 @@ import asyncio
 import json
 import re
 import sys
+from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 from random import Random
 from urllib.request import urlopen
@@ -21,7 +23,13 @@ from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal
 pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
 LIMIT_BYTES = 192 * MIB
+BURST_LIMIT_BYTES = 384 * MIB
 KEYS = [b"k%03d" % number for number in range(200)]
+
+
+def peak_bytes(process):
+    kib = dict(re.findall(r"(\w+):\s+(\d+) kB", (process / "status").read_text()))
+    return (int(kib["VmHWM"]) - int(kib["RssFile"])) * KIB
 
 
 async def watch(channel, **options):
@@ -55,8 +63,7 @@ async def test_a_request_is_served_within_the_limit_or_refused(make_cluster):
         try:
             return await request
         finally:
-            kib = dict(re.findall(r"(\w+):\s+(\d+) kB", (process / "status").read_text()))
-            assert (int(kib["VmHWM"]) - int(kib["RssFile"])) * KIB < LIMIT_BYTES
+            assert peak_bytes(process) < LIMIT_BYTES
 
     channel = grpc.aio.insecure_channel(address, [("grpc.max_receive_message_length", -1)])
     async with cluster.client() as client, channel:
@@ -76,3 +83,30 @@ async def test_a_request_is_served_within_the_limit_or_refused(make_cluster):
         with pytest.raises(grpc.aio.AioRpcError, match="does not fit"):
             await within_limit(read_events(await watch(channel, prev_kv=True, start_revision=deleted.revision)))
     await cluster.disconnect()
+
+
+@pytest.mark.parametrize(("connections", "calls"), [(200, 1), (4, 50)])
+@pytest.mark.parametrize("method", ["Range", "Put"])
+async def test_a_burst_of_large_requests_stays_within_the_limit(make_cluster, method, connections, calls):
+    cluster = make_cluster(count=1, node={"memory_limit_bytes": BURST_LIMIT_BYTES})
+    cluster.start_all()
+    await cluster.wait_serving()
+    value, keys, connected = bytes(MIB), cycle(KEYS), asyncio.Barrier(connections)
+
+    async def call(channel):
+        request = pb.RangeRequest(key=next(keys)) if method == "Range" else pb.PutRequest(key=b"new", value=value)
+        with suppress(grpc.aio.AioRpcError):
+            await channel.unary_unary(f"/etcdserverpb.KV/{method}")(request.SerializeToString(), timeout=100)
+
+    async def connect():
+        async with grpc.aio.insecure_channel(cluster.addresses[0], [("grpc.use_local_subchannel_pool", 1)]) as channel:
+            await channel.channel_ready()
+            await connected.wait()
+            await asyncio.gather(*(call(channel) for _ in range(calls)))
+
+    async with KeyValueClient(cluster.client()) as store:
+        for key in KEYS:
+            await accepted(store.put, key, value)
+        await asyncio.gather(*(connect() for _ in range(connections)))
+        assert peak_bytes(Path(f"/proc/{cluster.process('n1').pid}")) < BURST_LIMIT_BYTES
+        assert await store.get_value(KEYS[0]) == value

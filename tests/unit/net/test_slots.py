@@ -92,3 +92,21 @@ async def test_of_many_anonymous_clients_the_oldest_goes_and_no_other() -> None:
     assert all(slot.is_open for slot in friends)
     slots.mark_anonymous(strangers[0])
     assert len(slots) == len(friends) + ANONYMOUS_MAX
+
+
+async def test_full_memory_refuses_a_burst_but_not_peers_small_messages_or_a_single_large_one() -> None:
+    slots = ConnectionSlots(16)
+    slots.can_grow = lambda _: False
+    first, second, peer = taken(slots, ANNA), taken(slots, BOB), taken(slots, NODE)
+    peer.carries_raft = True
+    for _ in range(10):
+        first.grow(MIB)
+    first.grow(-10 * MIB)  # complete, but perhaps still queued
+
+    with pytest.raises(Busy, match="memory is full"):
+        second.grow(MIB)
+    second.grow(1000)
+    peer.grow(MIB)
+    await asyncio.sleep(0.1)
+    second.grow(MIB)
+    assert (slots.requests_refused, slots.unfinished.used) == (1, 2 * MIB + 1000)
