@@ -15,7 +15,6 @@ MODULES: Final = {
     "replog.arguments": "replog.validation.arguments",
     "replog.budgets": "replog.net.quotas",
     "replog.client.calls": "replog.client.requests",
-    **{f"replog.errors.{name}": "replog.errors" for name in ("backups", "operators", "requests", "root", "wal")},
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",
     "replog.objects.annotations": "replog.objects.encoding.annotations",

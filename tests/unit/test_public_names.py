@@ -24,8 +24,6 @@ def test_every_public_name_is_there_and_is_the_one_that_type_checkers_see(name) 
     declared = {each.asname or each.name: (node.module, each.name) for node in imports for each in node.names}
     for statement in tree.body:
         match statement:
-            case ast.ClassDef(defined):
-                declared[defined] = name, defined
             case ast.Assign([ast.Name(alias)], ast.Name(current)):
                 declared[alias] = declared[current]
 
