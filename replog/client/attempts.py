@@ -9,15 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Final
 
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random_exponential
+
 from replog.client.call import Call, Due
 from replog.client.connections import Connections
-from replog.client.futures import set_result
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import Retry, decide, pause_seconds_max
 from replog.client.sessions import SessionSource
@@ -85,7 +85,8 @@ class Attempts:
         if decide(error) is Retry.ELSEWHERE:
             self._connections.leave(call.sent_to)
         if call.attempt is not None:
-            set_result(call.attempt, error)
+            if not call.attempt.done():
+                call.attempt.set_exception(error)
         elif decide(error) is Retry.NO or (self.closed and not call.is_read):
             call.end(error)
         elif self.closed:
@@ -112,40 +113,49 @@ class Attempts:
 
     async def _retry(self, call: Call) -> None:
         """Retry until the call ends. Its deadline and `close` cancel this task."""
-        error = call.last_error or await self._attempt(call)
-        redirects, ceiling = 0, _PAUSE_SECONDS_MIN
-        while decide(error) is not Retry.NO:
-            if call.hinted and redirects < HINTS_IN_A_ROW_MAX:
-                call.hinted = False
-                redirects += 1
-                await asyncio.sleep(0)
-            else:  # exponential backoff with jitter
-                redirects = 0
-                seconds = random.uniform(_PAUSE_SECONDS_MIN, min(ceiling, pause_seconds_max(error)))
-                await sleep_unless(call.leader_announced, seconds)
-            ceiling *= 2
-            error = await self._attempt(call)
-        call.end(error)
+        first = call.last_error
 
-    async def _attempt(self, call: Call) -> ReplogError:
-        """Send `call`, and return why that failed. Success cancels this task."""
+        async def attempt() -> None:
+            nonlocal first
+            if first is not None:
+                failed, first = first, None
+                raise failed
+            try:
+                connection = await self._connections.to_leader()
+            except ReplogError as error:
+                call.last_error = error
+                call.leader_announced = self._connections.leader_announced
+                call.open = False  # a caller who joined now would get only the remaining time
+                raise
+            self.retries += call.last_error is not None
+            call.attempt = asyncio.get_running_loop().create_future()
+            connection.submit(call)
+            await call.attempt
+
         try:
-            connection = await self._connections.to_leader()
+            await AsyncRetrying(
+                sleep=partial(_back_off, call),
+                wait=partial(_backoff_seconds, call),
+                retry=retry_if_exception(lambda error: decide(error) is not Retry.NO),
+                reraise=True,
+            )(attempt)
         except ReplogError as error:
-            call.last_error = error
-            call.leader_announced = self._connections.leader_announced
-            call.open = False  # a caller who joined now would get only the remaining time
-            return error
-        self.retries += call.last_error is not None
-        call.attempt = asyncio.get_running_loop().create_future()
-        connection.submit(call)
-        return await call.attempt
+            call.end(error)
+
+
+async def _back_off(call: Call, seconds: float) -> None:
+    """Sleep for `seconds`, or until a new leader is announced."""
+    if call.leader_announced is None or not seconds:
+        await asyncio.sleep(seconds)
+    else:
+        await sleep_unless(call.leader_announced, seconds)
 
 
 class Deadlines:
     """Fails calls at their deadlines.
 
-    All calls share one timer. One each would add about 5% to a single request.
+    All calls share one timer. A timer per call would cost more than sending it, and almost none
+    ever fires.
     """
 
     def __init__(self) -> None:
@@ -183,3 +193,14 @@ class Deadlines:
         finally:
             if self._due:
                 self._wait_until(self._due[0][0])
+
+
+def _backoff_seconds(call: Call, retry_state: RetryCallState) -> float:
+    """Exponential backoff with jitter, or no delay after a redirect."""
+    if call.hinted and call.hints_followed < HINTS_IN_A_ROW_MAX:
+        call.hinted = False
+        call.hints_followed += 1
+        return 0.0
+    call.hints_followed = 0
+    longest = pause_seconds_max(call.last_error)
+    return wait_random_exponential(multiplier=_PAUSE_SECONDS_MIN, min=_PAUSE_SECONDS_MIN, max=longest)(retry_state)

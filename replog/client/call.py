@@ -51,11 +51,13 @@ class Call:
     """The last response gave a remedy: another leader, or a new session."""
     needs_forwarding = False
     """The last response named a leader that this client cannot reach."""
-    leader_announced: asyncio.Event
+    hints_followed = 0
+    """Consecutive redirects without backoff."""
+    leader_announced: asyncio.Event | None = None
     """Ends the backoff after the last failure early."""
     retrying: asyncio.Task[None] | None = None
-    attempt: asyncio.Future[ReplogError] | None = None
-    """The error of the attempt that `retrying` waits for."""
+    attempt: asyncio.Future[None] | None = None
+    """What `retrying` waits for."""
     size_bytes = 0
     due: Due | None = None
     """The call's entry in `Deadlines`."""
