@@ -11,6 +11,7 @@ the owner's iteration, as soon as the batch is applied or confirmed.
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import compress
@@ -22,7 +23,7 @@ from msgspec import Struct
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import NEEDS_LEADER, Rpc
-from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, command_of, found_one, key_of
+from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
 from replog.net.grpc import UnaryCall
 from replog.net.grpc.status import status_name
 from replog.net.quotas import bytes_for
@@ -35,6 +36,7 @@ from replog.types import CommandError, Index
 
 logger = named_logger("replog.etcd")
 
+_pack_revision: Final = struct.Struct("<Q").pack
 _DISK_SECONDS_MAX: Final = 0.01
 """How long the keys of one batch are read from disk before the event loop gets its turn."""
 _STEP_BYTES_MAX: Final = 1024 * 1024
@@ -131,7 +133,7 @@ class RequestBatcher:
     def _send_puts(self) -> None:
         """Propose the pending puts. On the leader this needs no task."""
         calls, self._putting, requests, self._requests = self._putting, [], self._requests, []
-        api, commands = self._api, [*map(command_of, requests)]
+        api, commands = self._api, commands_of(requests)
         size_bytes = sum(map(len, commands))
         is_early = not api.guard.knows_rights and any(api.guard.is_early_for(call.caller) for call in calls)
         if is_early or not self._is_open() or not self._fits_quota(size_bytes):
@@ -168,6 +170,13 @@ class RequestBatcher:
 
     def _answer_puts(self, batch: _Puts, results: Sequence[Result]) -> None:
         calls, answer, term = batch.calls, self._headers.answer, self._api.node.term
+        if len(results) > 1:
+            first = _revision_of(results[0])
+            if results == list(map(_pack_revision, range(first, first + len(results)))):  # the common case
+                for call, message in zip(calls, self._headers.answers(first, len(results), term), strict=True):
+                    call.reply(message)
+                batch.counts.record(batch.began, len(calls))
+                return
         for call, result in zip(calls, results, strict=True):
             if type(result) is bytes:
                 call.reply(answer(int.from_bytes(result, "little"), term))

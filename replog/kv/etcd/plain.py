@@ -5,7 +5,7 @@ It matches the generated code, but is faster for batches of messages that differ
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 from replog.kv.commands import PUT
@@ -39,26 +39,50 @@ def varint(number: int) -> bytes:
     return bytes(parts)
 
 
-def command_of(request: bytes) -> bytes:
-    """The command for a `PutRequest` with only a short key and a value; empty for any other."""
+def command_of(request: bytes) -> bytes | None:
+    """The command for a `PutRequest` with only a short key and a value; None for any other."""
     size = len(request)
     if size < 3 or request[0] != _KEY:
-        return b""
+        return None
     end = 2 + request[1]
     if not 2 < end <= 0x81 or end > size:
-        return b""
+        return None
     if end == size:
         return _PUT + request[1:]  # an empty value is left out
     if end + 2 > size or request[end] != _VALUE:
-        return b""
+        return None
     length, begin = request[end + 1], end + 2
     if length >= 0x80:
         if begin >= size or request[begin] >= 0x80:
-            return b""  # a value of 16 KiB or more
+            return None  # a value of 16 KiB or more
         length, begin = length & 0x7F | request[begin] << 7, begin + 1
     if begin + length != size:
-        return b""
+        return None
     return _PUT + request[1:end] + request[begin:]
+
+
+def commands_of(requests: Sequence[bytes]) -> list[bytes]:
+    """Apply `command_of` to each request, with empty bytes in place of None.
+
+    A request with the same key and value lengths as the previous one reuses its offsets.
+    """
+    commands = []
+    size = key_bytes = -1
+    key = gap = value = slice(0)
+    between = b""
+    for request in requests:
+        if len(request) == size and request[0] == _KEY and request[1] == key_bytes and request[gap] == between:
+            commands.append(_PUT + request[key] + request[value])
+            continue
+        command = command_of(request)
+        commands.append(command or b"")
+        if command:
+            size, key_bytes = len(request), request[1]
+            end = 2 + key_bytes
+            begin = end + size - len(command)
+            key, gap, value = slice(1, end), slice(end, begin), slice(begin, None)
+            between = request[gap]
+    return commands
 
 
 def key_of(request: bytes) -> bytes:
@@ -88,6 +112,17 @@ class Headers:
             ids = self._read_ids()
             self._front = b"\x0a%b%b\x18" % (varint(len(ids) + 2 + len(self._back)), ids)
         return self._front + _LOW[revision & 0x7F | 0x80] + self._back
+
+    def answers(self, first: int, count: int, term: int) -> list[bytes]:
+        """Encode `answer` for `count` consecutive revisions, starting at `first`."""
+        found: list[bytes] = []
+        while len(found) < count:
+            revision = first + len(found)
+            found.append(self.answer(revision, term))
+            if revision >= 0x80 and len(found) < count:
+                front, back, low = self._front, self._back, (revision & 0x7F | 0x80) + 1
+                found += [front + byte + back for byte in _LOW[low : low + count - len(found)]]
+        return found
 
 
 def found_one(header: bytes, version: Version) -> bytes:

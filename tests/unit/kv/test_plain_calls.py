@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from replog.kv.commands import encode_put
 from replog.kv.etcd.convert import key_value
-from replog.kv.etcd.plain import Headers, command_of, event, found_one, key_of, watch_id
+from replog.kv.etcd.plain import Headers, command_of, commands_of, event, found_one, key_of, watch_id
 from replog.kv.versions.version import Version
 from replog.rpc.etcd import api_pb2 as pb
 
@@ -35,7 +35,7 @@ def test_a_put_of_a_value_is_the_command_that_protobuf_would_give(key: bytes, va
 def test_a_put_with_anything_else_is_left_to_protobuf(request: pb.PutRequest) -> None:
     command = command_of(request.SerializeToString())
 
-    if command:
+    if command is not None:
         assert request == pb.PutRequest(key=request.key, value=request.value)
         assert command == encode_put(request.key, request.value)
 
@@ -44,7 +44,7 @@ def test_a_put_with_anything_else_is_left_to_protobuf(request: pb.PutRequest) ->
 def test_garbage_is_no_plain_call_unless_protobuf_reads_the_same(data: bytes) -> None:
     command, key = command_of(data), key_of(data)
 
-    if command:
+    if command is not None:
         request = pb.PutRequest.FromString(data)
         assert command == encode_put(request.key, request.value)
     if key:
@@ -85,10 +85,18 @@ def test_a_key_that_was_found_is_what_protobuf_would_write(
     )
 
 
+@given(st.binary(min_size=1, max_size=4), st.sampled_from([0, 1, 5, 127, 128]), st.integers(1, 255))
+def test_a_request_that_is_nearly_like_the_one_before_is_read_as_if_alone(key: bytes, size: int, flip: int) -> None:
+    good = pb.PutRequest(key=key, value=bytes(size)).SerializeToString()
+    others = [good[:at] + bytes([good[at] ^ flip]) + good[at + 1 :] for at in range(min(12, len(good)))]
+    requests = [each for other in (good, good[:-1], good + b"\x20\x01", b"", *others) for each in (good, other)]
+
+    assert commands_of(requests) == [command_of(request) or b"" for request in requests]
+
+
 @given(st.integers(1, 20_000) | st.integers(2**21 - 300, 2**21), st.integers(1, 400))
 def test_the_headers_of_a_run_of_revisions_are_those_of_each(first: int, count: int) -> None:
-    headers = Headers(lambda: b"\x08\x07")
-    answers = [headers.answer(revision, 3) for revision in range(first, first + count)]
+    answers = Headers(lambda: b"\x08\x07").answers(first, count, 3)
 
     assert [pb.PutResponse.FromString(each).header.revision for each in answers] == [*range(first, first + count)]
 
