@@ -235,7 +235,7 @@ class FramedConnection(asyncio.Protocol):
                 rest = self._split(bytes(came), payloads)
                 self._partial += memoryview(came)[rest:]
             except (MalformedMessage, Refused) as error:
-                self._error = error
+                self._error = error.with_traceback(None)
             self._count()
         if payloads:
             try:
@@ -272,7 +272,8 @@ class FramedConnection(asyncio.Protocol):
         try:
             self._slot.grow(change)
         except Busy as busy:
-            self._error, self._partial = busy, bytearray()  # other connections read before this one ends
+            # Free the input now. The traceback would keep it until the next garbage collection.
+            self._error, self._partial = busy.with_traceback(None), bytearray()
             self.close(RESOURCE_EXHAUSTED, str(busy))
         else:
             self._counted_bytes += change

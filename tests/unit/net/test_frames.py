@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sys
 
 import pytest
 
@@ -154,6 +155,20 @@ async def test_unfinished_frames_are_counted() -> None:
     await settle()
     assert ends[0].received == [bytes(2 * MIB)]
     assert not slots.unfinished.used
+
+
+@pytest.mark.parametrize("length", [3 * MIB, 5 * MIB], ids=["over the quota", "malformed"])
+async def test_a_refused_connection_keeps_none_of_its_input(length) -> None:
+    slots = ConnectionSlots(10)
+    slots.unfinished.limit = MIB
+    end, data = End(slots=slots), LENGTH.pack(length) + bytes(2 * MIB)
+    references = sys.getrefcount(data)
+
+    end.send(data)
+    await settle()
+
+    assert isinstance(end.ends[0], Busy | MalformedMessage)
+    assert sys.getrefcount(data) == references
 
 
 async def until_over(end: End, each: bytes = b"", seconds: float = 5.0) -> None:
