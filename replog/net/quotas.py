@@ -98,20 +98,20 @@ class RequestQuota:
     def __init__(self, things: str, count_max: int, contents: str, bytes_max: int) -> None:
         """`things` and `contents` name the two resources in `Busy`."""
         self._count = Quota(f"the number of {things}", count_max)
-        self._bytes = Quota(f"bytes of {contents}", bytes_max)
+        self.size = Quota(f"bytes of {contents}", bytes_max)
         self.refused = 0
 
     def take(self, client: str, size_bytes: int) -> None:
         """Admit one request, or raise `Busy`."""
         try:
             self._count.check(client, 1)
-            self._bytes.check(client, size_bytes)
+            self.size.check(client, size_bytes)
         except Busy:
             self.refused += 1
             raise
         self._count.add(client, 1)
-        self._bytes.add(client, size_bytes)
+        self.size.add(client, size_bytes)
 
     def give_back(self, client: str, size_bytes: int) -> None:
         self._count.add(client, -1)
-        self._bytes.add(client, -size_bytes)
+        self.size.add(client, -size_bytes)

@@ -11,13 +11,13 @@ where one is required, it is *anonymous*; all anonymous clients share one small 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from itertools import accumulate
 from typing import Final
 
-from replog.config import CALLER_BYTES_DEFAULT, KIB, MIB
+from replog.config import CALLER_BYTES_DEFAULT, MIB
 from replog.errors import Busy
+from replog.net.bursts import UNCHECKED_BYTES, BurstGuard
 from replog.net.quotas import CONNECTION_PART, Quota, bytes_for
 from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
 from replog.security.audit import AuditLog
@@ -36,12 +36,6 @@ _HELD_SHARE: Final = 0.875
 """The share of slots that clients may hold. The rest stay evictable, for peers and probes."""
 _HELD_SHARE_OF_ONE: Final = 0.75
 _SWEEP_MIN: Final = 64
-UNCHECKED_BYTES: Final = 16 * KIB
-_BURST_BYTES: Final = 9 * MIB
-"""Up to these sizes, a connection and a listener may buffer even if memory is exhausted."""
-_BURST_SECONDS: Final = 0.02
-_COPIED_PART: Final = 2
-"""Messages that are completed together take about 1/n more while they are decoded."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -106,7 +100,11 @@ class ConnectionSlot:
         quota.add(self._client, size)
 
     def check_memory(self, added_bytes: int) -> None:
-        self._slots.check_memory(added_bytes, self.unfinished_bytes)
+        try:
+            self._slots.bursts.check(added_bytes, self.unfinished_bytes)
+        except Busy:
+            self.count_busy()
+            raise
 
     def enqueue(self, waiting_bytes: int, resume: Callable[[], None]) -> None:
         """Call `resume` when the exhausted `decode_budget` has time for this connection again."""
@@ -188,13 +186,7 @@ class ConnectionSlots:
         """Connections that are protected from eviction."""
         self.unfinished = Quota("bytes of unfinished messages", bytes_for("unfinished messages", caller_bytes_max))
         self.connection_bytes_max = self.unfinished.limit // CONNECTION_PART
-        self.can_grow: Callable[[int], bool] | None = None
-        """Whether the process has this much memory left, which may be less than the quota."""
-        self.queues: Sequence[Quota] = ()
-        """Where complete messages wait."""
-        self._unmeasured_bytes = 0
-        self._recent_bytes = 0
-        """Within `_BURST_SECONDS`. These messages may be complete, but not in `queues` yet."""
+        self.bursts = BurstGuard()
         self.decode_budget = DecodeBudget()
         self.task_budget = TaskBudget()
         """For rendering pages and for parsing large messages."""
@@ -235,25 +227,8 @@ class ConnectionSlots:
         self._taken[slot] = self.idle[slot] = None
         return slot
 
-    def check_memory(self, added_bytes: int, own_bytes: int) -> None:
-        """Raise `Busy` if a burst has exhausted the memory. That is measured about once per MiB."""
-        self._unmeasured_bytes += added_bytes
-        if self._unmeasured_bytes < MIB or self.can_grow is None:
-            return
-        pending_bytes = max(self.unfinished.used, self._recent_bytes) + sum(each.used for each in self.queues)
-        if not self.can_grow((pending_bytes - own_bytes) // _COPIED_PART):
-            unsent = (each.transport.get_write_buffer_size() for each in self._taken)
-            for buffered_bytes in accumulate(unsent, initial=pending_bytes):
-                if buffered_bytes > _BURST_BYTES:
-                    self.requests_refused, self._unmeasured_bytes = self.requests_refused + 1, MIB
-                    raise Busy("memory is full, and the size of all buffers", buffered_bytes, _BURST_BYTES)
-        if not self._recent_bytes:
-            asyncio.get_running_loop().call_later(_BURST_SECONDS, self._end_burst)
-        self._recent_bytes += min(self._unmeasured_bytes, 2 * MIB)  # a large response is reported again in parts
-        self._unmeasured_bytes = 0
-
-    def _end_burst(self) -> None:
-        self._recent_bytes = 0
+    def unsent(self) -> Iterator[int]:
+        return (slot.transport.get_write_buffer_size() for slot in self._taken)
 
     def mark_anonymous(self, slot: ConnectionSlot) -> None:
         """Record that `slot` will not present a certificate. Beyond the limit, evict the oldest.

@@ -188,10 +188,12 @@ class Endpoints:
         self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")
 
     def _fit_to(self, memory: Memory) -> None:
-        shared = self._client_service.shared
-        for listener in self._host.listeners:
-            listener.slots.queues = shared.messages, shared.proposals
-            listener.slots.can_grow = lambda size_bytes: memory.can_grow(size_bytes + memory.unit_bytes)
+        shared, bursts, listeners = self._client_service.shared, self._group.bursts, self._host.listeners
+        bursts.can_grow = lambda size_bytes: memory.can_grow(size_bytes + memory.unit_bytes)
+        bursts.unsent = lambda: (size for listener in listeners for size in listener.slots.unsent())
+        bursts.quotas += shared.messages, shared.proposals, *(listener.slots.unfinished for listener in listeners)
+        for listener in listeners:
+            listener.slots.bursts = bursts
         if memory.limit_bytes:  # an appended command must be applied, so those in flight must fit the margin
             shared.proposals.limit = min(shared.proposals.limit, memory.limit_bytes // _PROPOSALS_PART)
 

@@ -36,6 +36,7 @@ from replog.errors import (
     Unavailable,
     UnknownCall,
 )
+from replog.net.bursts import BurstGuard
 from replog.net.scheduling import Tasks
 from replog.node.change_feed import ChangeFeed
 from replog.node.deadlines import within
@@ -126,6 +127,7 @@ class Group:
         """Counts reads that need not wait, in order to yield to the loop now and then."""
         self.loop_affinity = LoopAffinity(config.node_id)
         self.objects = NodeObjects(config.node_id, state_machine) if isinstance(state_machine, ObjectMachine) else None
+        self.bursts = BurstGuard()
         self.query_waiters = state_machine._query_waiters(config.caller_bytes_max)
 
     # -- lifecycle --------------------------------------------------------------------------------

@@ -27,6 +27,7 @@ from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
 from replog.kv.watch import WatchHub
 from replog.net import streams
+from replog.net.bursts import BURST_BYTES, UNCHECKED_BYTES
 from replog.net.grpc import UnaryCall, seconds_of
 from replog.net.grpc.status import status_name
 from replog.net.quotas import Quota, RequestQuota, bytes_for
@@ -125,6 +126,7 @@ class Backend:
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
         }
         """Quotas by `Rpc.waits`, so that waiting lock calls cannot starve the unlock call."""
+        self.group.bursts.quotas += self.answers, self.call_quotas[False].size
         self._message_bytes_max = self.options.message_bytes_max
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
@@ -255,6 +257,15 @@ class Backend:
         await self.query_time.wait()
         await self.gate.enter()
 
+    def check_burst(self, response_bytes: int) -> None:
+        """Raise `Refused`, which clients retry, if other responses have taken the memory."""
+        if UNCHECKED_BYTES < response_bytes < BURST_BYTES:
+            try:
+                self.group.bursts.check(min(response_bytes, MIB))
+            except Busy as busy:
+                self.answers.requests_refused += 1
+                raise Refused(streams.UNAVAILABLE, f"the response was dropped: {busy}") from None
+
     def check_memory(self, held_bytes: int, added_bytes: int) -> None:
         """Raise `Refused`, which clients do not retry, if a large response cannot grow further."""
         is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
@@ -269,6 +280,8 @@ class Backend:
             with closing(steps):
                 for step in steps:
                     if part := step.SerializeToString():
+                        if held_bytes < MIB:
+                            self.check_burst(len(part))
                         self.check_memory(held_bytes, len(part))
                         self.answers.grow(call.client, held_bytes, len(part))
                         held_bytes += len(part)

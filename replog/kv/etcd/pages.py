@@ -104,24 +104,24 @@ class JsonPages:
         if method.waits and not await _is_done_soon(task):
             return Response(200, b"", _JSON, parts=self._when_ready(task))
         try:
-            response = await task
+            return await self._response(await task, call)
         except Refused as refused:
-            return _failure(refused)
-        return await self._response(response, call)
+            return _failure(refused.with_traceback(None))  # its frames hold the response
 
     async def _response(self, response: Message | Encoded, call: CallContext) -> Response:
         """Send a small response as one body, and stream a large one."""
-        parts, begun, size_bytes = json_codec.encode(response), [], 0
+        size_bytes = sum(map(len, response.parts)) if isinstance(response, Encoded) else response.ByteSize()
+        parts, begun, begun_bytes = json_codec.encode(response), [], 0
         for part in parts:
+            self._api.check_burst(len(part) or size_bytes)
             begun.append(part)
-            size_bytes += len(part)
-            if size_bytes > _WHOLE_BYTES_MAX:
+            begun_bytes += len(part)
+            if begun_bytes > _WHOLE_BYTES_MAX:
                 break
             if len(begun) > 1:
                 await self._api.query_time.wait()
         else:
             return Response(200, b"".join(begun), _JSON)
-        size_bytes = sum(map(len, response.parts)) if isinstance(response, Encoded) else response.ByteSize()
         try:
             self._api.answers.check(call.client, size_bytes)
         except Busy as busy:

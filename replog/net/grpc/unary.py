@@ -8,11 +8,11 @@ from typing import Final
 
 from replog.errors import Busy
 from replog.net import streams
+from replog.net.bursts import UNCHECKED_BYTES
 from replog.net.grpc.messages import PREFIX, PREFIX_BYTES, Messages
 from replog.net.grpc.status import DONE, HEAD, status_block
 from replog.net.http2 import wire
 from replog.net.http2.streams import NO_RECEIVER, Http2Stream, Receiver, SmallRequest
-from replog.net.slots import UNCHECKED_BYTES
 from replog.net.streams import Refused
 from replog.security.callers import Principal
 from replog.text.loggers import named_logger

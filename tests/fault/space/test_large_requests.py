@@ -4,7 +4,7 @@ import asyncio
 import json
 import re
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import cycle
 from pathlib import Path
 from random import Random
@@ -52,6 +52,15 @@ def read_json(address, limit):
         return json.load(response)["kvs"]
 
 
+async def read_json_slowly(address):
+    reader, writer = await asyncio.open_connection(*address.split(":"))
+    head = b"POST /v3/kv/range HTTP/1.1\r\nHost: %b\r\nConnection: close\r\nContent-Length: 18" % address.encode()
+    with closing(writer):
+        writer.write(head + b'\r\n\r\n{"key":"azAwMA=="}')
+        await asyncio.sleep(1)
+        assert (await reader.read()).split(maxsplit=2)[1] in (b"200", b"429", b"503")
+
+
 async def test_a_request_is_served_within_the_limit_or_refused(make_cluster):
     cluster = make_cluster(count=1, node={"memory_limit_bytes": LIMIT_BYTES}, process={"storage": "disk"})
     cluster.start_all()
@@ -86,7 +95,7 @@ async def test_a_request_is_served_within_the_limit_or_refused(make_cluster):
 
 
 @pytest.mark.parametrize(("connections", "calls"), [(200, 1), (4, 50)])
-@pytest.mark.parametrize("method", ["Range", "Put"])
+@pytest.mark.parametrize("method", ["get", "range", "put", "json"])
 async def test_a_burst_of_large_requests_stays_within_the_limit(make_cluster, method, connections, calls):
     cluster = make_cluster(count=1, node={"memory_limit_bytes": BURST_LIMIT_BYTES})
     cluster.start_all()
@@ -94,9 +103,13 @@ async def test_a_burst_of_large_requests_stays_within_the_limit(make_cluster, me
     value, keys, connected = bytes(MIB), cycle(KEYS), asyncio.Barrier(connections)
 
     async def call(channel):
-        request = pb.RangeRequest(key=next(keys)) if method == "Range" else pb.PutRequest(key=b"new", value=value)
+        if method == "json":
+            return await read_json_slowly(cluster.addresses[0])
+        path, request = "Put", pb.PutRequest(key=b"new", value=value)
+        if method != "put":
+            path, request = "Range", pb.RangeRequest(key=next(keys), revision=len(KEYS) * (method == "range"))
         with suppress(grpc.aio.AioRpcError):
-            await channel.unary_unary(f"/etcdserverpb.KV/{method}")(request.SerializeToString(), timeout=100)
+            return await channel.unary_unary(f"/etcdserverpb.KV/{path}")(request.SerializeToString(), timeout=100)
 
     async def connect():
         async with grpc.aio.insecure_channel(cluster.addresses[0], [("grpc.use_local_subchannel_pool", 1)]) as channel:

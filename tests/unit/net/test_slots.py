@@ -96,7 +96,7 @@ async def test_of_many_anonymous_clients_the_oldest_goes_and_no_other() -> None:
 
 async def test_full_memory_refuses_a_burst_but_not_peers_small_messages_or_a_single_large_one() -> None:
     slots = ConnectionSlots(16)
-    slots.can_grow = lambda _: False
+    slots.bursts.can_grow = lambda _: False
     first, second, peer = taken(slots, ANNA), taken(slots, BOB), taken(slots, NODE)
     peer.carries_raft = True
     for _ in range(10):
