@@ -66,8 +66,13 @@ def _snapshot_index(path: str, data: bytes) -> Index:
     return header.meta.index if (len(body), zlib.crc32(body)) == (header.meta.size_bytes, header.body_checksum) else 0
 
 
+def _snapshots_in(files: _Files) -> list[Index]:
+    """Without replaced states, which no node reads."""
+    return [_snapshot_index(path, files[path]) for path in files if "/snapshots/" in path and path.endswith(".snap")]
+
+
 def _newest_snapshot(files: _Files) -> Index:
-    return max((_snapshot_index(path, data) for path, data in files.items() if path.endswith(".snap")), default=0)
+    return max(_snapshots_in(files), default=0)
 
 
 def _looks_newer(path: str, data: bytes) -> bool:
@@ -221,7 +226,7 @@ def _is_intact(node: SimulatedNode) -> bool:
     replica, files = node.replica, node.disk.files()
     if replica is None or replica.corruption.is_active or replica.core.may_have_lost_entries:
         return False
-    snapshots = [_snapshot_index(path, data) for path, data in files.items() if path.endswith(".snap")]
+    snapshots = _snapshots_in(files)
     indexes = {entry.index for entry in _entries_in(files)}
     first, last = replica.storage.first_index, replica.storage.last_index
     return all(snapshots) and max([0, *snapshots]) >= first - 1 and indexes.issuperset(range(first, last + 1))

@@ -14,6 +14,7 @@ from replog.testing.histories.history import Operation
 from replog.testing.mutants import Edit, edited
 from replog.testing.mutants.planting import edit
 from replog.testing.properties.ledger import PropertyBroken
+from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.coverage import EXPECTED, INJECTED, Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, FaultProfile, generate_faults
 from replog.testing.simulator.run import run
@@ -291,3 +292,16 @@ def test_a_report_of_a_clean_run_is_short() -> None:
 
     assert report.describe().startswith("seed 3, profile crash-loop: all properties hold\n  faults: ")
     assert "reproduce:" not in report.describe(), "nothing is to be looked at"
+
+
+def test_a_replaced_state_needs_no_repair() -> None:
+    """It is kept for the operator, and no node reads it."""
+    with Simulator(Plan(seed=1, profile="calm")) as simulator:
+        simulator.start_cluster()
+        node = simulator.require_leader()
+        node.disk.make_dirs(kept := f"{node.config.node.directory}/replaced")
+        node.disk.create(f"{kept}/behind.snap").close()
+
+        Corruption(simulator).require_repair()
+
+        assert node.disk.exists(f"{kept}/behind.snap")
