@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import accumulate, chain
 from typing import Final, cast
@@ -45,6 +46,9 @@ STEP: Final = 128
 """The keys that one step writes or frees, in about 2 ms."""
 _STEP_SECONDS: Final = 0.002
 """A step ends earlier if its reads wait for the disk."""
+_LOOKUP_SECONDS: Final = 0.05
+"""For a burst of `estimated_bytes`. It is long, since an estimate may refuse a write that fits."""
+_SIZE_BUCKETS: Final = 16_384
 BUFFER_BYTES: Final = 24 * MIB
 """The size of the write buffers at which a checkpoint is due."""
 _FROZEN_BLOCK_ITEMS: Final = 256
@@ -104,8 +108,10 @@ class DiskVersions(KeySpace):
         self._garbage_bytes = 0
         """The size of what was freed since the files were last rewritten."""
         self._is_rewrite_urgent = False
-        self._put_bytes_max = INLINE_BYTES_MAX
-        """The largest put that this process has written or looked up."""
+        self._put_bytes_max: defaultdict[int, int] = defaultdict(int)
+        """The largest put that this process has written, by a hash of its key."""
+        self._older_bytes_max = INLINE_BYTES_MAX
+        """The largest put of an earlier process that a lookup has found."""
         self._lookups_charged_until = 0.0
 
     # -- writing ----------------------------------------------------------------------------------
@@ -143,8 +149,8 @@ class DiskVersions(KeySpace):
             tables.live.set(key, encode(Current(position, revision, created, version, lease, len(put), inline)))
             if not inline:
                 tables.values.set(position, put)
-                if len(put) > self._put_bytes_max:
-                    self._put_bytes_max = len(put)
+                if len(put) > self._put_bytes_max[bucket := crc32(key) % _SIZE_BUCKETS]:
+                    self._put_bytes_max[bucket] = len(put)
             if not row:
                 self._counts.add(key)
                 if previous:
@@ -221,10 +227,11 @@ class DiskVersions(KeySpace):
 
     def estimated_bytes(self, key: bytes) -> int:
         began = self._clock()
-        if self._lookups_charged_until > began + _STEP_SECONDS:
-            return self._put_bytes_max
-        size_bytes = self.live_bytes(key)
-        self._put_bytes_max = max(self._put_bytes_max, size_bytes)
+        bound_bytes = max(self._put_bytes_max[crc32(key) % _SIZE_BUCKETS], self._older_bytes_max)
+        if self._lookups_charged_until > began + _LOOKUP_SECONDS:
+            return bound_bytes
+        if (size_bytes := self.live_bytes(key)) > bound_bytes:
+            self._older_bytes_max = size_bytes
         # Charged twice, so that the lookups of all callers take at most half of the time.
         self._lookups_charged_until = max(self._lookups_charged_until, began) + 2 * (self._clock() - began)
         return size_bytes
@@ -452,6 +459,7 @@ class Branch(DiskVersions):
     def __init__(self, trunk: DiskVersions) -> None:
         super().__init__(trunk.database, trunk._clock, Tables(*(table.branch() for table in trunk._tables.all)))
         self._trunk = trunk
+        self._put_bytes_max = trunk._put_bytes_max
         self._counts = KeyCounts(self._tables.live, trunk._counts.starts.copy(), trunk._counts.sizes.copy())
         self._last_revision, self._last_number = trunk._last_revision, trunk._last_number
 
@@ -466,7 +474,6 @@ class Branch(DiskVersions):
         trunk._appended += self._appended
         trunk.size_bytes += self.size_bytes
         trunk.sum += self.sum
-        trunk._put_bytes_max = max(trunk._put_bytes_max, self._put_bytes_max)
 
 
 class _Frozen:

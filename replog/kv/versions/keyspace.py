@@ -185,7 +185,7 @@ class KeySpace(ABC):
         return len(found.put) if found is not None else 0
 
     def estimated_bytes(self, key: bytes) -> int:
-        """`live_bytes` for a caller that cannot pause. On a slow disk, the largest size known."""
+        """`live_bytes` for a caller that cannot pause. On a slow disk, usually an upper bound."""
         return self.live_bytes(key)
 
     @property

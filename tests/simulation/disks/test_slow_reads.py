@@ -292,6 +292,26 @@ async def test_kept_values_are_charged_although_the_disk_is_too_slow_to_look_the
 
 
 @virtual
+async def test_a_large_value_is_not_charged_to_other_keys_that_keep_theirs():
+    async with served() as on:
+        store = on.node.state_machine
+        await on.store.put(b"large", bytes(100_000))
+        async with slow_disk(on.node, reads_min=1):
+            store.screen([encode_command(Put(key, None)) for key in (b"large", *KEYS)])
+            assert store._replog_copied_bytes < 200_000
+
+
+@virtual
+async def test_kept_values_are_charged_exactly_after_a_few_slow_lookups():
+    async with served() as on:
+        store, keys = on.node.state_machine, KEYS[:8]
+        await on.store.put_many([(key, b"") for key in keys])
+        async with slow_disk(on.node, reads_min=1):
+            store.screen([encode_command(Put(key, None)) for key in keys])
+            assert store._replog_copied_bytes == sum(len(encode_put(key, b"")) for key in keys)
+
+
+@virtual
 async def test_gets_are_batched_only_while_they_are_fast():
     async with served() as on:
         store, requests = on.node.state_machine, [*map(encode_get, KEYS)]
