@@ -46,6 +46,8 @@ SESSION_BYTES_MAX: Final = 32 * MIB
 """Limit on a session's bytes of requests and responses in flight. A single request may exceed
 it.
 """
+_SESSION_PART: Final = 8
+"""With 1/n of the quota in flight, a session's proposals wait. `Busy` would reorder them."""
 LONG_POLLS_MAX: Final = 4_096
 """Limit on long polls per session."""
 WAITING_BYTES_MAX: Final = 4 * KIB
@@ -185,6 +187,7 @@ class ServedStream:
     async def _begin_all(self, data: bytes) -> None:
         requests = parse(data).requests
         share = len(data) // (len(requests) or 1)
+        proposed_bytes_max = self._shared.proposals.limit // _SESSION_PART
         if not self._is_greeted:
             self._greet(requests.pop(0) if requests else pb.Request())
         for request in requests:
@@ -195,6 +198,7 @@ class ServedStream:
                 self._replies.requests_open >= SESSION_REQUESTS_MAX
                 or self._replies.bytes_open >= SESSION_BYTES_MAX
                 or self._queries_bytes >= SESSION_BYTES_MAX
+                or (self._replies.bytes_open > proposed_bytes_max and request.HasField("propose"))
             ):
                 await self._replies.until_written()
             self._begin(request, share)

@@ -14,6 +14,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from replog import ReplogClient
 from replog.errors import Busy
 from replog.net.quotas import PARTS
 from replog.node.services import log, session
@@ -234,8 +235,8 @@ async def test_proposals_of_all_clients_together_are_bounded(monkeypatch: pytest
     monkeypatch.setitem(PARTS, "proposals", 1_000)
     node = ServedNode("a")
     node.hold = asyncio.Event()
-    async with served(node) as client:
-        first = asyncio.create_task(client.propose(bytes(900)))
+    async with served(node) as client, ReplogClient([node.address]) as other:
+        first = asyncio.create_task(other.propose(bytes(900)))
         await until(lambda: len(node.appended) == 1)
         second = asyncio.create_task(client.propose(bytes(200)))
         await until(lambda: client.retries > 1)

@@ -142,6 +142,22 @@ async def test_empty_commands_are_counted(monkeypatch: pytest.MonkeyPatch) -> No
         assert served.shared.proposals.used > 800
 
 
+async def test_a_session_waits_for_a_small_quota_so_that_its_commands_keep_their_order(monkeypatch) -> None:
+    node, appended = ServedNode("a"), []
+
+    def propose_for(waiter, commands, _numbers):
+        appended.extend(commands)
+        asyncio.get_running_loop().call_soon(waiter.set_result, [b""])
+
+    monkeypatch.setattr(node, "propose_for", propose_for)
+    served, commands = log.ClientService(node), [b"%1000d" % number for number in range(8)]
+    served.shared.proposals.limit = 10_000  # as under a memory limit
+    proposals = [pb.Request(id=int(each) + 1, propose=pb.Propose(commands=[each])) for each in commands]
+
+    async with talking(served.converse, Caller(requests(HELLO, *proposals))):
+        assert appended == commands
+
+
 def field(number: int, content: bytes) -> bytes:
     return bytes([number << 3 | 2]) + pb.Propose(commands=[content]).SerializeToString()[1:]
 
