@@ -21,19 +21,22 @@ from contextlib import closing
 from typing import Final
 
 from replog.codec import ENTRY_HEAD_BYTES
-from replog.filesystem import FileSystem, join
+from replog.filesystem import SECTOR_BYTES, FileSystem, join
 from replog.storage.entry_frames import entry_end, find_entry
 from replog.types import Index
+from replog.wal.format import Codec
 from replog.wal.options import WalOptions
 from replog.wal.recovery.torn_write import has_zero_share
-from replog.wal.segment import firsts_among, last_nonzero_end, scan_segment, segment_name
+from replog.wal.segment import BLOCK_BYTES, firsts_among, last_nonzero_end, scan_segment, segment_name
 
 _UNCOUNTED_BYTES_MAX: Final = 1 << 20
-"""More bytes than this after the last known entry count as the most entries that they can hold.
+"""If a length is lost, more invalid bytes than this count as the most entries that fit in them.
 
 Counting fewer too would give an ordinary torn write a bound that no member's log reaches.
 """
 _FRAMING_BYTES_MIN: Final = 1 + 4
+_LENGTH_BYTES_MAX: Final = 4
+"""Any further bytes of an entry's length are zeros."""
 
 
 def possible_end(
@@ -55,7 +58,7 @@ def possible_end(
         end = last_nonzero_end(file, start, file.size())
         if end <= start:
             return 0
-        rest = file.pread(end - start, start)
+        rest = b"".join(file.pread(min(BLOCK_BYTES, end - at), at) for at in range(start, end, BLOCK_BYTES))
     if not has_zero_share(rest, start):
         return 0
     frame_bytes_min, codec = _FRAMING_BYTES_MIN + entry_head_bytes, segment.codec
@@ -67,5 +70,21 @@ def possible_end(
         following: list[int] = []
         position = codec.scan(data, position, len(data), following).position  # much faster than searching
         last += len(following)
-    unknown_bytes = len(data) - max(position, entry_end(data, 0, codec, entry_head_bytes) or 0)
-    return last + unknown_bytes // frame_bytes_min if unknown_bytes > _UNCOUNTED_BYTES_MAX else last
+    # Invalid entries follow the last intact one. `last` becomes the index of the one at `position`.
+    position, last = (position, last + 1) if last > segment.next_sequence else (0, last)
+    invalid_bytes = len(rest) - position
+    while position < len(rest):
+        stop = _claimed_end(data, position, start, codec, entry_head_bytes)
+        if stop is None:
+            return last + (len(data) - position) // frame_bytes_min if invalid_bytes > _UNCOUNTED_BYTES_MAX else last
+        if stop > len(data):
+            break  # a prefix was never synced
+        position, last = stop, last + 1
+    return max(segment.next_sequence, last - 1)
+
+
+def _claimed_end(data: bytes, position: int, offset: int, codec: Codec, head_bytes: int) -> int | None:
+    """As `entry_end`, unless the length touches a zeroed sector. `data` starts at file `offset`."""
+    stop = position + _LENGTH_BYTES_MAX
+    sectors = data[position : stop + -(offset + stop) % SECTOR_BYTES]
+    return None if has_zero_share(sectors, offset + position) else entry_end(data, position, codec, head_bytes)

@@ -265,7 +265,7 @@ def test_a_mark_that_an_older_release_left_at_a_recovery_is_no_evidence():
 
 
 MUTANTS = {
-    hole_in_a_large_entry: Edit(_BOUND, "possible_end", "end - start", "min(end - start, 1 << 20)"),
+    hole_in_a_large_entry: Edit(_BOUND, "possible_end", "range(start, end,", "range(start, start + 1,"),
     shrunken_follower: Edit("replog.storage.corruption.survey", "Survey._ends", "if self._has_shrunk", "if False"),
     known_loss: Edit("replog.storage.corruption.startup", "StartupRepair.open", "survey.is_loss_proven", "False"),
 }
