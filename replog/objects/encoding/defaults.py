@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+import re
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -19,13 +20,16 @@ from replog.objects.encoding import records, scalars
 
 _SINGLE: Final = {type(None), bool, float, str, *(cls for cls, each in scalars.BY_CLASS.items() if not each.is_text)}
 _CHARACTERS_MAX: Final = 200
+_MEMORY_ADDRESS: Final = re.compile(r"tzinfo=<\S+ object at 0x")
 
 
-def default_text(default: Any) -> str:
-    """Empty if `default` cannot be compared."""
+def default_text(default: Any, *, is_local: bool = False) -> str:
+    """Empty if `default` cannot be compared. `is_local`: the text stays in this process."""
     try:
         text = _text(default)
     except Exception:  # noqa: BLE001 - the encoder of a registered type may raise anything
+        return ""
+    if not is_local and _MEMORY_ADDRESS.search(text):
         return ""
     if is_compound(text) and len(text) > _CHARACTERS_MAX:
         return f"{text[:_CHARACTERS_MAX]}... ({blake2b(text.encode(errors='replace'), digest_size=8).hexdigest()})"
@@ -83,8 +87,6 @@ def _factories(hint: Any) -> dict[str, Callable[[], Any]]:
 def _text(default: Any) -> str:
     value = default.value if isinstance(default, Enum) else default
     cls = type(value)
-    if cls in scalars.CLOCK_TYPES and repr(value.tzinfo) == object.__repr__(value.tzinfo):
-        raise TypeError(cls)  # the text would contain a memory address
     if cls in _SINGLE:
         return repr(int(value) if cls is float and value.is_integer() else value)
     if cls in scalars.REGISTERED or cls in scalars.BY_CLASS:
@@ -109,5 +111,5 @@ def _modified_fields(record: Any) -> list[str]:
     return [
         text
         for name, text in texts.items()
-        if (text != default_text(usual[name]) if name in usual else name not in factories)
+        if (text != default_text(usual[name], is_local=True) if name in usual else name not in factories)
     ]

@@ -306,3 +306,12 @@ def test_the_text_of_a_default_has_no_memory_address():
     assert default_text([here]) == default_text([there])
     assert "2026" in default_text(here.replace(tzinfo=UTC))
     assert "2026" in default_text(here.replace(tzinfo=None))
+
+
+def test_a_record_is_comparable_if_only_an_unmodified_field_has_a_memory_address():
+    class Zone(tzinfo):
+        pass
+
+    plan = make_dataclass("Plan", [("seats", int, 1), ("start", datetime, datetime(2026, 1, 1, tzinfo=Zone()))])
+
+    assert default_text(plan(seats=5)) == "(5)"
