@@ -19,6 +19,7 @@ from typing import NamedTuple, Protocol
 
 from replog.errors import ReplogError, WalAppendDiscarded, WalEntryTooLarge
 from replog.filesystem import Bytes
+from replog.wal.format import Codec
 from replog.wal.sync import Era, SyncPolicy
 
 _Waiting = list["Future[int] | None"]
@@ -30,6 +31,9 @@ class Appendable(Protocol):
 
     @property
     def policy(self) -> SyncPolicy: ...
+
+    @property
+    def codec(self) -> Codec: ...
 
     @property
     def next_sequence(self) -> int: ...
@@ -148,6 +152,7 @@ class _Appender:
 
     def _write(self, datas: list[Bytes], futures: _Waiting) -> None:
         log = self._log
+        before = log.next_sequence
         try:
             first, era = log.write_many(datas)
             if not log.policy.waits:
@@ -155,7 +160,9 @@ class _Appender:
                 _resolve(first, futures)
                 return
         except Exception as error:  # noqa: BLE001 - raised in the callers
-            if _is_rejection(error, datas) and len(appends := _appends(futures)) > 1:
+            # The error's type proves nothing, since `on_rollover` may raise any after the write.
+            is_too_large = isinstance(error, WalEntryTooLarge) and log.next_sequence == before
+            if len(appends := _appends(futures)) > 1 and (is_too_large or not _can_encode(log.codec, datas)):
                 for each in appends:  # so that only the invalid ones fail
                     self._write(datas[each], futures[each])
             else:
@@ -226,10 +233,12 @@ def _appends(futures: _Waiting) -> list[slice]:
     return list(map(slice, starts, [*starts[1:], len(futures)]))
 
 
-def _is_rejection(error: Exception, datas: Sequence[object]) -> bool:
-    """Whether encoding has failed, so that nothing was written."""
-    is_mistyped = isinstance(error, TypeError) and not all(isinstance(data, Bytes) for data in datas)
-    return is_mistyped or isinstance(error, WalEntryTooLarge)
+def _can_encode(codec: Codec, datas: Sequence[Bytes]) -> bool:
+    try:
+        codec.encode_batch(datas)
+    except Exception:  # noqa: BLE001 - the type depends on the checksum library
+        return False
+    return True
 
 
 def _resolve(first: int, futures: _Waiting) -> None:

@@ -86,7 +86,7 @@ async def test_what_the_last_segment_cannot_encode_fails_alone(data, error) -> N
         assert (first, type(failure), second, all_of(log)) == (0, error, 1, [b"a", b"b"])
 
 
-@pytest.mark.parametrize("error", [TypeError("a bug"), WalFailed("another log")])
+@pytest.mark.parametrize("error", [TypeError("a bug"), WalFailed("another log"), WalEntryTooLarge(2, 1)])
 async def test_an_error_of_the_rollover_callback_reaches_the_callers_and_repeats_nothing(error) -> None:
     errors, system, options = [error], MemoryFileSystem(), replace(BIG, segment_bytes_max=1)
 
