@@ -384,6 +384,8 @@ def _checksums_of_runs(codec: Codec, size: int, count_max: int) -> Sequence[int]
 def _run_length(buffer: bytes, position: int, stop: int, size: int, head_bytes: int, count_max: int) -> int:
     """How many frames from `position` on have the same encoded length, at most `count_max`."""
     count = min((stop - position) // size, count_max)
+    if count == 1:  # as in every read of a single entry
+        return 1
     end = position + count * size
     for offset in range(head_bytes):
         column = buffer[position + offset : end : size]
