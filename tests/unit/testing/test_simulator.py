@@ -298,6 +298,7 @@ def test_a_replaced_state_needs_no_repair() -> None:
     """It is kept for the operator, and no node reads it."""
     with Simulator(Plan(seed=1, profile="calm")) as simulator:
         simulator.start_cluster()
+        simulator.seconds(2)
         node = simulator.require_leader()
         node.disk.make_dirs(kept := f"{node.config.node.directory}/replaced")
         node.disk.create(f"{kept}/behind.snap").close()
