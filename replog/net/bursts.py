@@ -29,19 +29,21 @@ class BurstGuard:
         """Measures whether this much memory is left."""
         self.quotas: list[Quota] = []
         """Those in which messages wait."""
+        self.reserved_bytes = 0
+        """The part of their usage that is not for messages."""
         self.unsent: Callable[[], Iterable[int]] = tuple
         """The sizes of all write buffers, which are in no quota."""
         self._unmeasured_bytes = 0
         self._recent_bytes = 0
         """Within `_BURST_SECONDS`. These messages may be on their way between two quotas."""
 
-    def check(self, added_bytes: int, own_bytes: int = 0) -> None:
-        """Raise `Busy` if a buffer of `own_bytes` must not grow. It measures about once per MiB."""
+    def check(self, added_bytes: int, encoded_bytes: int = 0) -> None:
+        """Raise `Busy` if a buffer must not grow. It measures about once per MiB."""
         self._unmeasured_bytes += added_bytes
         if self._unmeasured_bytes < MIB or self.can_grow is None:
             return
-        pending_bytes = max(self._recent_bytes, sum(each.used for each in self.quotas))
-        if not self.can_grow(max(0, pending_bytes - own_bytes) // 2):  # others will be decoded or encoded too
+        pending_bytes = max(self._recent_bytes, sum(each.used for each in self.quotas) - self.reserved_bytes)
+        if not self.can_grow(max(0, pending_bytes - encoded_bytes) // 2):  # for decoding or encoding them
             for buffered_bytes in accumulate(self.unsent(), initial=pending_bytes):
                 if buffered_bytes > BURST_BYTES:
                     self._unmeasured_bytes = MIB

@@ -58,6 +58,7 @@ class ConnectionSlot:
     is_open: bool = True
     """False once the slot was freed. Nothing is charged to it from then on."""
     unfinished_bytes: int = 0
+    _reserved_bytes: int = 0
     _is_held: bool = False
     is_anonymous: bool = field(init=False)
     _is_node: bool = field(init=False)
@@ -75,8 +76,24 @@ class ConnectionSlot:
         self._is_node = caller.identity is not None and caller.identity.kind == "node"
         self._client = caller.quota_key(self.peer)
 
-    def grow(self, size: int) -> None:
-        """Account for `size` more buffered bytes, or fewer if it is negative. Raises `Busy`."""
+    def grow(self, size: int, encoded_bytes: int = 0) -> None:
+        """Account for `size` more buffered bytes, or fewer if it is negative. Raises `Busy`.
+
+        `encoded_bytes`: the earlier parts, if these bytes continue a response.
+        """
+        is_large = self.unfinished_bytes - self._reserved_bytes + size > UNCHECKED_BYTES
+        if is_large and size > 0 and self.is_open and not self.carries_raft:
+            self.check_memory(size, encoded_bytes)
+        self._charge(size)
+
+    def reserve(self, size: int) -> None:
+        """Like `grow`, for an overhead that lasts, and so is not part of a burst."""
+        if self.is_open:
+            self._charge(size)
+            self._reserved_bytes += size
+            self._slots.bursts.reserved_bytes += size
+
+    def _charge(self, size: int) -> None:
         if not self.is_open:
             return
         quota = self._slots.unfinished
@@ -94,14 +111,12 @@ class ConnectionSlot:
                 if used + size > allowed:
                     self.count_busy()
                     raise Busy(f"{quota.what} of {scope}", used + size, allowed)
-            if self.unfinished_bytes + size > UNCHECKED_BYTES and not self.carries_raft:
-                self.check_memory(size)
         self.unfinished_bytes += size
         quota.add(self._client, size)
 
-    def check_memory(self, added_bytes: int) -> None:
+    def check_memory(self, added_bytes: int, encoded_bytes: int = 0) -> None:
         try:
-            self._slots.bursts.check(added_bytes, self.unfinished_bytes)
+            self._slots.bursts.check(added_bytes, encoded_bytes)
         except Busy:
             self.count_busy()
             raise
@@ -167,6 +182,7 @@ class ConnectionSlot:
         """Return everything that was charged to this connection."""
         self.decode_budget.leave(self._client, self)
         self._unhold()
+        self.reserve(-self._reserved_bytes)
         self.grow(-self.unfinished_bytes)
         self.is_open = False
 

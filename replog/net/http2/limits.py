@@ -84,7 +84,7 @@ class StreamLimit:
                 self._slot.count_busy()
             raise StreamFault(number, ErrorCode.REFUSED_STREAM, "too many concurrent streams")
         try:
-            self._slot.grow(allowed * STREAM_BYTES)
+            self._slot.reserve(allowed * STREAM_BYTES)
         except Busy as busy:
             raise StreamFault(number, ErrorCode.REFUSED_STREAM, str(busy)) from None
         self.streams, self._counted = 2 * allowed, self._counted + allowed
@@ -100,7 +100,7 @@ class StreamLimit:
     def give_back(self) -> None:
         """Release the charge once no stream is open."""
         if self._counted:
-            self._slot.grow(-self._counted * STREAM_BYTES)
+            self._slot.reserve(-self._counted * STREAM_BYTES)
             self.streams, self._counted = min(self.streams, _FREE), 0
 
     def end(self) -> None:

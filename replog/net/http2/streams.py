@@ -317,7 +317,7 @@ class Http2Stream:
         change = self._waiting_bytes - self._counted_bytes
         if change:
             try:
-                self.slot.grow(change)
+                self.slot.grow(change, self._counted_bytes)
             except Busy:
                 return False
             self._counted_bytes += change

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from replog.errors import Busy
+from replog.net.http2.limits import StreamLimit
 from replog.net.slots import ANONYMOUS_BYTES_MAX, ANONYMOUS_MAX, ConnectionSlot, ConnectionSlots
 from replog.security.callers import ANONYMOUS, TRUSTED, Principal
 from replog.security.identity import ClientRole, Subject
@@ -110,3 +111,28 @@ async def test_full_memory_refuses_a_burst_but_not_peers_small_messages_or_a_sin
     await asyncio.sleep(0.1)
     second.grow(MIB)
     assert (slots.requests_refused, slots.unfinished.used) == (1, 2 * MIB + 1000)
+
+
+async def test_idle_streams_are_no_burst() -> None:
+    slots = ConnectionSlots(16)
+    slots.bursts.can_grow, slots.bursts.quotas = lambda _: False, [slots.unfinished]
+    slot = taken(slots, ANNA)
+    limit = StreamLimit(slot)
+    while limit.streams < 4000:
+        limit.grow(1)
+
+    slot.grow(MIB)
+    assert slots.unfinished.used > 16 * MIB
+    slot.closed()
+    limit.give_back()
+    assert slots.unfinished.used == slots.bursts.reserved_bytes == 0
+
+
+async def test_the_requests_of_one_connection_need_memory_for_their_copies() -> None:
+    slots = ConnectionSlots(16)
+    slots.bursts.can_grow, slots.bursts.quotas = lambda size: size < 10 * MIB, [slots.unfinished]
+    slot = taken(slots, ANNA)
+    slot.grow(30 * MIB)
+
+    with pytest.raises(Busy, match="memory is full"):
+        slot.grow(MIB)
