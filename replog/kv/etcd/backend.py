@@ -257,6 +257,9 @@ class Backend:
         await self.query_time.wait()
         await self.gate.enter()
 
+    def can_grow(self, size_bytes: int) -> bool:
+        return self.group.started().replica.space.memory.can_grow(size_bytes)
+
     def check_burst(self, response_bytes: int) -> None:
         """Raise `Refused`, which clients retry, if other responses have taken the memory."""
         if UNCHECKED_BYTES < response_bytes < BURST_BYTES:
@@ -269,7 +272,7 @@ class Backend:
     def check_memory(self, held_bytes: int, added_bytes: int) -> None:
         """Raise `Refused`, which clients do not retry, if a large response cannot grow further."""
         is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
-        if is_due and not self.group.started().replica.space.memory.can_grow(_PART_COPIES * added_bytes):
+        if is_due and not self.can_grow(_PART_COPIES * added_bytes):
             raise Refused(*errors.NO_MEMORY)
 
     async def assemble(self, call: CallContext, steps: Generator[Message, None, None]) -> Encoded:

@@ -304,8 +304,11 @@ class _Watching:
     async def _catch_up(self, watch: Watch) -> None:
         """Send some history to a watch that started in the past or fell behind."""
         watched = self._by_watch[watch]
-        with self._response as response, self._api.hub.history_budget() as bytes_max:
+        with self._response as response, self._api.hub.history_budget() as budget_bytes:
             while self._api.hub.has_history_of(watch):
+                # From disk, a part is loaded before its events are checked against the free memory.
+                is_tight = self._api.store.versions.read_cost > 1 and not self._api.can_grow(2 * budget_bytes)
+                bytes_max = min(budget_bytes, _PART_BYTES) if is_tight else budget_bytes
                 steps = self._api.store._in_steps(self._queue.catch_up_in_steps(watch, bytes_max), watch.next)
                 try:
                     versions = await self._api.query_time.finish(steps)
