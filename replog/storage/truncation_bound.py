@@ -61,9 +61,16 @@ def possible_end(
         rest = b"".join(file.pread(min(BLOCK_BYTES, end - at), at) for at in range(start, end, BLOCK_BYTES))
     if not has_zero_share(rest, start):
         return 0
-    frame_bytes_min, codec = _FRAMING_BYTES_MIN + entry_head_bytes, segment.codec
+    return last_in_tail(rest, start, segment.next_sequence, segment.codec, entry_head_bytes)
+
+
+def last_in_tail(
+    rest: bytes, start: int, first: Index, codec: Codec, entry_head_bytes: int = ENTRY_HEAD_BYTES
+) -> Index:
+    """The bound for the written `rest` of a segment, from the invalid entry `first` at `start`."""
+    frame_bytes_min = _FRAMING_BYTES_MIN + entry_head_bytes
     data = rest + bytes(codec.check_bytes)  # a checksum may end in zeros
-    position, last = 1, segment.next_sequence  # the invalid entry
+    position, last = 1, first
     highest = last + len(data) // frame_bytes_min
     while found := find_entry(data, position, len(data), range(last + 1, highest + 1), codec, entry_head_bytes):
         _, position, last = found
@@ -71,7 +78,7 @@ def possible_end(
         position = codec.scan(data, position, len(data), following).position  # much faster than searching
         last += len(following)
     # Invalid entries follow the last intact one. `last` becomes the index of the one at `position`.
-    position, last = (position, last + 1) if last > segment.next_sequence else (0, last)
+    position, last = (position, last + 1) if last > first else (0, last)
     invalid_bytes = len(rest) - position
     while position < len(rest):
         stop = _claimed_end(data, position, start, codec, entry_head_bytes)
@@ -80,7 +87,7 @@ def possible_end(
         if stop > len(data):
             break  # a prefix was never synced
         position, last = stop, last + 1
-    return max(segment.next_sequence, last - 1)
+    return max(first, last - 1)
 
 
 def _claimed_end(data: bytes, position: int, offset: int, codec: Codec, head_bytes: int) -> int | None:

@@ -9,7 +9,7 @@ finding                                               the log had reached
 the last run stopped cleanly                          the index in the hard state
 the last segment has shrunk or is missing             any index
 a tail that looks torn, and nothing shows that it     certainly the entry before it, and possibly
-was ever durable                                      the last intact entry after it
+was ever durable                                      the `truncation_bound` of that tail
 other corrupt bytes after the last intact entry       as many entries as those bytes can hold
 the log ends before an entry that was durable         any index
 an intact last entry                                  that entry
@@ -44,6 +44,7 @@ from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in
 from replog.storage.files import IgnoreMediumErrors
 from replog.storage.hard_state import StoredHardState
+from replog.storage.truncation_bound import last_in_tail
 from replog.types import INDEX_MAX, EntryId, Index, Membership, SnapshotMeta
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.format.header import HEADER_BYTES
@@ -174,8 +175,11 @@ class Survey:
             looks_torn = found is not None and ROWS[found, Location.LAST].action is Action.CUT
             if looks_torn and gap.first > durable:
                 # As in `replog.storage.truncation_bound`: a mere prefix was never synced.
-                is_prefix = is_tail and found is not Symptom.MISSING_SECTOR
-                return self._at(gap.first - 1), self._at(gap.first - 1 if is_prefix else max(seen, gap.first))
+                if is_tail and found is not Symptom.MISSING_SECTOR:
+                    return self._at(gap.first - 1), self._at(gap.first - 1)
+                rest = read_range(self._fs, last_file.path, gap.start, last_file.written_bytes)
+                possible = max(seen, last_in_tail(rest, gap.start, gap.first, last_file.codec))
+                return self._at(gap.first - 1), self._at(possible)
             if is_tail:
                 count = None if looks_torn else self._entries_at_most(last_file, gap)
                 end_index = seen + count if count is not None and seen + count >= durable else INDEX_MAX

@@ -87,6 +87,36 @@ def test_a_zeroed_sector_late_in_a_large_entry_is_noticed():
     run(hole_in_a_large_entry())
 
 
+async def two_holes():
+    """The peer that is left can repair the first corrupt entry, but lacks the second."""
+    async with scene_with(commands=1, **LARGE) as scene:
+        cluster = scene.cluster
+        leader, victim, lagging = await scene.roles()
+        await cluster.nodes[leader].propose_many([command(1) + b"x" * 2048, command(2)], timeout=30)
+        await asyncio.sleep(0.1)
+        await cluster.stop(lagging)
+        await cluster.nodes[leader].propose(command(3) + b"x" * 2048, timeout=30)
+        cluster.kill(leader)
+        cluster.kill(victim)
+        scene.remove(victim, "data/applied")
+        for number in (1, 3):
+            path, at = scene.find(victim, number)
+            scene.overwrite(victim, path, at // 512 * 512 + 1024, bytes(512))
+
+        await cluster.start(victim, lagging)
+        await asyncio.sleep(20)
+
+        assert not cluster.leaders(), "unsafe: a leader lacks committed entries"
+        await cluster.start(leader)
+        await until(lambda: scene.said(victim, "log_repaired"))
+        assert command(3) in await cluster.nodes[victim].query(b"", timeout=30)
+
+
+@pytest.mark.long
+def test_a_corrupt_entry_after_the_last_intact_one_counts_in_a_repair():
+    run(two_holes())
+
+
 async def torn_follower():
     """Its disk cannot tell how many entries the zeros have replaced. It was only one."""
     async with scene_with(commands=1, **LARGE) as scene:
@@ -109,7 +139,7 @@ async def torn_follower():
 @pytest.mark.long
 def test_a_torn_write_allows_a_failover_that_a_bound_by_size_would_block():
     run(torn_follower())
-    by_size = Edit(_BOUND, "possible_end", "_UNCOUNTED_BYTES_MAX", "0")
+    by_size = Edit(_BOUND, "last_in_tail", "_UNCOUNTED_BYTES_MAX", "0")
     with edited(by_size), pytest.raises(AssertionError, match="unavailable"):
         run(torn_follower())
 
@@ -266,6 +296,7 @@ def test_a_mark_that_an_older_release_left_at_a_recovery_is_no_evidence():
 
 MUTANTS = {
     hole_in_a_large_entry: Edit(_BOUND, "possible_end", "range(start, end,", "range(start, start + 1,"),
+    two_holes: Edit("replog.storage.corruption.survey", "Survey._ends", "self._at(possible)", "self._at(seen)"),
     shrunken_follower: Edit("replog.storage.corruption.survey", "Survey._ends", "if self._has_shrunk", "if False"),
     known_loss: Edit("replog.storage.corruption.startup", "StartupRepair.open", "survey.is_loss_proven", "False"),
 }

@@ -89,7 +89,7 @@ def test_a_tail_above_the_limit_of_one_read_is_covered(monkeypatch):
     ("mutant", "length", "last_byte"),
     [
         (edit(find_entry, "position >= start", "position >= start and data[position]"), 256, 1),
-        (edit(truncation_bound.possible_end, "rest + bytes(codec.check_bytes)", "rest"), 100, 0),
+        (edit(truncation_bound.last_in_tail, "rest + bytes(codec.check_bytes)", "rest"), 100, 0),
     ],
 )
 def test_a_search_that_skips_zeros_is_detected(mutant, length, last_byte):
