@@ -127,6 +127,7 @@ class NodeObjects:
                         self._poll_for(future)
                 return future.result() if future.done() else None
         finally:
+            future.cancel()  # or asyncio would log an error that arrived with the caller's cancellation
             del self._waiting[future]
             peers.pop(future, None)
             if not peers and not is_worker:
