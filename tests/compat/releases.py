@@ -16,6 +16,7 @@ RELEASES = (
     "efd329a5",
     "0d841e17",
     "78a2dc6d",
+    "cf57bcdf",
 )
 """Add each new release here."""
 
