@@ -66,8 +66,7 @@ def append_for(cluster: LocalCluster, target: str) -> AppendEntries:
     """The leader's next append to `target`, with one command."""
     leader = cluster.elect()
     cluster.tick(2)
-    leader.inputs.payloads.append(b"a")
-    leader.inputs.waiters.append("a")
+    leader.inputs.groups.append(([b"a"], ["a"], None))
     return next(each for each in leader.turn() if isinstance(each, AppendEntries) and each.target == target)
 
 

@@ -184,7 +184,6 @@ class LocalCluster:
         """One turn with all of `commands`; returns their waiters."""
         node = self.nodes[name]
         waiters = [f"{name}-{len(node.answers) + len(node.failures)}-{position}" for position in range(len(commands))]
-        node.inputs.payloads += commands
-        node.inputs.waiters += waiters
+        node.inputs.groups.append((list(commands), list(waiters), None))
         self.stabilize()
         return waiters
