@@ -15,7 +15,7 @@ from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import call_with_retries
+from replog.objects.recipes.retry import LEAVE_SECONDS, call_with_retries, in_background
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import check_number, check_timeout, check_type
@@ -197,8 +197,8 @@ class DoubleBarrier:
                 seconds = self._ttl / _RENEWALS
                 await self._access.wait_for(seconds, self._barriers.has_begun, self.name, self._owner)
         except BaseException:
-            with suppress(ReplogError):
-                await self._leave()
+            owner, self._owner = self._owner, ""
+            await asyncio.wait([in_background(self._withdraw(owner))], timeout=LEAVE_SECONDS)
             raise
         self._number = number
         self._renewing = asyncio.get_running_loop().create_task(self._renew(), name=f"replog-barrier-{self.name}")
@@ -209,7 +209,8 @@ class DoubleBarrier:
             self._renewing.cancel()
             await asyncio.wait([self._renewing])
             self._renewing = None
-        await self._leave()
+        owner, self._owner = self._owner, ""
+        await call_with_retries(self._access, self._barriers.leave, self.name, owner)
         while not await self._access.wait_for(60.0, self._barriers.is_over, self.name, self._number):
             pass
 
@@ -218,9 +219,10 @@ class DoubleBarrier:
             self._access, self._barriers.enter, self.name, self._owner, self._count, self._ttl_ms
         )
 
-    async def _leave(self) -> None:
-        owner, self._owner = self._owner, ""
-        await call_with_retries(self._access, self._barriers.leave, self.name, owner)
+    async def _withdraw(self, owner: str) -> None:
+        with suppress(ReplogError, TimeoutError):
+            async with asyncio.timeout(self._ttl):  # it then expires
+                await call_with_retries(self._access, self._barriers.leave, self.name, owner)
 
     async def _renew(self) -> None:
         while True:

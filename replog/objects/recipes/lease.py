@@ -18,7 +18,14 @@ from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
-from replog.objects.recipes.retry import PAUSE_SECONDS, RESPONSE_SECONDS, in_background, is_transient, shielded
+from replog.objects.recipes.retry import (
+    LEAVE_SECONDS,
+    PAUSE_SECONDS,
+    RESPONSE_SECONDS,
+    in_background,
+    is_transient,
+    shielded,
+)
 
 _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""
@@ -26,8 +33,6 @@ RENEWALS: Final = 3
 """Renewals per TTL. All but one may fail."""
 _CONNECT_SECONDS: Final = 2.0
 """Minimum timeout of an attempt to acquire, which may have to connect and find the leader."""
-_LEAVE_SECONDS: Final = 1.0
-"""How long a caller waits for its release, which then continues in the background."""
 _LEAVE_SECONDS_MAX: Final = 60.0
 """Timeout for that release. If it fails, the lock expires."""
 
@@ -162,7 +167,7 @@ class LeaseKeeper(ABC):
         if lease is not None:
             lease._release = None
             lease.lost.set()
-        await asyncio.wait([in_background(self._try_to_leave(lease))], timeout=_LEAVE_SECONDS)
+        await asyncio.wait([in_background(self._try_to_leave(lease))], timeout=LEAVE_SECONDS)
 
     async def _try_to_leave(self, lease: Lease | None) -> None:
         with suppress(ReplogError):

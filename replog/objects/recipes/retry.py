@@ -16,6 +16,8 @@ PAUSE_SECONDS: Final = 0.5
 """The delay between attempts while no leader responds."""
 RESPONSE_SECONDS: Final = 0.5
 """Minimum wait for the cluster's first response, even if the caller's timeout is shorter."""
+LEAVE_SECONDS: Final = 1.0
+"""How long a caller waits for its release, which then continues in the background."""
 in_background: Final = Tasks().start
 
 

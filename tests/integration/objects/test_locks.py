@@ -390,3 +390,26 @@ def test_no_two_hold_a_lock_at_once_in_many_storms() -> None:
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise
+
+
+def test_entering_a_double_barrier_can_time_out_without_a_quorum() -> None:
+    async def main() -> None:
+        async with VirtualCluster(Flags) as cluster:
+            barrier = cluster.nodes["n1"].double_barrier("import", 2, ttl=TTL)
+            entering = asyncio.create_task(asyncio.wait_for(barrier.enter(), 5))
+            await cluster.advance(4)
+            cluster.kill("n2")
+            cluster.kill("n3")
+            await cluster.advance(3)
+            assert isinstance(entering.exception(), TimeoutError)
+
+            await cluster.restart("n2")
+            await cluster.advance(TTL + 10)
+            other = cluster.nodes["n1"].double_barrier("import", 2, ttl=TTL)
+            entering = asyncio.create_task(other.enter())
+            await cluster.advance(1)
+            assert not entering.done()
+            await asyncio.gather(barrier.enter(), entering)
+            await asyncio.gather(barrier.leave(), other.leave())
+
+    run(main(), seed=6)
