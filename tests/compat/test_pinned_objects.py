@@ -11,7 +11,7 @@ from replog.cluster_version import NEWEST_VERSION
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests import ROOT
-from tests.compat.releases import extract
+from tests.compat.releases import RELEASES, extract
 from tests.data.compat import golden
 from tests.data.compat.golden import Routes
 
@@ -78,3 +78,15 @@ async def test_its_record_is_replayed_and_the_version_raised_without_a_divergenc
         for node in cluster.nodes.values():
             assert node.state_machine.own_objects[0].last[0] == [8, 0, 1, 2]
             assert (node.status().cluster_version, node.status().divergences) == (NEWEST_VERSION, 0)
+
+
+def test_errors_keep_their_modules_which_are_part_of_a_failed_commands_result(tmp_path):
+    program = """
+from replog import errors
+print(*(f"{each.__module__}.{each.__qualname__}" for each in vars(errors).values()
+        if isinstance(each, type) and issubclass(each, Exception)))
+"""
+    released = output(extract(RELEASES[-1], tmp_path), program).split()
+
+    assert released
+    assert set(released) <= set(output(ROOT, program).split())
