@@ -18,7 +18,7 @@ from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries, in_background, shielded
+from replog.objects.recipes.retry import LEAVE_SECONDS, RESPONSE_SECONDS, call_with_retries, in_background, shielded
 from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
@@ -339,7 +339,10 @@ class Working(Generic[_T]):
         """`kind` is the type of the exception that the block raised."""
         job, renewing = self._blocks.leave(user)
         renewing.cancel()
-        await shielded(self._end(job, kind))
+        if kind is None or issubclass(kind, Exception):
+            await shielded(self._end(job, kind))
+        else:
+            await asyncio.wait([in_background(self._end(job, kind))], timeout=LEAVE_SECONDS)
 
     async def _end(self, job: Job[_T], kind: type[BaseException] | None) -> None:
         if kind is not None:

@@ -413,3 +413,23 @@ def test_entering_a_double_barrier_can_time_out_without_a_quorum() -> None:
             await asyncio.gather(barrier.leave(), other.leave())
 
     run(main(), seed=6)
+
+
+@pytest.mark.parametrize("name", ["n1", "n2", "n3"])
+def test_the_block_of_a_job_can_time_out_without_a_quorum(name) -> None:
+    async def work(node: replog.Node) -> None:
+        await node.call(Queue[str]().put, "a")
+        async with node.job(Queue[str]()):
+            await asyncio.Future()
+
+    async def main() -> None:
+        async with VirtualCluster(Queue[str]) as cluster:
+            working = asyncio.create_task(asyncio.wait_for(work(cluster.nodes[name]), 5))
+            await cluster.advance(4.9)
+            for other in sorted({*cluster.names} - {name}):
+                cluster.kill(other)
+            await cluster.advance(2)
+            assert isinstance(working.exception(), TimeoutError)
+            await cluster.advance(60)
+
+    run(main(), seed=6)
