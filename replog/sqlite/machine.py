@@ -231,10 +231,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         db._query_bytes_max = self.query_bytes_max
         try:
             # Python copies the rows of a query, so SQLite gets only half.
-            with (
-                self._replog_memory.share() as (share, heap_bytes_min),
-                HEAP.limited(max(heap_bytes_min, min(share if budget else share / 2, bytes_max))),
-            ):
+            with self._replog_memory.share() as share, HEAP.limited(min(share if budget else share / 2, bytes_max)):
                 db._memory_bytes = share
                 return self._file.call("command" if budget else "query", work, budget)
         except LocalFailure:

@@ -1,8 +1,7 @@
 """Bounds the memory of SQL that is not in the log: queries and dry runs.
 
-Each may take up to half of the free memory that is not reserved for another one. Child processes
-count too: Kubernetes kills a whole container if one of its processes runs out of memory. A logged
-command has no such limit, because its result must not depend on the node.
+Each may take half of the free memory that is not reserved for another one. A logged command has no
+such limit, because its result must not depend on the node.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import _sqlite3
 import math
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import cache
 from threading import Lock
 from typing import Any, Final
@@ -20,8 +19,6 @@ OUT_OF_MEMORY: Final = "out of memory: the statement needs more than the node ca
 _SHARE_BYTES_MIN: Final = 32 << 20
 _HEAP_BYTES_MIN: Final = 80 << 20
 """The page cache and one sort must fit, or a node that is short could not delete rows."""
-_CHILD_BYTES: Final = 16 << 20
-"""The private memory of an idle child process."""
 _MEASURE_SECONDS: Final = 0.1
 
 
@@ -43,43 +40,17 @@ class SpareMemory:
             self._free_bytes, self._measured_at = self._measure(), now
         return self._free_bytes
 
-    def _unreserved_bytes(self) -> float:
-        return self.free_bytes() - sum(filter(math.isfinite, self._shares))
-
     @contextmanager
-    def share(self) -> Iterator[tuple[float, float]]:
-        """Reserve bytes for a request in this process; infinite if the free memory is unknown.
-
-        Also yields the least that SQLite's heap may grow.
-        """
+    def share(self) -> Iterator[float]:
+        """Reserve bytes for one request. They are infinite if the free memory is unknown."""
         with self._lock:
-            left = self._unreserved_bytes()
-            share = max(_SHARE_BYTES_MIN, left / 2)
-            heap_bytes = min(_HEAP_BYTES_MIN, max(share, left)) if self._shares else _HEAP_BYTES_MIN
+            share = max(_SHARE_BYTES_MIN, (self.free_bytes() - sum(filter(math.isfinite, self._shares))) / 2)
             self._shares.append(share)
         try:
-            yield share, heap_bytes
+            yield share
         finally:
-            self._release(share)
-
-    def reserve_for_child(self, stack: ExitStack, fraction: float) -> float | None:
-        """Reserve this much of the memory until `stack` closes. None: wait for the others.
-
-        A request in this process cannot wait, so children leave enough for one.
-        """
-        with self._lock:
-            self._measured_at = -math.inf  # a child may just have ended
-            left = self._unreserved_bytes()
-            share = max(_SHARE_BYTES_MIN, left * fraction)
-            if self._shares and (share := min(share, left - _CHILD_BYTES - _HEAP_BYTES_MIN)) < _SHARE_BYTES_MIN:
-                return None
-            self._shares.append(share + _CHILD_BYTES)
-        stack.callback(self._release, share + _CHILD_BYTES)
-        return share
-
-    def _release(self, share: float) -> None:
-        with self._lock:
-            self._shares.remove(share)
+            with self._lock:
+                self._shares.remove(share)
 
 
 class _Heap:
@@ -101,7 +72,7 @@ class _Heap:
         with self._lock:
             if not self._limits:
                 self._hard, self._soft = hard(-1), soft(-1)
-            limit = used() + int(added_bytes)
+            limit = used() + max(int(added_bytes), _HEAP_BYTES_MIN)
             self._limits.append(limit := min(limit, self._hard or limit))
             hard(max(self._limits))
         try:

@@ -107,22 +107,19 @@ class IsolatedRead(SlowRead):
         self._steps, self._pool = steps, pool
 
     def _read(self) -> SQLReply:
-        """Most reads need little. One that needs more runs again, after the others if it can."""
-        for fraction, drain_seconds in ((1 / 8, 0), (1 / 2, _DRAIN_SECONDS_MAX)):
-            with ExitStack() as stack, suppress(MemoryError):
-                return self._read_within(self._reserve(stack, fraction, drain_seconds))
-        raise sqlite3.OperationalError(OUT_OF_MEMORY)
-
-    def _reserve(self, stack: ExitStack, fraction: float, drain_seconds: float) -> float:
+        """If other reads have left it too little memory, it runs again after them."""
         memory = self._pool.memory
-        with self._pool.draining:
-            deadline = time.monotonic() + drain_seconds
-            while not self._cause:
-                is_drained = not memory.is_shared or time.monotonic() >= deadline
-                if is_drained and (share := memory.reserve_for_child(stack, fraction)):
-                    return share
-                time.sleep(0.01)
-        raise sqlite3.OperationalError("interrupted")
+        for seconds in (0, _DRAIN_SECONDS_MAX):
+            with ExitStack() as stack, suppress(MemoryError):
+                with self._pool.draining:
+                    deadline = time.monotonic() + seconds
+                    while memory.is_shared and not self._cause and time.monotonic() < deadline:
+                        time.sleep(0.01)
+                    was_shared, share = memory.is_shared, stack.enter_context(memory.share())
+                return self._read_within(share)
+            if not was_shared:
+                break
+        raise sqlite3.OperationalError(OUT_OF_MEMORY)
 
     def _read_within(self, share: float) -> SQLReply:
         if self.is_cancelled or (child := self._pool.take()) is None:

@@ -14,7 +14,6 @@ from replog.sqlite.service import machine, readers, reads
 from tests.integration.sql.conftest import column
 
 SLOW = "SELECT length(zeroblob(50000))"
-ENDLESS = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
 ONE_ENDLESS_CALL = "SELECT instr(printf('%.*c', 30000000, 'a'), printf('%.*cb', 15000000, 'a'))"
 
 
@@ -51,37 +50,6 @@ def test_a_row_that_cannot_be_encoded_is_out_of_memory(auto, monkeypatch):
     monkeypatch.setattr(readers.SpareMemory, "free_bytes", lambda _: 0)
     with pytest.raises(sqlite3.OperationalError, match="out of memory"):
         auto.execute("SELECT zeroblob(15e6)")
-
-
-@pytest.mark.parametrize("free_mib", [100, 200, 300, 1000])
-def test_concurrent_children_and_a_dry_run_fit_the_free_memory(free_mib, connect, monkeypatch):
-    running, totals, read_within = [], [], readers.IsolatedRead._read_within
-
-    def counted(read, share):
-        running.append(mib := share / 2**20 + 15)  # with the interpreter
-        totals.append(sum(running) + (80 if len(running) > 1 else 32))
-        try:
-            return read_within(read, share)
-        finally:
-            running.remove(mib)
-
-    monkeypatch.setattr(readers.SpareMemory, "free_bytes", lambda _: free_mib << 20)
-    monkeypatch.setattr(readers.IsolatedRead, "_read_within", counted)
-    with ThreadPoolExecutor(4) as pool:
-        assert [*pool.map(column, [connect() for _ in range(8)], [SLOW] * 8)] == [[50_000]] * 8
-    assert max(totals) <= free_mib
-
-
-def test_a_long_read_leaves_memory_for_another(auto, connect, children, monkeypatch):
-    monkeypatch.setattr(readers.SpareMemory, "free_bytes", lambda _: 200 << 20)
-    with ThreadPoolExecutor() as pool:
-        endless = pool.submit(column, connect(), ENDLESS)
-        child = children()
-        try:
-            assert column(auto, SLOW) == [50_000]
-            assert not endless.done()
-        finally:
-            child.process.kill()
 
 
 def test_a_delivered_result_is_freed_without_the_garbage_collector(auto, monkeypatch):

@@ -1,6 +1,6 @@
 import math
 import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import closing
 
 import pytest
 
@@ -26,18 +26,8 @@ class AnySQL(SQLiteStateMachine):
 def test_concurrent_requests_share_the_free_memory(free, shares):
     memory = SpareMemory(lambda: free)
     for _ in range(2):
-        with memory.share() as (first, _), memory.share() as (second, _):
+        with memory.share() as first, memory.share() as second:
             assert (first, second) == shares
-
-
-@pytest.mark.parametrize("fraction", [1 / 8, 1 / 2])
-def test_children_and_the_heap_never_get_more_than_is_free(fraction):
-    for free in range(96 << 20, 1 << 30, 7 << 20):
-        memory = SpareMemory(lambda free=free: free)
-        with ExitStack() as stack:
-            shares = [share for _ in range(4) if (share := memory.reserve_for_child(stack, fraction))]
-            assert 0 < sum(shares) <= free - len(shares) * (16 << 20) - max(stack.enter_context(memory.share()))
-        assert not memory.is_shared
 
 
 @needs_heap_limit
