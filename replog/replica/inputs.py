@@ -15,7 +15,7 @@ CommandGroup = tuple[Sequence[bytes], Waiter, Numbers | None]
 """Commands proposed together, their single waiter, and their sequence numbers.
 
 Without numbers they get the next ones in this node's own session. Commands that were proposed
-individually form a group with a list of one waiter each.
+individually form a group and a batch of their own, with a list of one waiter each.
 """
 
 
@@ -26,6 +26,9 @@ class Inputs(Struct):
     peers_lost: list[NodeId] = field(default_factory=list)
     peers_down: tuple[NodeId, ...] = ()
     """Peers whose process seems to be gone; see `RaftCore.peer_down`."""
+    payloads: list[bytes] = field(default_factory=list)
+    """Individually proposed commands, parallel to `waiters`."""
+    waiters: list[Waiter] = field(default_factory=list)
     groups: list[CommandGroup] = field(default_factory=list)
     reads: list[Waiter] = field(default_factory=list)
     """Linearizable reads by ReadIndex."""
@@ -57,13 +60,9 @@ class Inputs(Struct):
     wants_commits: bool = False
     """This node has waiters for the next commit."""
 
-    def write_waiters(self) -> list[Waiter]:
-        waiters = [each[1] for each in (*self.groups, *self.changes)]
-        return [each for waiter in waiters for each in (waiter if type(waiter) is list else [waiter])]
-
     def all_waiters(self) -> list[Waiter]:
-        of_requests = [waiter for _, waiter in self.requests]
-        return [*self.write_waiters(), *self.reads, *self.lease_reads, *self.snapshot_requests, *of_requests]
+        paired = [each[1] for each in (*self.groups, *self.requests, *self.changes)]
+        return [*self.waiters, *self.reads, *self.lease_reads, *self.snapshot_requests, *paired]
 
     def take_requests(self) -> Inputs:
         """Remove and return everything that has a waiter."""
@@ -78,4 +77,13 @@ class Inputs(Struct):
 
 
 _NOTHING: Final = Inputs()
-_OF_CALLERS: Final = ("groups", "reads", "lease_reads", "requests", "changes", "snapshot_requests")
+_OF_CALLERS: Final = (
+    "payloads",
+    "waiters",
+    "groups",
+    "reads",
+    "lease_reads",
+    "requests",
+    "changes",
+    "snapshot_requests",
+)

@@ -54,29 +54,7 @@ class Proposals:
         self._woken: Index = 0
         """The latest entry that only advances the cluster time."""
 
-    def propose(self, groups: Sequence[CommandGroup]) -> Iterator[Fail]:
-        """Append groups of commands.
-
-        Groups with consecutive numbers are merged into one batch, so framing, replication and
-        verification have no per-group cost.
-        """
-        batch: list[CommandGroup] = []
-        batch_bytes = 0
-        for group in groups:
-            payloads, waiter, _ = group
-            size = sum(map(len, payloads))
-            if size > self._group_bytes_max and len(payloads) > 1 and type(waiter) is not list:
-                yield Fail([waiter], ProposalTooLarge(size, self._group_bytes_max, "uncommitted_bytes_max"))
-                continue
-            if batch and (batch_bytes + size > self._batch_bytes_max or not _follows(batch[-1], group)):
-                yield from self._append_batch(batch)
-                batch, batch_bytes = [], 0
-            batch.append(group)
-            batch_bytes += size
-        if batch:
-            yield from self._append_batch(batch)
-
-    def _append_batch(self, groups: Sequence[CommandGroup]) -> list[Fail]:
+    def propose(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         """Append groups whose numbers follow each other, as one batch."""
         payloads, _, numbers = groups[0]
         if len(groups) > 1:
@@ -88,10 +66,35 @@ class Proposals:
             self._applier.pending.add(self._core.last_index - len(payloads), taken, groups)
             return []
         if isinstance(taken, DiskFull):
-            if len(requests := [*_separate(groups)]) > 1:  # some may free space
-                return [fail for each in requests for fail in self._append_batch([each])]
+            if len(requests := _separate(groups)) > 1:  # some may free space
+                return [fail for each in requests for fail in self.propose([each])]
             self._space.refused += len(payloads)
-        return refuse(groups, taken)
+        return [
+            Fail(waiter, taken, commands) if type(waiter) is list else Fail([waiter], taken)
+            for commands, waiter, _ in groups
+        ]
+
+    def propose_groups(self, groups: Sequence[CommandGroup]) -> Iterator[Fail]:
+        """Append groups of commands, each with one waiter.
+
+        Groups with consecutive numbers are merged into one batch, so framing, replication and
+        verification have no per-group cost.
+        """
+        batch: list[CommandGroup] = []
+        batch_bytes = 0
+        for group in groups:
+            payloads, waiter, _ = group
+            size = sum(map(len, payloads))
+            if size > self._group_bytes_max and len(payloads) > 1:
+                yield Fail([waiter], ProposalTooLarge(size, self._group_bytes_max, "uncommitted_bytes_max"))
+                continue
+            if batch and (batch_bytes + size > self._batch_bytes_max or not _follows(batch[-1], group)):
+                yield from self.propose(batch)
+                batch, batch_bytes = [], 0
+            batch.append(group)
+            batch_bytes += size
+        if batch:
+            yield from self.propose(batch)
 
     def _append_own(self, payloads: Sequence[bytes]) -> Numbers | ReplogError:
         """The numbers that the commands got, or why nothing was appended."""
@@ -220,20 +223,12 @@ class Proposals:
         return NotLeader(leader, member.address if member is not None else None)
 
 
-def refuse(groups: Sequence[CommandGroup], error: ReplogError) -> list[Fail]:
-    return [
-        Fail(waiter, error, commands) if type(waiter) is list else Fail([waiter], error)
-        for commands, waiter, _ in groups
-    ]
-
-
-def _separate(groups: Sequence[CommandGroup]) -> Iterator[CommandGroup]:
+def _separate(groups: Sequence[CommandGroup]) -> Sequence[CommandGroup]:
     """One group for each caller."""
-    for commands, waiter, numbers in groups:
-        if type(waiter) is list:
-            yield from (([command], [each], None) for command, each in zip(commands, waiter, strict=True))
-        else:
-            yield commands, waiter, numbers
+    commands, waiters, _ = groups[0]
+    if type(waiters) is not list:
+        return groups
+    return [([command], [waiter], None) for command, waiter in zip(commands, waiters, strict=True)]
 
 
 def _follows(group: CommandGroup, following: CommandGroup) -> bool:

@@ -144,8 +144,10 @@ class Replica:
         if inputs.ticks:
             yield from self._tick(inputs)
         self._unstarted = None  # nothing waits for the disk from here to `_carry_out`
+        if inputs.payloads:
+            yield from self._proposals.propose([(inputs.payloads, inputs.waiters, None)])
         if inputs.groups:
-            yield from self._proposals.propose(inputs.groups)
+            yield from self._proposals.propose_groups(inputs.groups)
         if inputs.reads or inputs.lease_reads or inputs.requests or inputs.changes or inputs.snapshot_requests:
             yield from self._take_requests(inputs)
         yield from self._carry_out()

@@ -122,7 +122,7 @@ class Group:
 
     def propose(self, payloads: Sequence[bytes]) -> None:
         self.step(
-            LEADER, Inputs(groups=[(list(payloads), [object() for _ in payloads], None)], now_ticks=self.now_ticks)
+            LEADER, Inputs(payloads=list(payloads), waiters=[object() for _ in payloads], now_ticks=self.now_ticks)
         )
 
     def propose_group(self, payloads: Sequence[bytes]) -> None:

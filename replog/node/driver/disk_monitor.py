@@ -18,7 +18,6 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail
 from replog.replica.effects import DiskWork, Fail, Persist
-from replog.replica.proposals import refuse
 from replog.replica.replica import Replica
 from replog.storage.changes import Change
 from replog.storage.repairs import RepairKind
@@ -136,9 +135,9 @@ class DiskMonitor:
         for effect in self._replica.fail_pending():
             self._fail(effect)
         for asked in (self._replica.take_unstarted(), self._inbox.take_requests()):
-            for effect in refuse(asked.groups, self.not_leader()):
-                self._fail(effect)
-            asked.groups = []
+            self._fail(Fail(asked.waiters, self.not_leader(), asked.payloads))
+            fail([group[1] for group in asked.groups], self.not_leader())
+            asked.waiters, asked.groups = [], []
             fail(asked.all_waiters(), self.error())
 
     def not_leader(self) -> NotLeader:

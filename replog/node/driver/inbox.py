@@ -18,7 +18,7 @@ from replog.config import MIB
 from replog.errors import Busy
 from replog.node.driver.waiters import answer
 from replog.replica.effects import Waiter
-from replog.replica.inputs import CommandGroup, Inputs
+from replog.replica.inputs import Inputs
 from replog.transport.messages import size_of
 from replog.types import Numbers
 
@@ -50,11 +50,7 @@ class Inbox:
         """Single commands taken since the owner last waited."""
         self.turn_bytes_max = turn_bytes_max
         """The owner lowers this if the disk is slow."""
-        self._commands: list[bytes] = []
-        self._waiters: list[Waiter] = []
-        """With `_commands`: the group that single commands join. It is queued with the first."""
         self._grouped = 0
-        """The commands of all other groups."""
         self.has_rest = False
         """The last turn has left proposals behind. All other inputs call `wake`."""
         self.waiter: asyncio.Future[None] | None = None
@@ -65,13 +61,13 @@ class Inbox:
 
     @property
     def is_full(self) -> bool:
-        return len(self._commands) + self._grouped >= self._proposals_max
+        return len(self.inputs.payloads) + self._grouped >= self._proposals_max
 
     def check_capacity(self) -> None:
         """Raise `Busy` when the inbox is full. For callers that cannot wait."""
         if self.is_full:
             self.refused += 1
-            raise Busy("pending proposals", len(self._commands) + self._grouped, self._proposals_max)
+            raise Busy("pending proposals", len(self.inputs.payloads) + self._grouped, self._proposals_max)
 
     async def wait_for_capacity(self) -> None:
         """Wait until the owner has taken some proposals."""
@@ -82,13 +78,12 @@ class Inbox:
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
         """Add a single command, and return a future for its result."""
-        commands, spare = self._commands, self._spare
+        inputs, spare = self.inputs, self._spare
         future: asyncio.Future[bytes] = spare.pop() if spare else self._create_future()
-        if not commands:
-            self.inputs.groups.append((commands, self._waiters, None))
-        self._waiters.append(future)
-        commands.append(command)
-        if len(commands) + self._grouped >= self._proposals_max:
+        inputs.waiters.append(future)
+        payloads = inputs.payloads
+        payloads.append(command)
+        if len(payloads) + self._grouped >= self._proposals_max:
             self.command_bytes_max = -1
         if self.waiter is not None:
             self.wake()
@@ -132,13 +127,20 @@ class Inbox:
         taken = self.inputs
         self.inputs = rest = Inputs()
         self.has_rest = False
-        if not taken.groups:
+        if not (taken.payloads or taken.groups):
             return taken
-        self._callers += len(self._commands)
-        self._commands, self._waiters, self._grouped = [], [], 0
-        taken.groups, rest.groups = _split(taken.groups, self.turn_bytes_max)
-        if rest.groups:
-            self._grouped, self.has_rest = sum([len(commands) for commands, _, _ in rest.groups]), True
+        if sum(map(len, taken.payloads)) > self.turn_bytes_max:
+            count = _fitting(map(len, taken.payloads), self.turn_bytes_max)
+            rest.payloads, rest.waiters = taken.payloads[count:], taken.waiters[count:]
+            del taken.payloads[count:], taken.waiters[count:]
+        if len(taken.groups) > 1:
+            count = _fitting([sum(map(len, payloads)) for payloads, _, _ in taken.groups], self.turn_bytes_max)
+            rest.groups = taken.groups[count:]
+            del taken.groups[count:]
+        self.has_rest = bool(rest.payloads or rest.groups)
+        self._callers += len(taken.waiters)
+        if self._grouped:
+            self._grouped = sum([len(payloads) for payloads, _, _ in rest.groups])
         if self._blocked and not self.is_full:
             self._unblock()
         return taken
@@ -162,24 +164,9 @@ class Inbox:
 
         Messages and ticks stay. Blocked callers are woken.
         """
-        self._commands, self._waiters, self._grouped = [], [], 0
+        self._grouped = 0
         self._unblock()
         return self.inputs.take_requests()
-
-
-def _split(groups: list[CommandGroup], bytes_max: int) -> tuple[list[CommandGroup], list[CommandGroup]]:
-    """What fits, which is at least one caller's commands, and the rest."""
-    for at, (commands, waiter, _) in enumerate(groups):
-        if (size_bytes := sum(map(len, commands))) <= bytes_max:
-            bytes_max -= size_bytes
-            continue
-        if type(waiter) is list and (not at or len(commands[0]) <= bytes_max):
-            count = _fitting(map(len, commands), bytes_max)
-            if count < len(commands):
-                head, tail = (commands[:count], waiter[:count], None), (commands[count:], waiter[count:], None)
-                return [*groups[:at], head], [tail, *groups[at + 1 :]]
-        return groups[: at or 1], groups[at or 1 :]
-    return groups, []
 
 
 def _fitting(sizes: Iterable[int], bytes_max: int) -> int:

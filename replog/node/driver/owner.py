@@ -368,8 +368,9 @@ class Owner:
             fail(self._effect.waiters, unknown)
         fail(self.replica.take_unstarted().all_waiters(), error)
         # The turn has reached these writes, so they may be in the log, or with `propose_again`.
-        fail(self._taken.write_waiters(), unknown)
-        fail(self._taken.all_waiters(), error)
+        taken = self._taken
+        fail([*taken.waiters, *(each[1] for each in (*taken.groups, *taken.changes))], unknown)
+        fail(taken.all_waiters(), error)
         fail(self.inbox.take_requests().all_waiters(), error)
         self.gate.poll()
         if self.after_turn is not None:

@@ -16,20 +16,22 @@ def make_inbox(proposals_max: int = 100, turn_bytes_max: int = 1000) -> Inbox:
 
 async def test_one_turn_takes_everything_that_fits() -> None:
     inbox = make_inbox()
-    waiters = [inbox.add(b"a"), inbox.add(b"b")]
+    inbox.inputs.payloads += [b"a", b"b"]
+    inbox.inputs.waiters += ["A", "B"]
     inbox.inputs.ticks += 3
 
     taken = inbox.drain()
 
-    assert (taken.groups, taken.ticks) == ([([b"a", b"b"], waiters, None)], 3)
+    assert (taken.payloads, taken.waiters, taken.ticks) == ([b"a", b"b"], ["A", "B"], 3)
     assert not inbox.inputs
 
 
 async def test_proposals_over_a_turns_bytes_stay_in_order() -> None:
     inbox = make_inbox(turn_bytes_max=10)
-    inbox.inputs.groups.append(([b"12345", b"12345", b"x" * 50, b"y"], [1, 2, 3, 4], None))
+    inbox.inputs.payloads += [b"12345", b"12345", b"x" * 50, b"y"]
+    inbox.inputs.waiters += [1, 2, 3, 4]
 
-    turns = [inbox.drain().all_waiters() for _ in range(3)]
+    turns = [inbox.drain().waiters for _ in range(3)]
 
     assert turns == [[1, 2], [3], [4]]
 
@@ -45,8 +47,8 @@ async def test_groups_stay_whole() -> None:
 
 async def test_a_full_inbox_makes_the_caller_wait_until_the_owner_has_drained_it() -> None:
     inbox = make_inbox(proposals_max=2)
-    inbox.add(b"a")
-    inbox.add(b"b")
+    inbox.inputs.payloads += [b"a", b"b"]
+    inbox.inputs.waiters += [1, 2]
     waiting = asyncio.ensure_future(inbox.wait_for_capacity())
     await asyncio.sleep(0)
     assert not waiting.done()
@@ -90,25 +92,3 @@ async def test_groups_count_towards_the_limit_of_unchecked_commands() -> None:
     inbox.admit(100)
     inbox.add_group([b"a", b"b", b"c"], None)
     assert inbox.command_bytes_max == -1
-
-
-async def test_single_commands_and_groups_share_the_bytes_of_a_turn() -> None:
-    inbox = make_inbox(turn_bytes_max=10)
-    inbox.add_group([b"1234", b"56"], "first")
-    singles = [inbox.add(b"1234") for _ in range(3)]
-    inbox.add_group([b"12"], "last")
-
-    assert inbox.drain().all_waiters() == ["first", singles[0]]
-    late = inbox.add(b"1")
-    assert inbox.drain().all_waiters() == [*singles[1:], "last"]
-    assert inbox.drain().all_waiters() == [late]
-    assert not inbox.has_rest
-
-
-@pytest.mark.parametrize("take", [Inbox.drain, Inbox.take_requests])
-async def test_a_command_never_joins_those_that_were_taken(take) -> None:
-    inbox = make_inbox(proposals_max=2)
-    first, taken, second = inbox.add(b"a"), take(inbox), inbox.add(b"b")
-
-    assert not inbox.is_full
-    assert (taken.all_waiters(), inbox.drain().all_waiters()) == ([first], [second])

@@ -66,7 +66,8 @@ def append_for(cluster: LocalCluster, target: str) -> AppendEntries:
     """The leader's next append to `target`, with one command."""
     leader = cluster.elect()
     cluster.tick(2)
-    leader.inputs.groups.append(([b"a"], ["a"], None))
+    leader.inputs.payloads.append(b"a")
+    leader.inputs.waiters.append("a")
     return next(each for each in leader.turn() if isinstance(each, AppendEntries) and each.target == target)
 
 

@@ -184,6 +184,7 @@ class LocalCluster:
         """One turn with all of `commands`; returns their waiters."""
         node = self.nodes[name]
         waiters = [f"{name}-{len(node.answers) + len(node.failures)}-{position}" for position in range(len(commands))]
-        node.inputs.groups.append((list(commands), list(waiters), None))
+        node.inputs.payloads += commands
+        node.inputs.waiters += waiters
         self.stabilize()
         return waiters

@@ -28,7 +28,8 @@ def test_commands_of_one_turn_are_written_once_and_sent_before_the_leaders_own_s
     leader = cluster.elect()
     leader.effects.clear()
 
-    leader.inputs.groups.append(([b"a", b"b", b"c"], [1, 2, 3], None))
+    leader.inputs.payloads += [b"a", b"b", b"c"]
+    leader.inputs.waiters += [1, 2, 3]
     leader.turn()
 
     kinds = [type(effect) for effect in leader.effects]
@@ -111,18 +112,6 @@ def test_a_group_that_is_too_large_is_refused_alone() -> None:
 
     assert isinstance(leader.failures["too large"], ProposalTooLarge)
     assert [leader.answers[waiter] for waiter in ("one", "two")] == [[b"%d:a" % first], [b"%d:b" % (first + 1)]]
-
-
-def test_single_commands_share_a_batch_with_groups_but_not_their_size_limit() -> None:
-    cluster = LocalCluster(uncommitted_bytes_max=100)
-    leader = cluster.elect()
-    first, large = leader.replica.core.last_index + 1, b"x" * 60
-
-    leader.inputs.groups += [([b"a"], "one", None), ([large] * 2, [1, 2], None), ([b"b"], "two", None)]
-    cluster.stabilize()
-
-    assert [leader.answers[waiter] for waiter in ("one", "two")] == [[b"%d:a" % first], [b"%d:b" % (first + 3)]]
-    assert [leader.answers[waiter] for waiter in (1, 2)] == [b"%d:%s" % (first + n, large) for n in (1, 2)]
 
 
 def test_a_command_that_raises_has_the_same_error_everywhere_and_the_log_goes_on() -> None:

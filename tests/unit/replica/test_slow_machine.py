@@ -33,7 +33,8 @@ def test_a_turn_ends_after_some_milliseconds_of_applying_and_the_next_one_goes_o
     node.seconds = clock
     node.start()
     cluster.elect()
-    node.inputs.groups.append(([b"command"] * 8_000, list(range(8_000)), None))
+    node.inputs.payloads += [b"command"] * 8_000
+    node.inputs.waiters += range(8_000)
     longest, turns = 0.0, 0
     turn = node.replica.turn
 
@@ -58,7 +59,8 @@ def test_a_replay_reads_each_entry_once_also_where_a_turn_ends_within_a_batch() 
     node.seconds = clock
     node.start()
     cluster.elect()
-    node.inputs.groups.append(([b"command"] * 8_000, list(range(8_000)), None))
+    node.inputs.payloads += [b"command"] * 8_000
+    node.inputs.waiters += range(8_000)
     node.turn()
     read: list[int] = []
     node.start()

@@ -37,7 +37,7 @@ def test_a_higher_epoch_is_durable_first_and_then_everybody_is_sent_away_and_not
     leader = cluster.elect()
     leader.replica.admission.raise_fence(superseded(0, 3))
     leader.effects.clear()
-    leader.inputs.groups.append(([b"x"], ["proposal"], None))
+    leader.inputs.payloads, leader.inputs.waiters = [b"x"], ["proposal"]
     leader.inputs.reads = ["read"]
 
     sent = leader.turn()

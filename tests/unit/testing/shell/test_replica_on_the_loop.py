@@ -57,7 +57,7 @@ class LoneNode:
             await self.turn(Inputs(ticks=1))
 
     async def propose(self, command: bytes) -> object:
-        results = await self.turn(Inputs(groups=[([command], [object()], None)]))
+        results = await self.turn(Inputs(payloads=[command], waiters=[object()]))
         while not results:
             results = await self.turn(Inputs())
         return results[0]
