@@ -22,6 +22,7 @@ from replog.storage.files import (
     storage_errors,
     store_json,
 )
+from replog.text.escaping import quote
 from replog.types import NodeId
 
 FILE_NAME: Final = "addresses"
@@ -39,7 +40,9 @@ def load(fs: FileSystem, directory: str) -> dict[NodeId, str]:
         return {}
     if isinstance(addresses := load_json(fs, path, "addresses", "address file format"), dict):
         return addresses
-    raise StorageError(f"{path}: the file is corrupt; run `replog moved --addresses` again")
+    raise StorageError(
+        f"{path}: the file is corrupt; run `replog moved {quote(directory)} --addresses NAME=HOST:PORT,... --yes` again"
+    )
 
 
 def remove(fs: FileSystem, directory: str) -> None:

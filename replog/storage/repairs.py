@@ -133,7 +133,7 @@ def restored(directory: str, node_id: str, former: int, incarnation: int) -> Rep
         f"Its incarnation is now {incarnation}, which its peers refuse "
         f"until the leader or `replog member readmit {node_id}` takes it back as a learner. "
         "If it was moved while the node was stopped and no other copy has run since: "
-        "stop the node and run `replog moved DIR --yes`."
+        f"stop the node and run `replog moved {quote(directory)} --yes`."
     )
     return Repair(RepairKind.DIRECTORY_RESTORED.value, text)
 

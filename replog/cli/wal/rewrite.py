@@ -17,6 +17,7 @@ from replog import wal
 from replog.cli.wal.entries import Walk
 from replog.errors import CallerError
 from replog.filesystem import LOCK_NAME, FileSystem, join
+from replog.text.escaping import quote
 from replog.wal.opening import lock_log
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
@@ -80,9 +81,11 @@ def rewrite(
         inspect.check(inspection, None)
         for finding in inspection.findings:
             if finding.row.action is not Action.OPEN and finding.row.found is not Symptom.TEMPORARY:
+                can_repair = finding.row.found is not Symptom.RESET
+                repair = f", or run `replog wal repair {quote(source)} --yes`" if can_repair else ""
                 raise RewriteRefused(
                     f"{finding.path}: left by a crash ({finding.row.meaning}); "
-                    "open the log once, or use `replog wal repair`, then try again"
+                    f"open the log once{repair}, then try again"
                 )
         walk = Walk(fs, source, read_limit)
         parent, name = os.path.split(target_real)

@@ -21,6 +21,7 @@ from replog.raft.rules.membership import AddLearner
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.security.audit import AuditLog
+from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import EntryId, Membership
 
@@ -143,7 +144,7 @@ def join_refusal(
     if member is not None and member.address != address:
         return (
             f"{node} is a member at {member.address}; give this node another id, or if it replaces that one, run "
-            f"`replog member update {node} {address}`"
+            f"`replog member update {node} {quote(address)}`"
         )
     if member is not None and member.incarnation not in (0, joiner.incarnation):
         return (
@@ -153,7 +154,7 @@ def join_refusal(
     if member is not None:
         return f"{node} is being added"
     if not is_open:
-        return f"accept_joins is off on {leader.node_id}; run `replog member add-learner {node} {address}`"
+        return f"accept_joins is off on {leader.node_id}; run `replog member add-learner {node} {quote(address)}`"
     for other, member in membership.members.items():
         if member.address == address:
             return (

@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import re
 import shlex
 import shutil
+from dataclasses import replace
 from functools import cache
 from itertools import takewhile
 
 import pytest
 
-from replog import ClusterConfig, Node, NodeConfig, ReplogError
+from replog import ClusterConfig, Node, NodeConfig, ReplogError, wal
 from replog.cli.main import is_usage_error
 from replog.kv.commands import encode_put
+from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.store import KeyValueStore
+from replog.node.joining.profile import Profile
+from replog.node.joining.service import join_refusal
+from replog.server.local_files import free_ports
+from replog.types import Member, Membership
+from replog.wal.segment import reset_name
 from tests import ROOT
+from tests.integration.backup.support import COMPACTING, real_node
+from tests.integration.cluster_of_nodes import NodeCluster, settled, until
 from tests.unit.cli.conftest import flip, get_command, make_app
 
 _INLINE = re.compile(r"`replog ([a-z][^`]*)`")
@@ -166,6 +176,134 @@ async def test_the_only_voter_recovers_its_snapshot_by_following_each_message(di
         follow(done.err)
     follow(done.err if "`replog recover" in done.err else message, "recover", "--yes")
     assert await write(max(directory.parent.glob(f"{directory.name}*"))) == 3
+
+
+async def test_a_corrupt_address_file_is_replaced_after_the_advice(directory, follow):
+    (directory / "addresses").write_text("{")
+    follow((await refusal(directory)).replace("NAME=HOST:PORT,...", "n1=127.0.0.1:7000"))
+    assert await write(directory) == 4
+
+
+@pytest.fixture
+def follow_at(follow, monkeypatch):
+    """Like `follow`, with the environment pointing at a running node."""
+
+    async def call(node, *arguments):
+        monkeypatch.setenv("REPLOG_ENDPOINTS", node.bound_address)
+        await asyncio.to_thread(follow, *arguments)
+
+    return call
+
+
+@pytest.fixture
+async def checkpointed(tmp_path):
+    """The directory of an only voter whose state is on disk, with a backup and no full snapshot."""
+    path = tmp_path / "ann's data"
+    async with real_node(path, DiskKeyValueStore, snapshot_entries=10, **COMPACTING) as node:
+        await node.propose(encode_put(b"key", b"early"), timeout=60)
+        await node.create_backup(tmp_path / "saved.rbk")
+        async with asyncio.timeout(60):
+            while node.status().first_index < 30:
+                await node.propose(encode_put(b"padding", bytes(1000)))
+    return path
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("goal", ["export", "start in memory"])
+async def test_the_advised_snapshot_replaces_a_checkpoint(checkpointed, follow_at, replog, goal):
+    export = "snapshot", "export", checkpointed, "saved.snap"
+    message = replog(*export).err if goal == "export" else await refusal(checkpointed)
+    async with real_node(checkpointed, DiskKeyValueStore, **COMPACTING) as node:
+        await follow_at(node, message, "snapshot take")
+    assert replog(*export).code == 0
+    assert await write(checkpointed) == 3
+
+
+@pytest.mark.long
+async def test_lost_state_files_are_restored_after_the_advice(checkpointed, follow, replog):
+    shutil.rmtree(checkpointed / "state_machine")
+    with pytest.raises(ReplogError) as raised:
+        await real_node(checkpointed, DiskKeyValueStore).start()
+    target = "--data-dir", checkpointed, "--node-id", "n1", "--initial-members", "n1=127.0.0.1:7000"
+    assert "--force" in replog("backup", "restore", "saved.rbk", *target).err
+    follow(str(raised.value), "backup restore", "saved.rbk", *target, "--force")
+    async with real_node(checkpointed, DiskKeyValueStore) as node:
+        await node.read_barrier(timeout=60)
+        assert node.state_machine.versions.live(b"key").version == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("node_id", "address", "data", "settings", "advice"),
+    [
+        ("n4", "new", "empty", {"accept_joins": False}, ["member add-learner"]),
+        ("n4", "same", "empty", {}, ["member remove"]),
+        ("n3", "new", "empty", {}, ["member update"]),
+        ("n3", "new", "empty", {"auto_readmit": False}, ["member update", "member readmit"]),
+        ("n3", "same", "empty", {"auto_readmit": False}, ["member readmit"]),
+        ("n3", "same", "copy", {"auto_readmit": False}, ["member readmit"]),
+        ("n3", "same", "copy", {"auto_readmit": False}, ["moved"]),
+    ],
+    ids=str,
+)
+async def test_the_successor_of_n3_votes_after_the_advice(
+    tmp_path, follow, follow_at, caplog, node_id, address, data, settings, advice
+):
+    caplog.set_level("INFO", "replog")
+    cluster, path = NodeCluster(3, preallocate=False, **settings), tmp_path / "ann's data"
+    configs = [replace(cluster.config(name), data_dir=tmp_path / name) for name in cluster.names]
+    n1, n2, n3 = (Node(cluster.cluster, config, KeyValueStore()) for config in configs)
+    config = replace(configs[2], node_id=node_id, data_dir=path, join=[each.bind_address for each in configs[:2]])
+    if address == "new":
+        config = replace(config, bind_address=f"127.0.0.1:{free_ports(1)[0]}")
+
+    def successor():
+        return Node(replace(cluster.cluster, initial_members={}), config, KeyValueStore())
+
+    async def logged(command):
+        await until(lambda: f"`replog {command}" in caplog.text)
+        return next(message for message in caplog.messages if f"`replog {command}" in message)
+
+    async with n1, n2:
+        async with n3:
+            await settled(n1, n2, n3)
+        if data == "copy":
+            shutil.copytree(tmp_path / "n3", path)
+        if advice == ["moved"]:
+            async with successor():
+                message, advice = await logged("moved"), []
+            follow(message, "moved")
+        async with successor() as node:
+            for command in advice:
+                await follow_at(n1, await logged(command), command)
+            await until(lambda: node_id in node.status().membership.voters)
+            await settled(n1, n2, node)
+
+
+@pytest.mark.parametrize(("node_id", "command"), [("n1", "update"), ("n2", "add-learner")])
+def test_an_advised_ipv6_address_is_not_a_shell_pattern(node_id, command):
+    joiner = Profile(cluster_id="c", node_id=node_id, incarnation=1, address="[::1]:7001")
+    membership = Membership(voters=("n1",), members={"n1": Member(address="[::1]:7000")})
+    message = join_refusal(joiner, joiner, membership, required_version=0, is_open=False)
+    assert _INLINE.findall(message) == [f"member {command} {node_id} '[::1]:7001'"]
+
+
+def test_a_log_is_rewritten_after_the_advised_repair(log_directory, follow, replog):
+    with max(log_directory.glob("*.wal")).open("ab") as segment:
+        segment.write(b"\x07torn")
+    rewrite = "wal", "rewrite", log_directory, "new"
+    follow(replog(*rewrite).err)
+    assert replog(*rewrite).code == 0
+
+
+def test_no_repair_is_advised_for_a_reset_that_only_opening_finishes(log_directory, replog, tmp_path):
+    wal.create(str(tmp_path / "empty"), wal.WalOptions(first_sequence=50, preallocate_bytes=0))
+    min(tmp_path.glob("empty/*.wal")).rename(log_directory / reset_name(50))
+    rewrite = "wal", "rewrite", log_directory, tmp_path / "new"
+    replog("wal", "repair", log_directory, "--yes")
+    assert "open the log once, then try again" in replog(*rewrite).err
+    wal.open(str(log_directory)).close()
+    assert replog(*rewrite).code == 0
 
 
 def test_certificates_are_issued_after_the_advice(follow, replog):
