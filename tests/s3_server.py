@@ -1,11 +1,13 @@
 """An S3 server on loopback: SeaweedFS, with dummy credentials."""
 
+import asyncio
 import json
 import os
 import shutil
 import signal
 import subprocess
 import time
+from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
@@ -15,6 +17,13 @@ from replog.errors import BackupStoreFailed
 from replog.server.local_files import free_ports
 
 ACCESS_KEY, SECRET_KEY = "DUMMYACCESSKEY", "dummy-secret-key"
+WRITER_KEY, READER_KEY = "DUMMYWRITERKEY", "DUMMYREADERKEY"
+"""Accounts with only the permissions that docs/backup.md lists, on the prefix `team/orders`."""
+_ACTIONS = {
+    ACCESS_KEY: ["Admin"],
+    WRITER_KEY: [f"{action}:backups/team/orders/*" for action in ("List", "Read", "Write")],  # Write includes delete
+    READER_KEY: [f"{action}:backups/team/orders/*" for action in ("List", "Read")],
+}
 _START_SECONDS = 120
 
 
@@ -37,12 +46,15 @@ class S3Server:
         services = [f"{name}.port{kind}" for name in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
         self._ports = dict(zip(services, free_ports(len(services)), strict=True))
 
-    def url(self, key, bucket="backups"):
-        return f"s3://{bucket}/{key}?endpoint=http://127.0.0.1:{self._ports['s3.port']}&region=us-east-1"
+    def url(self, key, bucket="backups", port=None):
+        return f"s3://{bucket}/{key}?endpoint=http://127.0.0.1:{port or self._ports['s3.port']}&region=us-east-1"
 
     def __enter__(self):
-        user = {"name": "test", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]}
-        (self._directory / "s3.json").write_text(json.dumps({"identities": [{**user, "actions": ["Admin"]}]}))
+        identities = [
+            {"name": key, "credentials": [{"accessKey": key, "secretKey": SECRET_KEY}], "actions": actions}
+            for key, actions in _ACTIONS.items()
+        ]
+        (self._directory / "s3.json").write_text(json.dumps({"identities": identities}))
         options = {
             **self._ports,
             "dir": ".",
@@ -83,6 +95,33 @@ class S3Server:
                 if time.monotonic() > deadline or self._process.poll() is not None:
                     raise
                 time.sleep(0.2)
+
+    @asynccontextmanager
+    async def slow_link(self, bytes_per_second):
+        """Yield the port of a proxy that throttles each connection's uploads, and their bytes."""
+        sent, relays = bytearray(), []
+
+        async def copy(reader, writer, *, is_upload):
+            with closing(writer), suppress(ConnectionError):
+                while data := await reader.read(1 << 16):
+                    if is_upload:
+                        sent.extend(data)
+                        await asyncio.sleep(len(data) / bytes_per_second)
+                    writer.write(data)
+                    await writer.drain()
+
+        async def relay(from_client, to_client):
+            from_server, to_server = await asyncio.open_connection("127.0.0.1", self._ports["s3.port"])
+            relays.append(asyncio.create_task(copy(from_client, to_server, is_upload=True)))
+            relays.append(asyncio.create_task(copy(from_server, to_client, is_upload=False)))
+
+        with closing(await asyncio.start_server(relay, "127.0.0.1", 0)) as proxy:
+            try:
+                yield proxy.sockets[0].getsockname()[1], sent
+            finally:
+                for task in relays:
+                    task.cancel()
+                await asyncio.gather(*relays, return_exceptions=True)
 
     def pause(self):
         """It keeps its connections, and answers nothing."""

@@ -14,15 +14,18 @@ from replog import ClusterConfig, Node, NodeConfig, ReplogClient
 from replog.backup import Catalog, layout
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
-from replog.config import MIB
+from replog.config import KIB, MIB
 from replog.errors import BackupNotFound, BackupStoreFailed
 from replog.kv.client import KeyValueClient
+from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
+from replog.node.backup import shipper
 from replog.restore import plan_restore, restore_node
 from replog.server.local_files import free_ports
-from tests.integration.backup.support import PRIVATE, PUBLIC, Writer, commands_at, real_node, shipped
+from tests.integration.backup.support import PRIVATE, PUBLIC, Writer, commands_at, pass_time, real_node, shipped
 from tests.integration.backup.test_verification import verified
-from tests.s3_server import ACCESS_KEY, SECRET_KEY, S3Server, use_credentials
+from tests.integration.cluster_of_nodes import until
+from tests.s3_server import ACCESS_KEY, READER_KEY, SECRET_KEY, WRITER_KEY, S3Server, use_credentials
 
 pytestmark = [pytest.mark.fault, pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("s3")]
 TIME_ERROR_SECONDS = 2.0
@@ -188,6 +191,64 @@ def test_pruning_deletes_the_expired_objects_and_no_others(s3):
     assert [part.last_index for part in layout.list_log(store, "a")] == [25, 30]
     assert [part.last_index for part in layout.list_log(store, "a", after=25)] == [30]
     assert layout.list_snapshots(store, "ab")
+
+
+async def test_the_documented_permissions_suffice_on_a_slow_link(s3, tmp_path, monkeypatch):
+    values = {b"k%d" % number: Random(number).randbytes(MIB) for number in range(9)}
+    url, real_time = s3.url("team/orders"), time.time
+    settings = {"backup_interval_seconds": 0.1, "backup_verify_seconds": 0.5, "backup_retention_seconds": 3600}
+    monkeypatch.setattr(shipper, "MAINTENANCE_SECONDS_MAX", 0.1)
+    use_credentials(monkeypatch, WRITER_KEY)
+    store = open_store(parse_location("url", url))
+    async with real_node(tmp_path / "n1", KeyValueStore, backup_to=url, **settings) as node:
+        await shipped(node)
+        (name,) = store.children()[1]
+        (first,) = layout.list_snapshots(store, name)
+        for key, value in values.items():
+            await node.propose(encode_put(key, value), timeout=60)
+        # At this rate a part takes longer than the 30 s that other requests may.
+        async with s3.slow_link(240 * KIB) as (port, sent):
+            await node.create_backup(s3.url("team/orders/single.rbk", port=port))
+        assert b"partNumber=2" in sent
+        for days in range(1, layout.SNAPSHOTS_KEPT_MIN + 1):
+            monkeypatch.setattr(time, "time", lambda days=days: real_time() + 86_400 * days)
+            pass_time(node, 86_400)
+            values[b"day"] = b"%d" % days
+            await node.propose(encode_put(b"day", values[b"day"]), timeout=60)
+            await until(lambda: layout.list_snapshots(store, name)[-1].last_index == node.applied_index, 120)
+        await until(lambda: first not in layout.list_snapshots(store, name), 120)
+        await verified(node)
+        assert not node.status().backup.gaps
+
+    use_credentials(monkeypatch, READER_KEY)
+    for command in ("list", "verify"):
+        done = await replog("backup", command, url)
+        assert (done.returncode, done.stderr) == (0, "")
+    assert {key: item.value for key, item in (await restored(tmp_path / "new", url)).items()} == values
+    assert (await restored(tmp_path / "new", s3.url("team/orders/single.rbk"))).keys() == values.keys() - {b"day"}
+
+
+@pytest.mark.parametrize(
+    ("key", "prefix", "denied"),
+    [
+        (WRITER_KEY, "team/orders-2", "list get put delete"),
+        (WRITER_KEY, "team", "list get put delete"),
+        (READER_KEY, "team", "list get put delete"),
+        (READER_KEY, "team/orders", "put delete"),
+    ],
+)
+def test_the_server_denies_more_than_the_documented_permissions(s3, monkeypatch, key, prefix, denied):
+    use_credentials(monkeypatch, key)
+    store = open_store(parse_location("url", s3.url(prefix)))
+    requests = {
+        "list": store.children,
+        "get": lambda: store.read("x", 0, 1),
+        "put": store.upload("x").commit,
+        "delete": lambda: store.delete(["x"]),
+    }
+    for request in denied.split():
+        with pytest.raises(BackupStoreFailed, match=r"access denied.*403 AccessDenied"):
+            requests[request]()
 
 
 @pytest.mark.parametrize("keys", [(ACCESS_KEY, "wrong-secret"), ("WRONGKEY", SECRET_KEY)])
