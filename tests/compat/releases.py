@@ -17,6 +17,7 @@ RELEASES = (
     "0d841e17",
     "78a2dc6d",
     "cf57bcdf",
+    "d258a01a",
 )
 """Add each new release here."""
 
