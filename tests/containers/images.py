@@ -72,9 +72,11 @@ def base_images(workdir: Path) -> dict[str, str]:
 
     Raises `NoImage`.
     """
-    if succeeds("docker", "image", "inspect", PULLED) or succeeds("docker", "pull", PULLED, seconds=120):
+    if succeeds("docker", "image", "inspect", PULLED):
         return {}
     if not succeeds("docker", "image", "inspect", BUILT):
+        if succeeds("docker", "pull", PULLED, seconds=120):
+            return {}
         print(f"{PULLED} cannot be pulled; building a base image from Debian's packages", file=sys.stderr)
         build_base_image(workdir)
     return {"REPLOG_BASE_IMAGE": BUILT, "REPLOG_PATRONI_BASE_IMAGE": BUILT}
