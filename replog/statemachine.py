@@ -317,8 +317,6 @@ class DiskStateMachine(StateMachine):
     _may_use_threads = True
     """False in virtual time, where a query must not wait for a thread of the state machine."""
     _replog_sqlite_version = ""
-    _replog_free_memory: Callable[[], float] | None = None
-    """Measures the bytes that the node's limits leave. The node sets it before `open`."""
     _queries_on_loop = True
     """`_start_queries` may read the disk, so a large batch is passed in portions."""
 

@@ -144,7 +144,7 @@ class Group:
         application = self._new_application()
         meter = MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass
-            object.__setattr__(application.disk_machine, "_replog_free_memory", meter.free_bytes)
+            object.__setattr__(application.disk_machine, "_replog_meter", meter)
         open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.check_snapshot)
         self._storage = storage = await self._opened_storage(open_storage)
         self._application = application

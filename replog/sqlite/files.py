@@ -6,6 +6,7 @@ checkpoint after a crash. Within it, each batch and each command has a savepoint
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import sqlite3
@@ -33,8 +34,11 @@ FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
 _CACHE_KIB: Final = 32 * 1024
+_CACHE_KIB_MIN: Final = 2 * 1024
+_CACHE_SHARE: Final = 16
+"""The cache takes at most 1/n of the memory, since a sort and a rollback each take as much."""
 _SMALL_CHANGE_SECONDS: Final = 0.1
-"""Too short to change many more pages than the cache holds."""
+"""Too short to change many more pages than the largest cache holds."""
 _VACUUM_PAGES: Final = 2048
 _VACUUMS_MAX: Final = 32
 """Per checkpoint, because commands wait."""
@@ -44,12 +48,19 @@ class DatabaseFile:
     """All methods raise `LocalFailure`, after which the open transaction may be gone."""
 
     def __init__(
-        self, directory: str, schema: str, is_cancelled: Callable[[], bool], *, limits_recursion: bool = False
+        self,
+        directory: str,
+        schema: str,
+        is_cancelled: Callable[[], bool],
+        *,
+        limits_recursion: bool = False,
+        memory_bytes: float = math.inf,
     ) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
+        self._cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
         self._schema = schema
         self._limits_recursion = limits_recursion
         self._is_cancelled = is_cancelled
@@ -118,7 +129,7 @@ class DatabaseFile:
             self._run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
             self._run(f"PRAGMA {setting}")
-        for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{_CACHE_KIB}"):
+        for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{self._cache_kib}"):
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
         self._database._probe.attach()
@@ -230,7 +241,8 @@ class DatabaseFile:
 
         The growth of the WAL would not tell, since SQLite overwrites the frames of earlier work.
         """
-        return seconds >= _SMALL_CHANGE_SECONDS and self._wal_bytes + self.unflushed_bytes() > _CACHE_KIB << 10
+        is_long = seconds >= _SMALL_CHANGE_SECONDS * self._cache_kib / _CACHE_KIB
+        return is_long and self._wal_bytes + self.unflushed_bytes() > self._cache_kib << 10
 
     def undo_batch(self) -> None:
         with as_local_failure(self.path):

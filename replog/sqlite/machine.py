@@ -22,6 +22,7 @@ from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
 from replog.sqlite.transaction import OpenTransaction
 from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
+from replog.system.memory import MemoryMeter
 from replog.text.loggers import named_logger
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
 
@@ -78,6 +79,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     _failure: LocalFailure | None = None
     __stall: _Stall | None = None
     _replog_sqlite_version = sqlite3.sqlite_version
+    _replog_meter: MemoryMeter | None = None
+    """The node sets it before `open`."""
     __submitted_bytes = __measured_bytes = 0
     """The size of all commands so far, and of those that the file's last measurement includes."""
 
@@ -230,9 +233,11 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         db = self._file._database
         db._query_bytes_max = self.query_bytes_max
         try:
-            # Python copies the rows of a query, so SQLite gets only half.
-            with self._replog_memory.share() as share, HEAP.limited(min(share if budget else share / 2, bytes_max)):
-                db._memory_bytes = share
+            with (
+                self._replog_memory.share() as share,
+                HEAP.limited(min(share.heap_bytes(writes=bool(budget)), bytes_max)),
+            ):
+                db._memory_bytes, db._available_bytes = share.size_bytes, share.available_bytes
                 return self._file.call("command" if budget else "query", work, budget)
         except LocalFailure:
             raise
@@ -243,7 +248,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            db._now, db._random, db._memory_bytes = None, None, math.inf
+            db._now, db._random = None, None
+            db._memory_bytes = db._available_bytes = math.inf
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
@@ -288,8 +294,14 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._batch = self._failure = self.__stall = None
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
-        self._replog_memory = SpareMemory(self._replog_free_memory or (lambda: math.inf))
-        self._file = DatabaseFile(directory, self.schema, self._is_cancelled, limits_recursion=self.limits_recursion)
+        self._replog_memory = SpareMemory(self._replog_meter)
+        self._file = DatabaseFile(
+            directory,
+            self.schema,
+            self._is_cancelled,
+            limits_recursion=self.limits_recursion,
+            memory_bytes=self._replog_memory.measured().available_bytes,
+        )
         self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()
 

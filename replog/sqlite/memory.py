@@ -1,7 +1,8 @@
 """Bounds the memory of SQL that is not in the log: queries and dry runs.
 
-Each may take half of the free memory that is not reserved for another one. A logged command has no
-such limit, because its result must not depend on the node.
+Each may take half of the free memory that is not reserved for another one. It gets a minimum even
+beyond the configured limit, but never memory that the kernel does not have. A logged command has no
+limit, because its result must not depend on the node.
 """
 
 from __future__ import annotations
@@ -9,48 +10,78 @@ from __future__ import annotations
 import _sqlite3
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import cache
 from threading import Lock
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+from replog.system.memory import MemoryMeter, resident_bytes
 
 OUT_OF_MEMORY: Final = "out of memory: the statement needs more than the node can spare; use fewer or smaller values"
 _SHARE_BYTES_MIN: Final = 32 << 20
 _HEAP_BYTES_MIN: Final = 80 << 20
 """The page cache and one sort must fit, or a node that is short could not delete rows."""
+_AVAILABLE_BYTES_MIN: Final = 8 << 20
+"""Assumed at least, so that small statements always run."""
 _MEASURE_SECONDS: Final = 0.1
+
+
+class Measurement(NamedTuple):
+    free_bytes: float = math.inf
+    """Within all limits."""
+    available_bytes: float = math.inf
+    """Within those that the kernel enforces."""
+
+    def share_bytes(self, reserved_bytes: float = 0) -> float:
+        return max((self.free_bytes - reserved_bytes) / 2, min(_SHARE_BYTES_MIN, self.available_bytes / 2))
+
+
+@dataclass(slots=True, eq=False)
+class Share:
+    """Both sizes are infinite if the free memory is unknown."""
+
+    size_bytes: float
+    available_bytes: float
+
+    def heap_bytes(self, *, writes: bool) -> float:
+        """Python copies the rows of a query, so SQLite gets less for one."""
+        if writes:
+            return max(self.size_bytes, min(_HEAP_BYTES_MIN, self.available_bytes * 0.75))
+        return max(self.size_bytes / 2, min(_HEAP_BYTES_MIN, self.available_bytes * 0.45))
 
 
 class SpareMemory:
     """Of one node. Thread-safe."""
 
-    def __init__(self, measure: Callable[[], float]) -> None:
-        self._measure = measure
-        self._free_bytes, self._measured_at = math.inf, -math.inf
-        self._shares: list[float] = []
+    def __init__(self, meter: MemoryMeter | None) -> None:
+        self.meter = meter
+        self.shares: set[Share] = set()
+        self.evictable: set[int] = set()
+        """The processes that exit when memory is short, so that theirs counts as free."""
+        self._measured, self._measured_at = Measurement(), -math.inf
         self._lock = Lock()
 
-    @property
-    def is_shared(self) -> bool:
-        return bool(self._shares)
-
-    def free_bytes(self) -> float:
-        if (now := time.monotonic()) > self._measured_at + _MEASURE_SECONDS:
-            self._free_bytes, self._measured_at = self._measure(), now
-        return self._free_bytes
+    def measured(self, age_seconds: float = _MEASURE_SECONDS) -> Measurement:
+        if self.meter is not None and (now := time.monotonic()) >= self._measured_at + age_seconds:
+            available = self.meter.available_bytes() + sum(map(resident_bytes, self.evictable.copy()))
+            free = min(available, self.meter.allowed_bytes())
+            self._measured, self._measured_at = Measurement(free, max(available, _AVAILABLE_BYTES_MIN)), now
+        return self._measured
 
     @contextmanager
-    def share(self) -> Iterator[float]:
-        """Reserve bytes for one request. They are infinite if the free memory is unknown."""
+    def share(self, bytes_min: float = 0) -> Iterator[Share]:
+        """Reserve memory for one request."""
         with self._lock:
-            share = max(_SHARE_BYTES_MIN, (self.free_bytes() - sum(filter(math.isfinite, self._shares))) / 2)
-            self._shares.append(share)
+            reserved = sum([each.size_bytes for each in self.shares if each.size_bytes != math.inf])
+            measured = self.measured()
+            self.shares.add(share := Share(max(bytes_min, measured.share_bytes(reserved)), measured.available_bytes))
         try:
             yield share
         finally:
             with self._lock:
-                self._shares.remove(share)
+                self.shares.remove(share)
 
 
 class _Heap:
@@ -72,7 +103,7 @@ class _Heap:
         with self._lock:
             if not self._limits:
                 self._hard, self._soft = hard(-1), soft(-1)
-            limit = used() + max(int(added_bytes), _HEAP_BYTES_MIN)
+            limit = used() + int(added_bytes)
             self._limits.append(limit := min(limit, self._hard or limit))
             hard(max(self._limits))
         try:

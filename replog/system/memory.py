@@ -37,25 +37,34 @@ class MemoryMeter:
             with suppress(OSError, ValueError):
                 self._cgroups = list(_cgroups())
 
-    def measure(self) -> tuple[int, int] | None:
+    def _groups(self) -> list[tuple[int, int]]:
         groups: list[tuple[int, int]] = []
         for path in self._cgroups:
             with suppress(OSError, ValueError, KeyError):
                 groups += _usage(path)
-        own_bytes = _own_bytes() if groups or self._limit_bytes else None
+        return groups
+
+    def measure(self) -> tuple[int, int] | None:
+        groups = self._groups()
+        own_bytes = resident_bytes() if groups or self._limit_bytes else None
         found = [(own_bytes, self._limit_bytes)] if own_bytes and self._limit_bytes else []
         for used_bytes, limit_bytes in groups:
             share_bytes = min(own_bytes or used_bytes, used_bytes)
             found.append((share_bytes, share_bytes + max(0, limit_bytes - used_bytes)))
         return min(found, key=lambda each: each[1] - each[0], default=None)
 
-    def free_bytes(self) -> float:
-        """What the limits and the machine leave; infinite if that is unknown."""
-        used_bytes, limit_bytes = self.measure() or (0, math.inf)
+    def allowed_bytes(self) -> float:
+        """What the configured limit leaves. The kernel does not enforce it."""
+        own_bytes = self._limit_bytes and resident_bytes()
+        return self._limit_bytes - own_bytes if own_bytes else math.inf
+
+    def available_bytes(self) -> float:
+        """What the cgroups and the machine leave before a kill; infinite if that is unknown."""
+        left = [limit_bytes - used_bytes for used_bytes, limit_bytes in self._groups()]
         with suppress(OSError):
             if found := re.search(rb"MemAvailable: *(\d+)", PROCESS.with_name("meminfo").read_bytes()):
-                return min(limit_bytes - used_bytes, int(found[1]) << 10)
-        return limit_bytes - used_bytes
+                left.append(int(found[1]) << 10)
+        return min(left, default=math.inf)
 
     def release(self, *, collects: bool) -> int | None:
         began = monotonic()
@@ -95,12 +104,13 @@ def limit_growth(added_bytes: float) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
 
 
-def _own_bytes() -> int | None:
-    """The anonymous resident memory of this process."""
+def resident_bytes(pid: int | None = None) -> int:
+    """The anonymous resident memory of a process, by default this one; 0 if it is unknown."""
+    process = PROCESS if pid is None else PROCESS.with_name(str(pid))
     try:
-        _, resident, shared, *_ = map(int, (PROCESS / "statm").read_bytes().split())
+        _, resident, shared, *_ = map(int, (process / "statm").read_bytes().split())
     except (OSError, ValueError):
-        return None
+        return 0
     return (resident - shared) * mmap.PAGESIZE
 
 

@@ -28,7 +28,7 @@ print(db.execute("SELECT length(v) FROM t").fetchall())
 @pytest.mark.long
 @pytest.mark.parametrize("commit", RELEASES[RELEASES.index("0d841e17") :])
 def test_an_old_driver_gets_results_and_refusals(commit, tmp_path, monkeypatch):
-    monkeypatch.setattr("replog.system.memory.MemoryMeter.free_bytes", lambda _: 0)
+    monkeypatch.setattr("replog.system.memory.MemoryMeter.allowed_bytes", lambda _: 0)
     with sql_node(tmp_path / "n1") as node:
         command = [sys.executable, "-c", PROGRAM, node.bound_address]
         output = subprocess.check_output(command, cwd=extract(commit, tmp_path / "old"), text=True, timeout=120)

@@ -69,7 +69,7 @@ class WriteGate:
 
     def _resources(self) -> Resources:
         disk, temporary = free_bytes_in(self._file.path.parent), free_bytes_in(self._temporary)
-        return Resources(self._file.pages.used_bytes, disk, temporary, self._memory.free_bytes())
+        return Resources(self._file.pages.used_bytes, disk, temporary, self._memory.measured().free_bytes)
 
     def passes(self, payload: bytes) -> bool:
         if is_stage(payload):  # even discarding the upload writes all of it to a statement's journal

@@ -1,8 +1,8 @@
 """Runs slow reads in child processes, which have a memory limit and can be killed.
 
 SQLite cannot interrupt a function call, and a limit in the node's process would also fail the
-commands that run meanwhile. A child opens the database read-only, and sends its pages to the
-node's spools. It exits when its input closes, so it never outlives the node.
+commands that run meanwhile. A child gives way to the node: it is *evicted* when memory is short.
+A read that lacked memory because of other requests runs again, with priority over other reads.
 """
 
 from __future__ import annotations
@@ -14,32 +14,31 @@ import subprocess
 import sys
 import time
 from collections import deque
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
-from threading import Lock, Thread
-from typing import IO, Any, Final, cast
+from threading import Lock
+from typing import IO, Final, cast
 
-from replog.sqlite.memory import OUT_OF_MEMORY, SpareMemory
+from replog.sqlite.memory import OUT_OF_MEMORY, Share, SpareMemory
 from replog.sqlite.protocol import SQLReply, SQLStep
+from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, Margin, send
 from replog.sqlite.service.reads import SlowRead, Spools, read
-from replog.system.memory import limit_growth
 from replog.text.loggers import named_logger
-from replog.version import __version__
 
-_PROGRAM: Final = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
-_GREETING: Final = f"replog {__version__} sqlite {sqlite3.sqlite_version}\n".encode()
-"""The installed packages may have changed since the node started."""
+_ALLOCATOR: Final = {"MALLOC_MMAP_THRESHOLD_": "1048576", "MALLOC_ARENA_MAX": "1"}
+"""Otherwise glibc keeps freed values, and reserves address space for each thread."""
+_START_BYTES: Final = 28 << 20
+"""Must be available for a new child, which cannot be evicted until it has started."""
 _IDLE_SECONDS_MAX: Final = 60.0
 _RETRY_SECONDS: Final = 60.0
-_DRAIN_SECONDS_MAX: Final = 10.0
+_WAIT_SECONDS_MAX: Final = 10.0
+"""How long a read waits for the memory of other requests."""
 logger = named_logger("replog.node")
 
 
-def _send(pipe: IO[bytes], *message: object) -> None:
-    pipe.write(pickle.dumps(message))
-    pipe.flush()
+class _Evicted(MemoryError):
+    """The read was within its share, but the memory was not available."""
 
 
 class _Child:
@@ -47,17 +46,17 @@ class _Child:
         if getattr(sys, "frozen", False) or "python" not in Path(sys.executable or "").name.lower():
             raise OSError(f"sys.executable is {sys.executable!r}, which is not a Python interpreter")
         self.process = subprocess.Popen(  # noqa: S603 - this interpreter
-            [sys.executable, "-c", _PROGRAM, *map(str, sys.path)],
+            [sys.executable, "-c", PROGRAM, *map(str, sys.path)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env={"MALLOC_MMAP_THRESHOLD_": "1048576", **os.environ},  # or glibc keeps freed values
+            env={**_ALLOCATOR, **os.environ},
             start_new_session=True,  # Ctrl-C is for the node
         )
         self.requests, self.replies = cast("tuple[IO[bytes], ...]", (self.process.stdin, self.process.stdout))
         self.used_at = 0.0
-        if (greeting := self.replies.readline()) != _GREETING:
+        if (greeting := self.replies.readline()) != GREETING:
             self.close()
-            raise OSError(f"it printed {greeting!r} instead of {_GREETING!r}")
+            raise OSError(f"it printed {greeting!r} instead of {GREETING!r}")
 
     def close(self) -> None:
         with suppress(OSError), self.process:
@@ -71,16 +70,26 @@ class ReaderPool:
         self.spools, self.memory = spools, memory
         self._idle: deque[_Child] = deque()
         self._retry_at = 0.0
-        self.draining = Lock()
-        """Held by a read that waits for the memory of the others."""
+        self._starting = Lock()
 
     def take(self) -> _Child | None:
-        """None if this program cannot start one."""
+        """None if this program cannot start one. Raises `_Evicted`."""
+        if child := self._take_idle():
+            return child
+        with self._starting:
+            return self._take_idle() or self._start()
+
+    def _take_idle(self) -> _Child | None:
         with suppress(IndexError):
             while (child := self._idle.pop()).process.poll() is not None:
                 child.close()
             return child
+        return None
+
+    def _start(self) -> _Child | None:
         if time.monotonic() >= self._retry_at:
+            if self.memory.meter and self.memory.meter.available_bytes() < _START_BYTES:
+                raise _Evicted
             try:
                 return _Child()
             except OSError as error:
@@ -105,29 +114,58 @@ class IsolatedRead(SlowRead):
     def __init__(self, path: Path, steps: list[SQLStep], pool: ReaderPool) -> None:
         super().__init__(path, partial(read, pool.spools, steps))
         self._steps, self._pool = steps, pool
+        self._rivals: set[Share] = set()
+        """The requests that had memory when its first run failed."""
+        self._waits_until = self._whole_bytes = 0.0
 
-    def _read(self) -> SQLReply:
-        """If other reads have left it too little memory, it runs again after them."""
+    def _read(self) -> SQLReply | None:
+        try:
+            return self._read_with_priority() if self.has_priority else self._read_first()
+        except MemoryError:
+            raise sqlite3.OperationalError(OUT_OF_MEMORY) from None
+
+    def _read_first(self) -> SQLReply | None:
         memory = self._pool.memory
-        for seconds in (0, _DRAIN_SECONDS_MAX):
-            with ExitStack() as stack, suppress(MemoryError):
-                with self._pool.draining:
-                    deadline = time.monotonic() + seconds
-                    while memory.is_shared and not self._cause and time.monotonic() < deadline:
-                        time.sleep(0.01)
-                    was_shared, share = memory.is_shared, stack.enter_context(memory.share())
+        self._whole_bytes = memory.measured().share_bytes()
+        try:
+            with memory.share() as share:
+                was_shared = len(memory.shares) > 1 or share.size_bytes < self._whole_bytes
                 return self._read_within(share)
-            if not was_shared:
-                break
-        raise sqlite3.OperationalError(OUT_OF_MEMORY)
+        except MemoryError as error:
+            if not (was_shared or isinstance(error, _Evicted)):
+                raise
+        self.has_priority, self._rivals = True, memory.shares.copy()
+        self._waits_until = time.monotonic() + _WAIT_SECONDS_MAX
+        return None
 
-    def _read_within(self, share: float) -> SQLReply:
+    def _read_with_priority(self) -> SQLReply | None:
+        memory = self._pool.memory
+        with memory.share(self._whole_bytes):  # so that later requests leave it that much
+            while not memory.shares.isdisjoint(self._rivals) and self._pause(0.01):
+                pass
+        while True:
+            for child in self._pool.expired(0):
+                child.close()
+            with suppress(_Evicted), memory.share(max(self._whole_bytes, memory.measured(0).share_bytes())) as share:
+                return self._read_within(share)
+            if not self._pause(0.25):
+                raise MemoryError
+
+    def _pause(self, seconds: float) -> bool:
+        """Return False instead if it has waited long enough."""
+        if may_wait := not self.is_cancelled and time.monotonic() < self._waits_until:
+            time.sleep(seconds)
+        return may_wait
+
+    def _read_within(self, share: Share) -> SQLReply | None:
         if self.is_cancelled or (child := self._pool.take()) is None:
             return super()._read()
-        spools, names = self._pool.spools, set()
+        spools, memory, names = self._pool.spools, self._pool.memory, set()
+        memory.evictable.add(child.process.pid)
         try:
             with self._interrupted_by(child.process.kill):
-                _send(child.requests, self._path, self._steps, share)
+                pickle.dump(Margin(memory.meter, share.available_bytes, self.has_priority), child.requests)
+                send(child.requests, self._path, self._steps, share)
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     method, name, *arguments = message
                     names.add(name)
@@ -139,51 +177,14 @@ class IsolatedRead(SlowRead):
             for name in names:
                 spools.delete(name)
             if isinstance(error, EOFError | BrokenPipeError | pickle.UnpicklingError):
-                status = child.process.returncode
+                if (status := child.process.returncode) == EVICTED:
+                    raise _Evicted from None
                 raise sqlite3.OperationalError(f"the process of the query ended with status {status}") from None
             raise
+        finally:
+            memory.evictable.discard(child.process.pid)
         if self._cause:  # it may be dying
             child.close()
         else:
             self._pool.put(child)
         return cast("SQLReply", reply)
-
-
-# -- the child --
-
-
-class _NodeSpools(Spools):
-    def create(self, name: bytes) -> None:
-        _send(sys.stdout.buffer, Spools.create, name)
-
-    def append(self, name: bytes, data: bytes) -> None:
-        _send(sys.stdout.buffer, Spools.append, name, data)
-
-    def delete(self, name: bytes) -> None:
-        _send(sys.stdout.buffer, Spools.delete, name)
-
-
-def serve() -> None:
-    requests = SimpleQueue[Any]()
-
-    def receive() -> None:
-        try:
-            while True:
-                requests.put(pickle.load(sys.stdin.buffer))  # noqa: S301 - from the node
-        finally:
-            os._exit(0)
-
-    Thread(target=receive, daemon=True).start()
-    with suppress(BrokenPipeError):
-        os.write(sys.stdout.fileno(), _GREETING)
-        while True:
-            path, steps, share = requests.get()
-            try:
-                with limit_growth(share):
-                    message = pickle.dumps((SlowRead(path, partial(read, _NodeSpools(), steps)).run(),))
-            except Exception as error:  # noqa: BLE001 - the node raises it
-                message = pickle.dumps((error,))
-            sys.stdout.buffer.write(message)
-            sys.stdout.buffer.flush()
-            del message
-    os._exit(0)

@@ -8,6 +8,7 @@ Another connection sees only the last checkpoint, so a read first waits for one 
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import sqlite3
@@ -25,6 +26,8 @@ from shutil import disk_usage
 from threading import Lock, RLock
 from typing import IO, Any, Final
 
+from msgspec import msgpack
+
 from replog.sqlite.catalog import compiled
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
@@ -39,7 +42,6 @@ from replog.sqlite.protocol import (
     Status,
     StepKind,
     describe,
-    encode,
 )
 from replog.sqlite.recursion import largest_parameter
 from replog.sqlite.rows import Rows
@@ -58,6 +60,10 @@ _NARROW_COLUMNS: Final = 32
 _INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
+_ROW_COPIES: Final = 5
+"""The most that exist together, from SQLite's to those in the node's reply."""
+_encode_into: Final = msgpack.Encoder().encode_into
+"""It raises `MemoryError` where `encode` would crash the process."""
 _SECONDS_MAX: Final = 600.0
 WAL_BYTES_MAX: Final = 256 << 20
 """SQLite cannot truncate its WAL during a read."""
@@ -81,20 +87,24 @@ class Spools:
         self._spools: dict[bytes, _Spool] = {}
         self._lock = RLock()
 
-    def collect(self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True) -> SQLReply:
+    def collect(
+        self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True, available_bytes: float = math.inf
+    ) -> SQLReply:
         """The digest of all rows, and their first page unless only the digest is wanted."""
         first = page = SQLReply()
-        digest, size, name = sha256(), 0, b""
+        digest, size, name, encoded = sha256(), 0, b"", bytearray()
         try:
             for row in rows:
-                if PART_BYTES < (length := sum(map(length_hint, row))) <= _VALUE_BYTES_MAX:
-                    bytes(3 * length)  # raises MemoryError where msgspec would crash
-                if length > _VALUE_BYTES_MAX or len(encoded := encode(row)) > _VALUE_BYTES_MAX:
+                if (length := sum(map(length_hint, row))) <= _VALUE_BYTES_MAX:
+                    if length > PART_BYTES and _ROW_COPIES * length > available_bytes:
+                        raise MemoryError  # noqa: TRY301
+                    _encode_into(row, encoded)
+                if length > _VALUE_BYTES_MAX or len(encoded) > _VALUE_BYTES_MAX:
                     raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
                 digest.update(encoded)
                 if size >= PART_BYTES:
                     if name:
-                        self.append(name, encode(page))
+                        self._append_page(name, page)
                     else:
                         self.create(name := os.urandom(16))
                     page, size = SQLReply(), 0
@@ -102,13 +112,17 @@ class Spools:
                     page.rows.append(row)
                     size += len(encoded) + _ROW_BYTES
             if name:
-                self.append(name, encode(page))
+                self._append_page(name, page)
                 first.more = name, 0
         except BaseException:
             self.delete(name)
             raise
         first.digest = digest.digest()
         return first
+
+    def _append_page(self, name: bytes, page: SQLReply) -> None:
+        _encode_into(page, encoded := bytearray())
+        self.append(name, encoded)
 
     def create(self, name: bytes) -> None:
         with self._lock:
@@ -128,7 +142,7 @@ class Spools:
         if 4 * (used + added_bytes) > used + disk_usage(tempfile.gettempdir()).free:
             raise OSError("results would take over a quarter of the free space in the node's temporary directory")
 
-    def append(self, name: bytes, data: bytes) -> None:
+    def append(self, name: bytes, data: bytes | bytearray) -> None:
         with self._lock:
             self.check_space(len(data))
             spool = self._use(name)
@@ -165,7 +179,7 @@ def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_
             db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
             db.set_seed(statement.seed)
             cursor.execute(sql, bindings)
-        reply = spools.collect(cursor, keeps=not step.digest)
+        reply = spools.collect(cursor, keeps=not step.digest, available_bytes=db._available_bytes)
         return Rows()
 
     prepare(db, statement)
@@ -207,7 +221,8 @@ def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], S
             continue
         reply = run(step)
         seen = reply.digest, reply.error, reply.columns, reply.rowcount, reply.lastrowid
-        reply.digest = sha256(encode(seen)).digest()[:16]
+        _encode_into(seen, encoded := bytearray())
+        reply.digest = sha256(encoded).digest()[:16]
         if step.digest and step.digest != reply.digest:
             return SQLReply(Status.CONFLICT)
     reply.version = version
@@ -234,6 +249,8 @@ class SlowRead:
     def __init__(self, path: Path, work: Callable[[Database], SQLReply]) -> None:
         self._path, self._work = path, work
         self._deadline = time.monotonic() + _SECONDS_MAX
+        self.has_priority = False
+        """It may take the memory of other reads, so only one such read may run at a time."""
         self._cause = ""
         self._interrupt: Callable[[], None] | None = None
         self._closing = Lock()
@@ -243,7 +260,8 @@ class SlowRead:
         """`run` then raises."""
         return bool(self._cause)
 
-    def run(self) -> SQLReply:
+    def run(self) -> SQLReply | None:
+        """None if it must run again, with priority."""
         try:
             return self._read()
         except BaseException as error:  # noqa: BLE001 - no failure of a reader may stop the node
@@ -251,7 +269,7 @@ class SlowRead:
                 raise sqlite3.OperationalError(f"the query was interrupted: {self._cause}") from None
             raise (error.error if isinstance(error, Aborted) else error) from None
 
-    def _read(self) -> SQLReply:
+    def _read(self) -> SQLReply | None:
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
         db = Database(connection, str(self._path), lambda: self.is_cancelled)
         with closing(connection), closing(db._plain), self._interrupted_by(connection.interrupt):

@@ -11,6 +11,7 @@ from queue import SimpleQueue
 import pytest
 
 from replog.sqlite.service import machine, readers, reads
+from replog.system.memory import MemoryMeter
 from tests.integration.sql.conftest import column
 
 SLOW = "SELECT length(zeroblob(50000))"
@@ -20,9 +21,9 @@ ONE_ENDLESS_CALL = "SELECT instr(printf('%.*c', 30000000, 'a'), printf('%.*cb', 
 @pytest.fixture
 def children(monkeypatch):
     """Each child, once it has been sent a read."""
-    busy, by_pipe, start, send = SimpleQueue(), {}, readers._Child.__init__, readers._send
+    busy, by_pipe, start, send = SimpleQueue(), {}, readers._Child.__init__, readers.send
     monkeypatch.setattr(readers._Child, "__init__", lambda self: start(self) or by_pipe.update({self.requests: self}))
-    monkeypatch.setattr(readers, "_send", lambda pipe, *message: send(pipe, *message) or busy.put(by_pipe[pipe]))
+    monkeypatch.setattr(readers, "send", lambda pipe, *message: send(pipe, *message) or busy.put(by_pipe[pipe]))
     return lambda: busy.get(timeout=60)
 
 
@@ -47,9 +48,52 @@ def test_a_read_ends_in_the_middle_of_a_function(end, message, auto, connect, ch
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a memory limit")
 def test_a_row_that_cannot_be_encoded_is_out_of_memory(auto, monkeypatch):
-    monkeypatch.setattr(readers.SpareMemory, "free_bytes", lambda _: 0)
+    monkeypatch.setattr(MemoryMeter, "allowed_bytes", lambda _: 0)
     with pytest.raises(sqlite3.OperationalError, match="out of memory"):
         auto.execute("SELECT zeroblob(15e6)")
+
+
+@pytest.fixture
+def leave(tmp_path, monkeypatch):
+    """Sets the MiB that the node's cgroup has left. List it before the node."""
+
+    def leave(mib):
+        (tmp_path / "next").write_text(f"total_rss {(1024 - mib) << 20}")
+        (tmp_path / "next").replace(tmp_path / "memory.stat")
+
+    (limit := tmp_path / "memory.limit_in_bytes").write_text(str(1024 << 20))
+    monkeypatch.setattr("replog.system.memory._cgroups", lambda: [limit])
+    monkeypatch.setattr("replog.node.group.MemoryMeter", lambda *_, **__: MemoryMeter(0, reads_cgroups=True))
+    monkeypatch.setattr(MemoryMeter, "measure", lambda _: None)  # the node itself admits every request
+    leave(600)
+    return leave
+
+
+def test_an_evicted_read_runs_again_and_fails_only_if_memory_stays_short(leave, connect, children, monkeypatch):
+    monkeypatch.setattr(readers, "_WAIT_SECONDS_MAX", 0)
+    with ThreadPoolExecutor() as pool:
+        endless, first = pool.submit(column, connect(), ONE_ENDLESS_CALL), children()
+        leave(170)
+        second = children()
+        leave(10)
+        with pytest.raises(sqlite3.OperationalError, match="out of memory"):
+            endless.result(60)
+    assert first.process.returncode == second.process.returncode == readers.EVICTED
+
+
+def test_reads_that_wait_for_memory_start_no_process_and_delay_no_other(leave, connect, monkeypatch):
+    failed, resume, read_first = threading.Semaphore(0), threading.Event(), readers.IsolatedRead._read_first
+    monkeypatch.setattr(readers.IsolatedRead, "_read_first", lambda self: read_first(self) or failed.release())
+    monkeypatch.setattr(readers.IsolatedRead, "_pause", lambda *_: failed.release() or resume.wait(60))
+    leave(20)
+    with ThreadPoolExecutor(6) as pool:
+        waiting = [pool.submit(column, connect(timeout=60), SLOW) for _ in range(6)]
+        assert all(failed.acquire(timeout=60) for _ in range(7))
+        leave(600)
+        assert column(connect(), SLOW) == [50_000]
+        assert not any(each.done() for each in waiting)
+        resume.set()
+        assert [each.result(60) for each in waiting] == [[50_000]] * 6
 
 
 def test_a_delivered_result_is_freed_without_the_garbage_collector(auto, monkeypatch):
@@ -81,7 +125,7 @@ def test_a_child_is_reused_replaced_and_stopped_with_its_node(node, auto, childr
 
 
 @pytest.mark.parametrize(
-    "change", [(sys, "executable", "uwsgi"), (sys, "executable", "/missing/python"), (readers, "_GREETING", b"older")]
+    "change", [(sys, "executable", "uwsgi"), (sys, "executable", "/missing/python"), (readers, "GREETING", b"older")]
 )
 def test_a_program_that_cannot_start_a_child_reads_in_a_thread(change, auto, monkeypatch, caplog):
     monkeypatch.setattr(*change)

@@ -358,7 +358,7 @@ def test_the_name_of_the_directory_is_no_sign_of_corruption(tmp_path):
 
 @pytest.mark.parametrize(("limit", "cache", "fitted"), [(128, 64, 8), (128, 32, 32), (4096, 64, 64), (0, 64, 64)])
 def test_the_default_cache_fits_the_memory_limit(monkeypatch, limit, cache, fitted):
-    monkeypatch.setattr("replog.system.memory._own_bytes", lambda: 1)
+    monkeypatch.setattr("replog.system.memory.resident_bytes", lambda: 1)
     settings = {
         "REPLOG_INITIAL_MEMBERS": "n1=127.0.0.1:7000",
         "REPLOG_STORAGE": "disk",
