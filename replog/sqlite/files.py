@@ -61,6 +61,8 @@ class DatabaseFile:
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
         self._cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
+        self.has_restored_pages = False
+        """A rollback has read pages back from the WAL. They enlarge the cache until a commit."""
         self._schema = schema
         self._limits_recursion = limits_recursion
         self._is_cancelled = is_cancelled
@@ -250,6 +252,7 @@ class DatabaseFile:
 
     def _roll_back(self, savepoint: str) -> None:
         self._run(f"ROLLBACK TO {savepoint}")
+        self.has_restored_pages = self.unflushed_bytes() > 0
         if self._database._is_schema_changed:
             self._database._catalog = None
         self._database._internally(self._database._settings.after_rollback)
@@ -282,6 +285,7 @@ class DatabaseFile:
             self._run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
             self._run("COMMIT")
             self._has_batch, self._is_new, self._record = False, False, record
+            self.has_restored_pages = False
 
     def begin(self) -> None:
         """Open the next transaction after `commit`."""

@@ -79,7 +79,9 @@ class OpenTransaction:
     @property
     def needs_checkpoint(self) -> bool:
         """Thread-safe."""
-        return self._is_redone or self._kept_bytes > _BYTES_MAX or self._file.unflushed_bytes() > _BYTES_MAX
+        if self._is_redone or (self._kept_bytes and self._file.has_restored_pages):
+            return True
+        return self._kept_bytes > _BYTES_MAX or self._file.unflushed_bytes() > _BYTES_MAX
 
     def commit(self, record: bytes) -> None:
         """Raises `DiskFull`, after which the transaction has the same changes as before."""

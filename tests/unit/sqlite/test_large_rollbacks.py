@@ -97,6 +97,17 @@ def test_a_speculation_is_undone_in_little_memory(tmp_path):
             assert write(STATE).rows == [(65000, 1)]
 
 
+def test_small_rollbacks_do_not_accumulate_pages(machine, monkeypatch):
+    monkeypatch.setattr(files, "_SMALL_CHANGE_SECONDS", 1e9)
+    insert = b"INSERT INTO big VALUES (zeroblob(150000))"
+    with little_memory():
+        for _ in range(50):
+            assert machine.apply_batch(2, 1, 0, [insert + b"; INSERT INTO t VALUES (1)", insert])[1] == b"ok"
+            if machine.needs_checkpoint():
+                checkpoint(machine)()
+    assert rows(machine, "SELECT count(*) FROM big") == "[(178,)]"
+
+
 def test_a_failure_to_reopen_is_no_result_of_a_command(machine, monkeypatch):
     def connect():
         raise OSError("too many open files")
