@@ -24,7 +24,7 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.digest import count_rows, digest
-from replog.sqlite.failures import as_local_failure, first_fault, suggests_corruption, verify
+from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
@@ -42,6 +42,9 @@ _SMALL_CHANGE_SECONDS: Final = 0.1
 _VACUUM_PAGES: Final = 2048
 _VACUUMS_MAX: Final = 32
 """Per checkpoint, because commands wait."""
+_VACUUM_SECONDS: Final = 1.0
+"""Per checkpoint too, unless the space may be needed for the log or the copies of a snapshot."""
+_LOG_BYTES: Final = 1 << 30
 
 
 class DatabaseFile:
@@ -296,7 +299,7 @@ class DatabaseFile:
 
     def _shrink(self) -> None:
         """Return free pages to the filesystem, in small transactions that change no row."""
-        connection = self._database._connection
+        connection, deadline = self._database._connection, time.monotonic() + _VACUUM_SECONDS
         for _ in range(_VACUUMS_MAX):
             before = self.pages
             if not before.is_sparse or self._wal_bytes:  # a reader would make the WAL grow instead
@@ -309,6 +312,9 @@ class DatabaseFile:
             self._truncate_wal()
             self.pages = PageUsage.of(connection)
             if self.pages == before:  # no space, or a file from an earlier release
+                return
+            has_space = free_bytes_in(self.path.parent) > _LOG_BYTES + 3 * self.pages.total_bytes
+            if has_space and time.monotonic() >= deadline:
                 return
 
     def _truncate_wal(self) -> None:

@@ -135,7 +135,8 @@ def test_a_trigger_can_follow_the_documents_of_an_index(machine, module, table):
 
 
 @pytest.mark.parametrize("is_old_file", [False, True])
-def test_a_checkpoint_returns_free_pages_and_keeps_the_rowids(machine, tmp_path, is_old_file):
+def test_a_checkpoint_returns_free_pages_and_keeps_the_rowids(machine, tmp_path, monkeypatch, is_old_file):
+    monkeypatch.setattr(files, "_VACUUM_SECONDS", 600)
     path = tmp_path / files.FILE_NAME
     BASES["restored"](machine)
     if is_old_file:
@@ -150,3 +151,15 @@ def test_a_checkpoint_returns_free_pages_and_keeps_the_rowids(machine, tmp_path,
     checkpoint(machine)()
     assert (path.stat().st_size > MIB) == is_old_file
     assert rows(machine, "SELECT rowid, length(a) FROM big") == "[(150, 65000)]"
+
+
+@pytest.mark.parametrize("is_disk_short", [False, True])
+def test_returning_free_pages_delays_commands_only_if_the_disk_is_short(machine, monkeypatch, is_disk_short):
+    monkeypatch.setattr(files, "_VACUUM_PAGES", 256)
+    monkeypatch.setattr(files, "_VACUUM_SECONDS", 0)
+    monkeypatch.setattr(files, "free_bytes_in", lambda _: 0 if is_disk_short else 1 << 40)
+    for sql in (fill(10), "DELETE FROM big"):
+        run(machine, sql)
+        checkpoint(machine)()
+    size = machine._file.path.stat().st_size
+    assert size < 2 * MIB if is_disk_short else 8 * MIB < size < 9.5 * MIB
