@@ -300,7 +300,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             self.schema,
             self._is_cancelled,
             limits_recursion=self.limits_recursion,
-            memory_bytes=self._replog_memory.measured().available_bytes,
+            memory_bytes=self._replog_meter.available_bytes() if self._replog_meter else math.inf,
         )
         self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()
