@@ -10,6 +10,7 @@ from queue import SimpleQueue
 
 import pytest
 
+from replog.sqlite.memory import Measurement
 from replog.sqlite.service import machine, readers, reads
 from replog.system.memory import MemoryMeter
 from tests.integration.sql.conftest import column
@@ -48,7 +49,7 @@ def test_a_read_ends_in_the_middle_of_a_function(end, message, auto, connect, ch
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a memory limit")
 def test_a_row_that_cannot_be_encoded_is_out_of_memory(auto, monkeypatch):
-    monkeypatch.setattr(MemoryMeter, "allowed_bytes", lambda _: 0)
+    monkeypatch.setattr(readers.SpareMemory, "measured", lambda *_: Measurement(free_bytes=0))
     with pytest.raises(sqlite3.OperationalError, match="out of memory"):
         auto.execute("SELECT zeroblob(15e6)")
 
