@@ -167,8 +167,6 @@ class Database:
         self._query_bytes_max: float = RESULT_BYTES_MAX
         self._memory_bytes = math.inf
         """What a call may take outside of SQLite. A logged command has no limit."""
-        self._available_bytes = math.inf
-        """What such a call can take in all, before the kernel kills the node."""
         self._connection = connection
         self._path = path
         self._mode = ""

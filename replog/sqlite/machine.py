@@ -237,7 +237,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 self._replog_memory.share() as share,
                 HEAP.limited(min(share.heap_bytes(writes=bool(budget)), bytes_max)),
             ):
-                db._memory_bytes, db._available_bytes = share.size_bytes, share.available_bytes
+                db._memory_bytes = share.size_bytes
                 return self._file.call("command" if budget else "query", work, budget)
         except LocalFailure:
             raise
@@ -248,8 +248,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            db._now, db._random = None, None
-            db._memory_bytes = db._available_bytes = math.inf
+            db._now, db._random, db._memory_bytes = None, None, math.inf
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:

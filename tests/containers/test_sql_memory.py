@@ -27,7 +27,7 @@ class Service:
         self.address, self.limit_mib = address, limit_mib
 
     def execute(self, *script):
-        with closing(dbapi.connect(self.address, tls="", isolation_level=None, timeout=120)) as db:
+        with closing(dbapi.connect(self.address, tls="", isolation_level=None, timeout=60)) as db:
             return [
                 db.execute(sql, {"large": bytes(5_000_000)} if ":large" in sql else ()).fetchall() for sql in script
             ][-1]

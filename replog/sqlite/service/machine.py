@@ -116,6 +116,8 @@ def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | N
         reply = work(*arguments)
     except sqlite3.Error as error:
         raise protocol.SQLFailed(describe(error)) from None
+    except MemoryError:
+        raise protocol.SQLFailed(describe(sqlite3.OperationalError(OUT_OF_MEMORY))) from None
     return None if reply is None else encode(reply)
 
 
@@ -347,9 +349,7 @@ class SQLService(SQLiteStateMachine):
             self._speculation.end()
             if job.cancellation or is_full(error) or isinstance(error, DiskFull):
                 raise sqlite3.OperationalError(job.cancellation or _NO_SPACE) from None
-            if isinstance(error, MemoryError):
-                raise sqlite3.OperationalError(OUT_OF_MEMORY) from None
-            if self._speculation.retry_exactly():
+            if not isinstance(error, MemoryError) and self._speculation.retry_exactly():
                 return SQLReply(Status.STALE)
             raise
 
@@ -410,7 +410,8 @@ class SQLService(SQLiteStateMachine):
     def open(self, directory: str) -> bytes | None:
         """Open or create the database in `directory`."""
         self._speculation: Speculation | None = None
-        self._lock, self._spools = WriteLock(), reads.Spools()
+        self._lock = WriteLock()
+        self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
         self._lock_waiters: deque[tuple[float, Future[bytes]]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}

@@ -14,14 +14,14 @@ import sqlite3
 import sys
 import time
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Thread
 from typing import IO, Any, Final, NamedTuple
 
-from replog.sqlite.database import Database
 from replog.sqlite.memory import Share
-from replog.sqlite.protocol import SQLReply, SQLStep
+from replog.sqlite.protocol import SQLStep
 from replog.sqlite.service.reads import SlowRead, Spools, read
 from replog.system.memory import MemoryMeter, limit_growth, resident_bytes
 from replog.version import __version__
@@ -86,13 +86,10 @@ class _NodeSpools(Spools):
 
 
 def _respond(path: Path, steps: list[SQLStep], share: Share) -> None:
-    def work(db: Database) -> SQLReply:
-        db._available_bytes = share.size_bytes  # the share also covers the node's copies of a row
-        return read(_NodeSpools(), steps, db)
-
+    spools = _NodeSpools(lambda: share.size_bytes)  # the share also covers the node's copies of a row
     try:
         with limit_growth(share.size_bytes):
-            message = pickle.dumps((SlowRead(path, work).run(),))
+            message = pickle.dumps((SlowRead(path, partial(read, spools, steps)).run(),))
     except Exception as error:  # noqa: BLE001 - the node raises it
         message = pickle.dumps((error,))
     sys.stdout.buffer.write(message)

@@ -20,7 +20,7 @@ from pathlib import Path
 from threading import Lock
 from typing import IO, Final, cast
 
-from replog.sqlite.memory import OUT_OF_MEMORY, Share, SpareMemory
+from replog.sqlite.memory import Share, SpareMemory
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, Margin, send
 from replog.sqlite.service.reads import SlowRead, Spools, read
@@ -119,10 +119,7 @@ class IsolatedRead(SlowRead):
         self._waits_until = self._whole_bytes = 0.0
 
     def _read(self) -> SQLReply | None:
-        try:
-            return self._read_with_priority() if self.has_priority else self._read_first()
-        except MemoryError:
-            raise sqlite3.OperationalError(OUT_OF_MEMORY) from None
+        return self._read_with_priority() if self.has_priority else self._read_first()
 
     def _read_first(self) -> SQLReply | None:
         memory = self._pool.memory

@@ -61,7 +61,7 @@ _INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
 _ROW_COPIES: Final = 5
-"""The most that exist together, from SQLite's to those in the node's reply."""
+"""The most that a row needs on its way to the client."""
 _encode_into: Final = msgpack.Encoder().encode_into
 """It raises `MemoryError` where `encode` would crash the process."""
 _SECONDS_MAX: Final = 600.0
@@ -83,21 +83,20 @@ class _Spool:
 class Spools:
     """Thread-safe. A spool is a sequence of replies, each after its length."""
 
-    def __init__(self) -> None:
+    def __init__(self, available_bytes: Callable[[], float] = lambda: math.inf) -> None:
+        self._available_bytes = available_bytes
         self._spools: dict[bytes, _Spool] = {}
         self._lock = RLock()
 
-    def collect(
-        self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True, available_bytes: float = math.inf
-    ) -> SQLReply:
+    def collect(self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True) -> SQLReply:
         """The digest of all rows, and their first page unless only the digest is wanted."""
         first = page = SQLReply()
         digest, size, name, encoded = sha256(), 0, b"", bytearray()
         try:
             for row in rows:
                 if (length := sum(map(length_hint, row))) <= _VALUE_BYTES_MAX:
-                    if length > PART_BYTES and _ROW_COPIES * length > available_bytes:
-                        raise MemoryError  # noqa: TRY301
+                    if length > PART_BYTES:
+                        self._check_memory(length)
                     _encode_into(row, encoded)
                 if length > _VALUE_BYTES_MAX or len(encoded) > _VALUE_BYTES_MAX:
                     raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
@@ -119,6 +118,10 @@ class Spools:
             raise
         first.digest = digest.digest()
         return first
+
+    def _check_memory(self, size_bytes: int) -> None:
+        if _ROW_COPIES * size_bytes > self._available_bytes():
+            raise MemoryError
 
     def _append_page(self, name: bytes, page: SQLReply) -> None:
         _encode_into(page, encoded := bytearray())
@@ -146,13 +149,14 @@ class Spools:
         with self._lock:
             self.check_space(len(data))
             spool = self._use(name)
-            spool.size += spool.file.write(len(data).to_bytes(4) + data)
+            spool.size += spool.file.write(len(data).to_bytes(4)) + spool.file.write(data)
 
     def fetch(self, name: bytes, offset: int) -> SQLReply:
         with self._lock:
             spool = self._use(name)
             spool.file.seek(offset)
-            data = spool.file.read(min(int.from_bytes(spool.file.read(4)), 2 * _VALUE_BYTES_MAX))
+            self._check_memory(size := min(int.from_bytes(spool.file.read(4)), 2 * _VALUE_BYTES_MAX))
+            data = spool.file.read(size)
         page, end = REPLIES.decode(data), offset + 4 + len(data)
         page.more = (name, end) if end < spool.size else None
         return page
@@ -179,7 +183,7 @@ def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_
             db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
             db.set_seed(statement.seed)
             cursor.execute(sql, bindings)
-        reply = spools.collect(cursor, keeps=not step.digest, available_bytes=db._available_bytes)
+        reply = spools.collect(cursor, keeps=not step.digest)
         return Rows()
 
     prepare(db, statement)
