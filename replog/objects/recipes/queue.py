@@ -339,7 +339,7 @@ class Working(Generic[_T]):
         """`kind` is the type of the exception that the block raised."""
         job, renewing = self._blocks.leave(user)
         renewing.cancel()
-        if kind is None or issubclass(kind, Exception):
+        if kind is None:
             await shielded(self._end(job, kind))
         else:
             await asyncio.wait([in_background(self._end(job, kind))], timeout=LEAVE_SECONDS)

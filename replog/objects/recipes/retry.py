@@ -21,9 +21,22 @@ LEAVE_SECONDS: Final = 1.0
 in_background: Final = Tasks().start
 
 
+def detached(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
+    """Start `work` for a caller that may stop waiting, in which case its error is dropped."""
+    task = in_background(work)
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    return task
+
+
+async def result_of(task: asyncio.Task[_R]) -> _R:
+    """Await `task`, which continues if the caller is cancelled."""
+    await asyncio.wait([task])
+    return task.result()
+
+
 async def shielded(work: Coroutine[Any, Any, _R]) -> _R:
     """Await `work`, shielded from the caller's cancellation."""
-    return await asyncio.shield(in_background(work))
+    return await result_of(detached(work))
 
 
 def is_transient(error: ReplogError) -> bool:
