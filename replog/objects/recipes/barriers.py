@@ -7,6 +7,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final
 from uuid import uuid4
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -15,7 +16,7 @@ from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import LEAVE_SECONDS, call_with_retries, in_background
+from replog.objects.recipes.retry import LEAVE_SECONDS, InFlight, call_with_retries, result_of, with_retries
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import check_number, check_timeout, check_type
@@ -23,6 +24,8 @@ from replog.validation.arguments import check_number, check_timeout, check_type
 BARRIERS_NAME: Final = "replog_barriers"
 """Every node hosts this object in addition to the application's."""
 _RENEWALS: Final = 3
+_WITHDRAWALS: Final = WeakValueDictionary[tuple[int, str], InFlight]()
+"""By the `id` of the node or client, and the name: a retry may use a new `DoubleBarrier`."""
 
 
 class BarrierRound(msgspec.Struct):
@@ -185,20 +188,30 @@ class DoubleBarrier:
         self._ttl, self._ttl_ms = ttl, int(ttl * 1000)
         self._owner = ""
         self._number = 0
+        self._entries = InFlight()
+        self._withdrawals = _WITHDRAWALS.setdefault((id(access), name), InFlight())
         self._renewing: asyncio.Task[None] | None = None
 
     async def enter(self) -> None:
-        """Wait until all participants have entered."""
+        """Wait until all participants have entered.
+
+        A cancelled entry is withdrawn in the background. Until then it counts, so it can still open
+        the barrier for the others.
+        """
         if self._owner:
             raise RuntimeError(f"{self.name}: entered already; each participant needs a barrier of its own")
         self._owner = uuid4().hex
+        try:
+            await self._withdrawals.settled()  # otherwise a participant that retries counts twice
+        except BaseException:
+            self._owner = ""
+            raise
         try:
             while not (number := await self._enter()):
                 seconds = self._ttl / _RENEWALS
                 await self._access.wait_for(seconds, self._barriers.has_begun, self.name, self._owner)
         except BaseException:
-            owner, self._owner = self._owner, ""
-            await asyncio.wait([in_background(self._withdraw(owner))], timeout=LEAVE_SECONDS)
+            await asyncio.wait([self._withdraw()], timeout=LEAVE_SECONDS)
             raise
         self._number = number
         self._renewing = asyncio.get_running_loop().create_task(self._renew(), name=f"replog-barrier-{self.name}")
@@ -207,22 +220,28 @@ class DoubleBarrier:
         """Wait until all participants have left."""
         if self._renewing is not None:
             self._renewing.cancel()
-            await asyncio.wait([self._renewing])
             self._renewing = None
-        owner, self._owner = self._owner, ""
-        await call_with_retries(self._access, self._barriers.leave, self.name, owner)
+        await result_of(self._withdraw())
         while not await self._access.wait_for(60.0, self._barriers.is_over, self.name, self._number):
             pass
 
     async def _enter(self) -> int:
-        return await call_with_retries(
-            self._access, self._barriers.enter, self.name, self._owner, self._count, self._ttl_ms
-        )
+        owner = self._owner
 
-    async def _withdraw(self, owner: str) -> None:
-        with suppress(ReplogError, TimeoutError):
-            async with asyncio.timeout(self._ttl):  # it then expires
-                await call_with_retries(self._access, self._barriers.leave, self.name, owner)
+        async def attempt() -> int:
+            return await self._access.call(self._barriers.enter, self.name, owner, self._count, self._ttl_ms)
+
+        return await with_retries(lambda: result_of(self._entries.start(attempt())))
+
+    def _withdraw(self) -> asyncio.Task[None]:
+        """Start leaving. There is no deadline: an entry does not expire without a quorum."""
+        owner, self._owner = self._owner, ""
+
+        async def withdraw() -> None:
+            await self._entries.settled()
+            await call_with_retries(self._access, self._barriers.leave, self.name, owner)
+
+        return self._withdrawals.start(withdraw())
 
     async def _renew(self) -> None:
         while True:

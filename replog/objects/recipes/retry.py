@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, ParamSpec, TypeVar
 
 from replog.errors import ClientClosed, OutcomeUnknown, ReplogError, TryLater, UpgradePending
@@ -39,6 +39,25 @@ async def shielded(work: Coroutine[Any, Any, _R]) -> _R:
     return await result_of(detached(work))
 
 
+class InFlight(set[asyncio.Task[Any]]):
+    """Calls that a later call must not overtake.
+
+    Cancelling a call does not recall its command, and concurrent commands commit in any order. So
+    these calls outlive their callers, and the later call waits for `settled`.
+    """
+
+    def start(self, work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
+        task = detached(work)
+        self.add(task)
+        task.add_done_callback(self.discard)
+        return task
+
+    async def settled(self) -> None:
+        """Wait until the calls started so far have ended."""
+        if self:
+            await asyncio.wait(self)
+
+
 def is_transient(error: ReplogError) -> bool:
     """Whether `error` is transient, so that a retry may succeed without intervention."""
     return isinstance(error, TryLater | OutcomeUnknown) and not isinstance(error, UpgradePending | ClientClosed)
@@ -48,9 +67,13 @@ async def call_with_retries(
     access: ObjectCalls, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
 ) -> _R:
     """Like `ObjectAccess.call`, but retry transient errors such as a loss of quorum."""
+    return await with_retries(lambda: access.call(method, *args, **kwargs))
+
+
+async def with_retries(attempt: Callable[[], Awaitable[_R]]) -> _R:
     while True:
         try:
-            return await access.call(method, *args, **kwargs)
+            return await attempt()
         except ReplogError as error:
             if not is_transient(error):
                 raise

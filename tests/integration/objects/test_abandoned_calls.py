@@ -9,6 +9,8 @@ import pytest
 
 from replog import testing
 from replog.objects import Queue
+from replog.testing.shell import run
+from tests.unit.objects.samples import Flags
 
 TTL = 30.0
 
@@ -45,3 +47,51 @@ async def test_an_abandoned_acknowledgement_fails_silently_when_the_node_stops()
             await asyncio.wait_for(work(), 2)
     gc.collect()
     assert reports == []
+
+
+async def through_an_outage(role, fault, scenario) -> None:
+    """Run `scenario(access, outage)` on a node or a client that at first has no quorum."""
+    async with testing.cluster(Flags) as cluster, cluster.client() as client:
+        leader = await cluster.leader()
+        name = min({*cluster.names} - {leader}) if role == "follower" else leader
+        access = client if role == "client" else cluster.nodes[name]
+        await access.call(Flags().put, "dark", True)
+        others = sorted({*cluster.names} - {name})
+        for other in others:
+            (cluster.kill if fault == "kill" else cluster.cut)(other)
+
+        async def outage() -> None:
+            await cluster.advance(7)
+            cluster.heal()
+            for other in others if fault == "kill" else ():
+                await cluster.restart(other)
+            await cluster.advance(8)
+
+        await scenario(access, asyncio.create_task(outage()))
+
+
+async def retry_entering(access, outage) -> None:
+    while not outage.done():
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(access.double_barrier("import", 2, ttl=TTL).enter(), 1)
+    pair = [access.double_barrier("import", 2, ttl=TTL) for _ in range(2)]
+    async with asyncio.timeout(2):
+        await asyncio.gather(*(each.enter() for each in pair))
+        await asyncio.gather(*(each.leave() for each in pair))
+
+
+@pytest.mark.parametrize(("role", "fault"), [("leader", "cut"), ("follower", "kill"), ("client", "kill")])
+def test_a_participant_that_retries_entering_counts_once(role, fault) -> None:
+    run(through_an_outage(role, fault, retry_entering), seed=2)
+
+
+@testing.virtual_time
+async def test_a_double_barrier_can_be_entered_after_a_cancelled_leave() -> None:
+    async with testing.cluster(Flags, size=1) as cluster:
+        barrier = cluster.nodes["n1"].double_barrier("import", 1, ttl=TTL)
+        await barrier.enter()
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await barrier.leave()
+        async with asyncio.timeout(1), barrier:
+            pass
