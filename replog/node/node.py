@@ -398,6 +398,8 @@ class Node(ObjectAccess):
         """See `ObjectAccess`."""
         return self._group.objects.machine.in_older_words(call) if self._group.objects is not None else None
 
+    _resends_after_timeout = True
+
     async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
         self._group.running()

@@ -177,6 +177,9 @@ class ObjectAccess(ABC):
         `objects` is unknown to the cluster.
         """
 
+    _resends_after_timeout = False
+    """See `ObjectCalls`."""
+
     _objects_ready = True
     """If False, `_before_objects` must be awaited before objects are used."""
 

@@ -20,6 +20,9 @@ class MethodCalls(Protocol):
 class ObjectCalls(MethodCalls, Protocol):
     """Implemented by `ObjectAccess`, which imports the recipes."""
 
+    _resends_after_timeout: bool
+    """Whether a command may still be sent after its call's timeout, as by a node's forwarder."""
+
     def options(self, *, timeout: float | None = None) -> MethodCalls: ...
 
     async def wait_for(

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 from uuid import uuid4
 
-from replog.errors import LeaseLost, NodeStopped, ReplogError
+from replog.errors import LeaseLost, NodeStopped, OutcomeUnknown, ReplogError
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
@@ -22,8 +22,10 @@ from replog.objects.recipes.retry import (
     LEAVE_SECONDS,
     PAUSE_SECONDS,
     RESPONSE_SECONDS,
+    InFlight,
     in_background,
     is_transient,
+    result_of,
     shielded,
 )
 
@@ -222,6 +224,7 @@ class Holder(LeaseKeeper):
         self._identifier = identifier
         self._is_reader = is_reader
         self._owner = ""
+        self._entries = InFlight()
 
     async def acquire(self, timeout: float | None) -> Lease:
         """See `replog.objects.recipes.lock.Lock.acquire`."""
@@ -268,14 +271,24 @@ class Holder(LeaseKeeper):
                 await self._access.wait_for(seconds, self._locks.token, self.name, self._owner)
 
     async def _enter(self, timeout: float) -> int:
+        if not self._access._resends_after_timeout:
+            return await result_of(self._entries.start(self._send_entry(self._owner, timeout)))
+        entry = self._entries.start(self._send_entry(self._owner, None))
+        await asyncio.wait([entry], timeout=timeout)
+        if not entry.done():
+            raise OutcomeUnknown(f"no response within {timeout:.3f} s")
+        return entry.result()
+
+    async def _send_entry(self, owner: str, timeout: float | None) -> int:
         calls, locks = self._access.options(timeout=timeout), self._locks
         if self._is_reader:
-            return await calls.call(locks.enter_as_reader, self.name, self._owner, self._ttl_ms, self._identifier)
-        return await calls.call(locks.enter, self.name, self._owner, self._ttl_ms, self._limit, self._identifier)
+            return await calls.call(locks.enter_as_reader, self.name, owner, self._ttl_ms, self._identifier)
+        return await calls.call(locks.enter, self.name, owner, self._ttl_ms, self._limit, self._identifier)
 
     async def _renew_once(self, timeout: float) -> bool:
         return await self._access.options(timeout=timeout).call(self._locks.renew, self.name, self._owner, self._ttl_ms)
 
     async def _leave(self, timeout: float) -> bool:
         owner, self._owner = self._owner, ""
+        await self._entries.settled()
         return bool(owner) and await self._access.options(timeout=timeout).call(self._locks.leave, self.name, owner)

@@ -95,3 +95,26 @@ async def test_a_double_barrier_can_be_entered_after_a_cancelled_leave() -> None
                 await barrier.leave()
         async with asyncio.timeout(1), barrier:
             pass
+
+
+async def cancel_acquiring(access, outage) -> None:
+    for _ in range(2):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(access.lock("report", ttl=TTL).acquire(), 1)
+    await outage
+    assert await access.lock("report").contenders() == []
+
+
+async def time_out_acquiring(access, outage) -> None:
+    for _ in range(2):
+        with pytest.raises(TimeoutError):
+            await access.lock("report", ttl=TTL, timeout=1).acquire()
+    await outage
+    assert await access.lock("report").contenders() == []
+
+
+@pytest.mark.parametrize(
+    ("role", "scenario"), [("leader", time_out_acquiring), ("follower", cancel_acquiring), ("client", cancel_acquiring)]
+)
+def test_an_abandoned_acquire_leaves_no_hold(role, scenario) -> None:
+    run(through_an_outage(role, "kill", scenario), seed=0)
