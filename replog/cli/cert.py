@@ -26,7 +26,7 @@ from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
-from replog.security.discovery import DIRECTORY_DEFAULT, directories_with
+from replog.security.discovery import DIRECTORY_DEFAULT, dir_option, directories_with
 from replog.security.identity import ClientRole
 from replog.security.revocation import revoke as revoke_certificates
 from replog.server.local_files import certify
@@ -162,7 +162,9 @@ def renew(
     authority = _authority(directory)
     left = authority.valid_until - datetime.now(UTC)
     if left < RENEWED_BEFORE:
-        print_warning(f"the CA certificate expires {remaining(left)}: replace it with `replog cert rotate`")
+        print_warning(
+            f"the CA certificate expires {remaining(left)}: replace it with `replog cert rotate{dir_option(directory)}`"
+        )
     has_failed = False
     for where in directories or _all(directory):
         try:
@@ -217,16 +219,17 @@ def rotate(directory: Directory = DIRECTORY_DEFAULT, as_json: bool = JSON_OPTION
     After each step, run `replog cert renew` and copy the certificate directories to their machines.
     """
     where, authority = _inside(directory, _AUTHORITY), _authority(directory)
+    renewal = f"`replog cert renew{dir_option(directory)}`"
     for other in _all(directory):
         if not authority.is_current_in(other):
             raise ConfigError(
                 "certificates",
                 other,
-                "certificates renewed since the last step: run `replog cert renew` and copy the directories to "
+                f"certificates renewed since the last step: run {renewal} and copy the directories to "
                 "their machines; or delete this one if it is unused",
             )
     done = authority.rotate()
-    _print_done(as_json, where, f"step {done}. Now `replog cert renew`, and copy the directories to their machines")
+    _print_done(as_json, where, f"step {done}. Now {renewal}, and copy the directories to their machines")
 
 
 @app.command(short_help="Show and validate certificates.")
@@ -307,5 +310,7 @@ def _all(directory: str) -> list[str]:
     """Every directory with a certificate that `cert` or `up` has made in `directory`."""
     found = directories_with(_CERTIFICATE, directory)
     if not found:
-        raise ConfigError("--dir", directory, "a directory with certificates; `replog cert ca` creates one")
+        raise ConfigError(
+            "--dir", directory, f"a directory with certificates; `replog cert ca{dir_option(directory)}` creates one"
+        )
     return found

@@ -15,10 +15,9 @@ from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.description import WARNING_DAYS, remaining, valid_until
-from replog.security.discovery import DIRECTORY_DEFAULT, chosen, of_local_cluster
+from replog.security.discovery import DIRECTORY_DEFAULT, chosen, dir_option, of_local_cluster, renewal_advice
 from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
-from replog.text.escaping import quote
 from replog.validation import parsing
 
 Endpoints = Annotated[
@@ -109,7 +108,7 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
         found = named if certificates is not None else of_local_cluster(directory, needs_tls)
         if found is None and any(needs_tls.values()):
             raise ConfigError("--endpoints", endpoints, "https:// only with a certificate: name it with --certificates")
-        return Where(list(needs_tls), tls=_warned(found))
+        return Where(list(needs_tls), tls=_warned(found, directory))
     if not Path(directory).is_dir():
         raise ConfigError(
             "--dir", directory, "the directory of a cluster that `replog up` started; or name nodes with --endpoints"
@@ -117,18 +116,18 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     local = LocalCluster.open(directory)
     if is_stopped(local.directory, local.nodes.values()):
         nodes = f" --nodes {len(local.nodes)}" if len(local.nodes) != NODES_DEFAULT else ""
-        where = f" --dir {quote(directory)}" if directory != DIRECTORY_DEFAULT else ""
+        where = dir_option(directory)
         raise NegativeAnswer(f"the cluster in {directory} is not running; start it with `replog up{nodes}{where}`")
     found = named if certificates is not None else local.certificate_files
-    return Where(local.addresses, local.cluster_id, _warned(found))
+    return Where(local.addresses, local.cluster_id, _warned(found, directory))
 
 
-def _warned(found: CertificateFiles | None) -> CertificateFiles | Literal[""]:
+def _warned(found: CertificateFiles | None, directory: str) -> CertificateFiles | Literal[""]:
     """Return `found`, with a warning on stderr if it expires soon. Raises `ConfigError`."""
     if found is None:
         return ""
     left = valid_until(found) - datetime.now(UTC)
     if left < timedelta(days=WARNING_DAYS):
         ends = "expires" if left > timedelta() else "expired"
-        print_warning(f"{found.certificate} {ends} {remaining(left)}: renew it (`replog cert renew`)")
+        print_warning(f"{found.certificate} {ends} {remaining(left)}: {renewal_advice(found, directory)}")
     return found

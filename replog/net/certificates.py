@@ -20,6 +20,7 @@ from typing import Final
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security import description
+from replog.security.discovery import dir_option, renewal_advice, root_of
 from replog.security.identity import identity_in
 from replog.security.pem import fits, normalized_file, read_certificates, read_keys, read_normalized
 from replog.security.trust import RevocationListError, TrustStore, read_revoked
@@ -32,7 +33,6 @@ logger = named_logger("replog.net")
 RELOAD_SECONDS: Final = 1.0
 _WARNING_SECONDS: Final = 24 * 3600.0
 _REVOCATION_ERROR_SECONDS: Final = 60.0
-_RENEW: Final = "renew it (`replog cert renew`); no restart is needed"
 HTTP2: Final = "h2"
 HTTP1: Final = "http/1.1"
 
@@ -104,10 +104,11 @@ class Certificates:
             return
         self._warned_at = now
         path, when = self._files.certificate, f"{description.remaining(left)} ({description.shown(self.valid_until)})"
+        advice = f"{renewal_advice(self._files)}; no restart is needed"
         if left > timedelta():
-            logger.warning("%s expires %s: %s", path, when, _RENEW)
+            logger.warning("%s expires %s: %s", path, when, advice)
         else:
-            logger.error("%s expired %s, so peers and clients reject it: %s", path, when, _RENEW)
+            logger.error("%s expired %s, so peers and clients reject it: %s", path, when, advice)
 
     def _read_changed(self) -> None:
         stamps = self._stamps()
@@ -188,10 +189,11 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
     identity = identity_in(certificate)
     found = f"{identity.kind} {identity.name}" if identity is not None else "nobody"
     if found != f"node {node}":
+        where = dir_option(root_of(os.path.dirname(files.certificate)))
         raise ConfigError(
             "certificates",
             files.certificate,
-            f"the certificate of node {node}; this one is for {found} (`replog cert node {node}` creates one)",
+            f"the certificate of node {node}; this one is for {found} (`replog cert node {node}{where}` creates one)",
         )
     if not description.is_signed(files):
         raise ConfigError(

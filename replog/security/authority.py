@@ -29,7 +29,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles, check_range
 from replog.errors import ConfigError
 from replog.filesystem import private
-from replog.security.description import signer_of
+from replog.security.description import WARNING_DAYS, signer_of
+from replog.security.discovery import dir_option, root_of
 from replog.security.identity import CERTIFIED_NAME, ClientRole, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
 from replog.security.trust import add_revoked, has_signed, key_mark, marks_of, read_revoked
@@ -40,7 +41,10 @@ AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 825
 """The longest that Apple's systems accept."""
 RENEWED_BEFORE: Final = timedelta(days=60)
-"""Renewal threshold: this much remaining validity, or a third of the lifetime if that is less."""
+"""Renewal threshold: this much remaining validity, or a third of the lifetime if that is less.
+
+It is never below `WARNING_DAYS`, because the expiry warning advises a renewal.
+"""
 KEY_FILE: Final = "ca.key"
 _NAME: Final = "replog authority"
 _LOCAL_HOSTS: Final = (CERTIFIED_NAME, "localhost", "127.0.0.1", "::1")
@@ -71,7 +75,7 @@ class Authority:
                 "authority",
                 str(certificate_path),
                 "a directory without a CA, since a new CA would invalidate all certificates; "
-                "`replog cert rotate` replaces it without downtime",
+                f"`replog cert rotate{dir_option(root_of(directory))}` replaces it without downtime",
             )
         # A key alone is from an attempt that was interrupted, or was put there to be used.
         key = read_keys(str(key_path))[0] if key_path.exists() else ec.generate_private_key(ec.SECP256R1())
@@ -84,7 +88,9 @@ class Authority:
         """Load the CA in `directory`. Raises `ConfigError`."""
         key_path, certificate_path = str(Path(directory) / KEY_FILE), str(Path(directory) / AUTHORITY_FILE)
         if not Path(key_path).exists():
-            raise ConfigError("authority", key_path, "a CA key; `replog cert ca` creates one")
+            raise ConfigError(
+                "authority", key_path, f"a CA key; `replog cert ca{dir_option(root_of(directory))}` creates one"
+            )
         found = cls(directory, read_keys(key_path), read_certificates(certificate_path))
         if not any(fits(found._keys[0], each) for each in found._certificates):
             raise ConfigError("authority", key_path, f"a key that matches a certificate in {certificate_path}")
@@ -129,7 +135,7 @@ class Authority:
         files = CertificateFiles.in_directory(directory)
         own, _ = self._renewable(files)
         left = own.not_valid_after_utc - datetime.now(UTC)
-        is_good = left > min(RENEWED_BEFORE, _length(own) / 3)
+        is_good = left > max(min(RENEWED_BEFORE, _length(own) / 3), timedelta(days=WARNING_DAYS))
         add_revoked(files.revoked, read_revoked(self._revoked))
         if is_good and self.is_current_in(directory):
             return False
@@ -194,7 +200,8 @@ class Authority:
             raise ConfigError(
                 "certificate",
                 files.certificate,
-                f"a directory without one; `replog cert renew {quote(directory)}` renews it when it is due",
+                f"a directory without one; `replog cert renew {quote(directory)}{dir_option(root_of(self.directory))}`"
+                " renews it when it is due",
             )
         if Path(files.key).exists():  # it was created earlier, perhaps by an interrupted attempt
             key = read_keys(files.key)[0]

@@ -21,6 +21,7 @@ from typing import Final
 
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
+from replog.text.escaping import quote
 from replog.validation import parsing
 
 VARIABLE: Final = "REPLOG_CERTIFICATES"
@@ -79,6 +80,26 @@ def directories_with(file: str, directory: str) -> list[str]:
     """The directories with `file` among those that `cert` or `up` has made in `directory`."""
     patterns = (f"certificates/*/{file}", f"*/certificates/{file}")
     return [str(path.parent) for pattern in patterns for path in sorted(Path(directory).glob(pattern))]
+
+
+def dir_option(root: str | None) -> str:
+    """The ` --dir ROOT` of an advised command; empty if it is unknown or not needed."""
+    return "" if root is None or root == DIRECTORY_DEFAULT == _directory() else f" --dir {quote(root)}"
+
+
+def root_of(directory: str) -> str | None:
+    """The `--dir` that a certificate or CA directory is in, judging by its path."""
+    path = Path(directory)
+    return str(path.parent.parent) if "certificates" in path.parts[-2:] else None
+
+
+def renewal_advice(files: CertificateFiles, root: str | None = None) -> str:
+    """How to renew `files`. `root` is the `--dir` of the running command."""
+    directory = str(Path(files.certificate).parent)
+    for each in (root_of(directory), root or _directory()):
+        if each is not None and os.path.exists(f"{each}/certificates/authority"):
+            return f"renew it (`replog cert renew {quote(directory)}{dir_option(each)}`)"
+    return f"renew it where its CA is (`replog cert renew`), and copy it to {directory}"
 
 
 def _directory() -> str:

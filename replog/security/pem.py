@@ -23,8 +23,10 @@ from cryptography.hazmat.primitives.serialization import (
 
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.security.discovery import dir_option, root_of
 from replog.system import platform
 from replog.system.ownership import inherit
+from replog.text.escaping import quote
 from replog.validation.parsing import decode
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
@@ -33,7 +35,7 @@ _KEYS: Final = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z 
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.DOTALL)
 _FILE_BYTES_MAX: Final = 1 << 20
 _ADVICE: Final[Mapping[type[OSError], str]] = {
-    FileNotFoundError: "; `replog cert` makes it",
+    FileNotFoundError: "; check the path, or copy the whole certificate directory again",
     NotADirectoryError: "; name the directory that it is in",
     PermissionError: "; give it to the user of this process (chown)",
 }
@@ -128,6 +130,10 @@ def _read(path: str, what: str) -> bytes:
             return file.read(_FILE_BYTES_MAX)
     except OSError as error:
         advice = _ADVICE.get(type(error), "")
+        if isinstance(error, FileNotFoundError) and Path(path).name == "tls.crt":
+            directory = str(Path(path).parent)
+            out = f"{quote(directory)}{dir_option(root_of(directory))}"
+            advice = f"; `replog cert node NODE --out {out}` or `replog cert client USER --out {out}` issues one"
         raise ConfigError(what, path, f"a PEM file that can be read ({error.strerror}){advice}") from None
 
 

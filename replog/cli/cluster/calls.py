@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Final, Self, TypeVar
 
 import typer
@@ -20,7 +21,7 @@ from replog.client.cluster_report import Status, members, newest, report_of
 from replog.config import check_name
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, PeerRefused, ReplogError, Unavailable
 from replog.net.dial import machines_of
-from replog.security.discovery import Tls
+from replog.security.discovery import Tls, dir_option
 from replog.validation import parsing
 
 _T = TypeVar("_T")
@@ -179,6 +180,8 @@ def do_at_leader(
 def show_report(request: Request, show: Callable[..., None]) -> None:
     """Query every node's status and print it with `show`. Exits with 1 if there is no leader."""
     report = report_of(ask(request, ClusterCalls.statuses))
+    renewal = f"`replog cert renew{dir_option(request.directory)}`"
+    report = replace(report, notes=tuple(note.replace("`replog cert renew`", renewal) for note in report.notes))
     if request.as_json:
         emit_one(Form.JSON, report.as_json())
     else:

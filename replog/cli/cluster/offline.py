@@ -182,7 +182,8 @@ def export(
                 "DIR",
                 directory,
                 f"a directory with a full snapshot. At index {meta.index} it has only a checkpoint of a state that"
-                " is kept on disk: run `replog snapshot take` before stopping the node, or use `replog backup`",
+                " is kept on disk: run `replog snapshot take` before stopping the node, or"
+                f" `replog backup create {quote(file)}` while it is running",
             )
         store.export(meta, file)
     _print_done(as_json, meta, f"exported the snapshot of index {meta.index} to {file}, {format_size(meta.size_bytes)}")

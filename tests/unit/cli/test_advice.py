@@ -8,16 +8,19 @@ import re
 import shlex
 import shutil
 from dataclasses import replace
+from datetime import timedelta
 from functools import cache
-from itertools import takewhile
+from itertools import count, takewhile
 
 import pytest
 
 from replog import ClusterConfig, Node, NodeConfig, ReplogError, wal
 from replog.cli.main import is_usage_error
+from replog.config import CertificateFiles
 from replog.kv.commands import encode_put
 from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.store import KeyValueStore
+from replog.net.certificates import Certificates
 from replog.node.joining.profile import Profile
 from replog.node.joining.service import join_refusal
 from replog.server.local_files import free_ports
@@ -220,6 +223,14 @@ async def test_the_advised_snapshot_replaces_a_checkpoint(checkpointed, follow_a
 
 
 @pytest.mark.long
+async def test_the_advised_backup_replaces_an_export(checkpointed, follow_at, replog):
+    message = replog("snapshot", "export", checkpointed, "ann's copy").err
+    async with real_node(checkpointed, DiskKeyValueStore, **COMPACTING) as node:
+        await follow_at(node, message, "backup")
+    assert replog("backup", "verify", "ann's copy").code == 0
+
+
+@pytest.mark.long
 async def test_lost_state_files_are_restored_after_the_advice(checkpointed, follow, replog):
     shutil.rmtree(checkpointed / "state_machine")
     with pytest.raises(ReplogError) as raised:
@@ -306,8 +317,77 @@ def test_no_repair_is_advised_for_a_reset_that_only_opening_finishes(log_directo
     assert replog(*rewrite).code == 0
 
 
-def test_certificates_are_issued_after_the_advice(follow, replog):
-    issue = "cert", "node", "n1", "--host", "127.0.0.1"
-    follow(replog(*issue).err, "cert ca")
-    assert replog(*issue).code == 0
-    follow(replog(*issue).err, "cert renew")
+@pytest.fixture(params=["data", "ann's cluster"])
+def root(request, follow):
+    """A value of --dir, in an empty working directory."""
+    return request.param
+
+
+@pytest.fixture
+def cert(replog, root):
+    return lambda *arguments: replog("cert", *arguments, "--dir", root)
+
+
+@pytest.mark.parametrize("first", [["node", "n1"], ["show"]], ids=str)
+def test_certificates_are_issued_after_the_advice(follow, cert, first):
+    follow(cert(*first).err, "cert ca")
+    assert cert("node", "n1").code == 0
+    follow(cert("node", "n1").err, "cert renew")
+
+
+def test_advice_overrides_the_directory_in_the_environment(follow, cert, monkeypatch):
+    monkeypatch.setenv("REPLOG_DIR", "other")
+    follow(cert("show").err)
+    assert cert("show").code == 0
+
+
+def test_the_ca_is_rotated_by_following_each_message(follow, cert):
+    cert("ca", "--days", "30")
+    follow(cert("renew").err, "cert rotate")
+    follow(cert("rotate").err, "cert renew")
+    follow(cert("rotate").out, "cert renew")
+    follow(cert("ca").err, "cert rotate")
+    cert("renew")
+    assert "1 of 3" in cert("rotate").out
+
+
+@pytest.mark.parametrize("kind", ["node", "client"])
+def test_a_missing_certificate_is_issued_after_the_advice(follow, cert, root, kind):
+    cert("ca")
+    follow(cert("show", f"{root}/certificates/new").err, f"cert {kind}")
+    assert cert("show", f"{root}/certificates/new").code == 0
+
+
+@pytest.fixture
+def issue_expiring(cert, monkeypatch):
+    """Issues a certificate with 13 of its 30 days left, which is more than a third."""
+
+    def issue(*arguments):
+        with monkeypatch.context() as patch:
+            patch.setattr("replog.security.authority._CLOCK_DIFFERENCE", timedelta(days=17))
+            assert cert(*arguments, "--days", "13").code == 0
+
+    cert("ca")
+    return issue
+
+
+def test_the_advice_ends_a_clients_expiry_warning(follow, replog, root, issue_expiring):
+    issue_expiring("client", "ann", "--out", "ann's keys")
+    status = "status", "-e", f"127.0.0.1:{free_ports(1)[0]}", "--certificates", "ann's keys", "--timeout", "0.1"
+    follow(replog(*status, "--dir", root).err, "cert renew")
+    assert "expires" not in replog(*status).err
+
+
+@pytest.mark.parametrize("source", ["log", "status"])
+async def test_the_advice_ends_a_nodes_expiry_warning(follow, replog, root, issue_expiring, caplog, source):
+    issue_expiring("node", "n1")
+    files = CertificateFiles.in_directory(own := f"{root}/certificates/n1")
+    if source == "log":
+        Certificates(files, clock=count().__next__).poll()
+        message = caplog.text
+    else:
+        async with real_node("n1", certificates=own) as node:
+            options = "-e", node.bound_address, "--dir", root, "--certificates", f"{root}/certificates/client"
+            message = (await asyncio.to_thread(replog, "status", *options)).out
+    follow(message, "cert renew")
+    assert Certificates(files).seconds_left > timedelta(days=29).total_seconds()
