@@ -104,7 +104,9 @@ async def test_who_waits_through_a_client_that_is_closed_or_has_no_cluster_is_to
         await node.barrier("a").create()
         async with node.lock("a"):
             calls = (client.lock("a").acquire(), client.job(QUEUE).__aenter__(), client.barrier("a").wait())
-            waiting = [asyncio.create_task(each) for each in (*calls, anext(client.changes(QUEUE)))]
+            waiting = [asyncio.create_task(each) for each in calls]
+            await asyncio.sleep(1)  # or the feed may report the worker's first `get`
+            waiting.append(asyncio.create_task(anext(client.changes(QUEUE))))
             await asyncio.sleep(1)
             await client.close()
             async with asyncio.timeout(5):
