@@ -7,7 +7,6 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Final
 from uuid import uuid4
-from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -16,7 +15,14 @@ from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import LEAVE_SECONDS, InFlight, call_with_retries, result_of, with_retries
+from replog.objects.recipes.retry import (
+    LEAVE_SECONDS,
+    InFlight,
+    call_with_retries,
+    result_of,
+    shared_in_flight,
+    with_retries,
+)
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
 from replog.validation.arguments import check_number, check_timeout, check_type
@@ -24,8 +30,6 @@ from replog.validation.arguments import check_number, check_timeout, check_type
 BARRIERS_NAME: Final = "replog_barriers"
 """Every node hosts this object in addition to the application's."""
 _RENEWALS: Final = 3
-_WITHDRAWALS: Final = WeakValueDictionary[tuple[int, str], InFlight]()
-"""By the `id` of the node or client, and the name: a retry may use a new `DoubleBarrier`."""
 
 
 class BarrierRound(msgspec.Struct):
@@ -189,7 +193,6 @@ class DoubleBarrier:
         self._owner = ""
         self._number = 0
         self._entries = InFlight()
-        self._withdrawals = _WITHDRAWALS.setdefault((id(access), name), InFlight())
         self._renewing: asyncio.Task[None] | None = None
 
     async def enter(self) -> None:
@@ -232,6 +235,10 @@ class DoubleBarrier:
             return await self._access.call(self._barriers.enter, self.name, owner, self._count, self._ttl_ms)
 
         return await with_retries(lambda: result_of(self._entries.start(attempt())))
+
+    @property
+    def _withdrawals(self) -> InFlight:
+        return shared_in_flight(self._access, BARRIERS_NAME, self.name)
 
     def _withdraw(self) -> asyncio.Task[None]:
         """Start leaving. There is no deadline: an entry does not expire without a quorum."""

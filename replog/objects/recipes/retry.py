@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
 
 from replog.errors import ClientClosed, OutcomeUnknown, ReplogError, TryLater, UpgradePending
 from replog.net.scheduling import Tasks
@@ -56,6 +57,17 @@ class InFlight(set[asyncio.Task[Any]]):
         """Wait until the calls started so far have ended."""
         if self:
             await asyncio.wait(self)
+
+
+_SHARED: Final = WeakValueDictionary[object, InFlight]()
+
+
+def shared_in_flight(access: ObjectCalls, kind: str, name: str) -> InFlight:
+    """One set for all recipe objects of a kind and name, because a retry may use a new object.
+
+    Each event loop has its own: a task cannot wait for those of another loop.
+    """
+    return _SHARED.setdefault((asyncio.get_running_loop(), id(access), kind, name), InFlight())
 
 
 def is_transient(error: ReplogError) -> bool:

@@ -477,3 +477,23 @@ async def test_an_upgraded_node_in_a_thread_calls_with_the_signature_that_all_me
         assert await upgraded.call(new.sell, "tea", 1) == 3
         with pytest.raises(replog.UpgradePending):
             await upgraded.call(new.sell, "tea", 1, "cheap")
+
+
+async def test_a_double_barrier_does_not_wait_for_another_event_loop() -> None:
+    async def abandon_leaving() -> None:
+        barrier = node.double_barrier("import", 1, ttl=1)
+        await barrier.enter()
+        Slow.go.clear()
+        await asyncio.wait([node.submit(encode_call(Slow().step))], timeout=0.01)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(barrier.leave(), 0.01)
+
+    async with node_of(NodeCluster(1), "n1", replog.ThreadedNode) as node:
+        other = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        try:
+            await asyncio.to_thread(other.run, abandon_leaving())
+            Slow.go.set()
+            async with asyncio.timeout(5), node.double_barrier("import", 1):
+                pass
+        finally:
+            await asyncio.to_thread(other.close)
