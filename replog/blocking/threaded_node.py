@@ -38,6 +38,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     """
 
     _objects_ready = False
+    _resends_after_timeout = True
 
     propose = threaded(Node.propose)
     propose_many = threaded(Node.propose_many)

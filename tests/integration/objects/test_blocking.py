@@ -497,3 +497,28 @@ async def test_a_double_barrier_does_not_wait_for_another_event_loop() -> None:
                 pass
         finally:
             await asyncio.to_thread(other.close)
+
+
+async def test_a_node_in_a_thread_releases_a_lock_only_after_its_timed_out_entry(monkeypatch) -> None:
+    async def forward_late(command: bytes, *, timeout: float | None = None) -> bytes:
+        async def forward() -> bytes:
+            await reachable.wait()
+            return await node.propose(command)
+
+        monkeypatch.undo()
+        forwarded.append(asyncio.create_task(forward()))
+        if not (await asyncio.wait(forwarded, timeout=timeout))[0]:
+            raise replog.OutcomeUnknown("timed out")
+        return forwarded[0].result()
+
+    reachable, forwarded = asyncio.Event(), []
+    async with node_of(NodeCluster(1), "n1", replog.ThreadedNode) as node:
+        await node.call(Counter().inc)
+        monkeypatch.setattr(node, "propose", forward_late)
+        with pytest.raises(TimeoutError):
+            await node.lock("report", ttl=60, timeout=0.01).acquire()
+        await node.call(Counter().inc)  # a premature release commits meanwhile
+        reachable.set()
+        await forwarded[0]
+        async with node.lock("report", timeout=5):
+            pass
