@@ -26,6 +26,7 @@ from replog.objects.recipes.retry import (
     in_background,
     is_transient,
     result_of,
+    shared_in_flight,
     shielded,
 )
 
@@ -225,6 +226,7 @@ class Holder(LeaseKeeper):
         self._is_reader = is_reader
         self._owner = ""
         self._entries = InFlight()
+        self._has_sent_entry = False
 
     async def acquire(self, timeout: float | None) -> Lease:
         """See `replog.objects.recipes.lock.Lock.acquire`."""
@@ -273,13 +275,21 @@ class Holder(LeaseKeeper):
     async def _enter(self, timeout: float) -> int:
         if not self._access._resends_after_timeout:
             return await result_of(self._entries.start(self._send_entry(self._owner, timeout)))
-        entry = self._entries.start(self._send_entry(self._owner, None))
-        await asyncio.wait([entry], timeout=timeout)
-        if not entry.done():
-            raise OutcomeUnknown(f"no response within {timeout:.3f} s")
-        return entry.result()
+        # A node resends each entry until it commits, so more of them would pile up in an outage.
+        abandoned = shared_in_flight(self._access, LOCKS_NAME, self.name)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await abandoned.settled()
+                entry = self._entries.start(self._send_entry(self._owner, None))
+                try:
+                    return await result_of(entry)
+                except asyncio.CancelledError:
+                    abandoned.track(entry)
+                    raise
+        raise OutcomeUnknown(f"no response within {timeout:.3f} s")
 
     async def _send_entry(self, owner: str, timeout: float | None) -> int:
+        self._has_sent_entry = True
         calls, locks = self._access.options(timeout=timeout), self._locks
         if self._is_reader:
             return await calls.call(locks.enter_as_reader, self.name, owner, self._ttl_ms, self._identifier)
@@ -291,4 +301,6 @@ class Holder(LeaseKeeper):
     async def _leave(self, timeout: float) -> bool:
         owner, self._owner = self._owner, ""
         await self._entries.settled()
-        return bool(owner) and await self._access.options(timeout=timeout).call(self._locks.leave, self.name, owner)
+        if not (owner and self._has_sent_entry):
+            return False
+        return await self._access.options(timeout=timeout).call(self._locks.leave, self.name, owner)

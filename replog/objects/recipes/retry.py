@@ -48,7 +48,9 @@ class InFlight(set[asyncio.Task[Any]]):
     """
 
     def start(self, work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
-        task = detached(work)
+        return self.track(detached(work))
+
+    def track(self, task: asyncio.Task[_R]) -> asyncio.Task[_R]:
         self.add(task)
         task.add_done_callback(self.discard)
         return task

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from contextlib import suppress
 
 import pytest
 
@@ -118,3 +119,25 @@ async def time_out_acquiring(access, outage) -> None:
 )
 def test_an_abandoned_acquire_leaves_no_hold(role, scenario) -> None:
     run(through_an_outage(role, "kill", scenario), seed=0)
+
+
+@pytest.mark.parametrize("timeout", [None, 1])
+@testing.virtual_time
+async def test_attempts_to_acquire_do_not_pile_up_without_a_quorum(timeout) -> None:
+    async def acquire() -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with cluster.nodes["n1"].lock("report", ttl=6, timeout=timeout):
+                    return
+
+    async with testing.cluster(Flags) as cluster:
+        await acquire()
+        cluster.kill("n2")
+        cluster.kill("n3")
+        acquiring = asyncio.create_task(acquire())
+        await cluster.advance(5)
+        tasks = len(asyncio.all_tasks())
+        await cluster.advance(15)
+        assert len(asyncio.all_tasks()) < tasks + 5
+        await cluster.restart("n2")
+        await asyncio.wait_for(acquiring, 5)
