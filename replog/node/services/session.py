@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from replog.config import KIB, MIB
 from replog.errors import Busy, MalformedMessage, NodeStopped, PermissionDenied, QueryFailed, Unavailable
+from replog.net.bursts import UNCHECKED_BYTES
 from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
@@ -60,6 +61,8 @@ _TASK_BYTES: Final = 8 * KIB
 """The memory charged for a read."""
 _ITEM_BYTES: Final = 32
 """The memory charged for each query or name in it."""
+_QUERY_COPIES: Final = 4
+"""A query in flight takes up to this many times its size."""
 _REQUESTS_PER_STEP: Final = 64
 """Requests started between two checks of the loop's time budget."""
 _ALONE_BYTES_MAX: Final = 4 * KIB
@@ -88,11 +91,27 @@ class Shared:
         self.answers = Quota("bytes of unread responses", bytes_for("answers", bytes_max))
         self.messages = Quota("bytes of queued requests", bytes_for("messages", bytes_max))
         self.reads = Quota("bytes of pending reads", bytes_for("reads", bytes_max))
+        self.large_reads_bytes = 0
+        """The part of `reads` that is for requests above `UNCHECKED_BYTES`."""
         self.node_id = group.config.node_id
         self.query_bytes_max = limits.frames_bytes_max
         self.election_timeout_ms = cluster.election_timeout_ticks_max * cluster.tick_ms
         self.follow_age_max = 2 * self.election_timeout_ms / 1000
         """Seconds. If the state is older, readers of the change feed are sent to another node."""
+
+    def check_read(self, client: str, size_bytes: int) -> None:
+        """Raise `Busy` beyond the quota, or if large queries would take half of the free memory."""
+        self.reads.check(client, size_bytes)
+        held_bytes, can_grow = self.large_reads_bytes, self.group.bursts.can_grow
+        is_burst = size_bytes > UNCHECKED_BYTES and held_bytes > MIB
+        if is_burst and can_grow and not can_grow(_QUERY_COPIES * (held_bytes + 2 * size_bytes)):
+            raise Busy("memory is short, and the size of large queries in flight", held_bytes, MIB)
+
+    def charge_read(self, client: str, size_bytes: int) -> None:
+        """A negative size releases it."""
+        self.reads.add(client, size_bytes)
+        if abs(size_bytes) > UNCHECKED_BYTES:
+            self.large_reads_bytes += size_bytes
 
 
 class ServedStream:
@@ -334,7 +353,7 @@ class ServedStream:
         """
         try:
             if kept_bytes:
-                self._shared.reads.check(self._client, kept_bytes)
+                self._shared.check_read(self._client, kept_bytes)
             if waits:
                 self._begin_long_poll()
             else:
@@ -436,14 +455,14 @@ class ServedStream:
 
     def _spawn(self, request_id: int, work: Coroutine[Any, Any, None], kept_bytes: int = 0) -> None:
         if kept_bytes:
-            self._shared.reads.add(self._client, kept_bytes)
+            self._shared.charge_read(self._client, kept_bytes)
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(partial(self._worked, request_id, kept_bytes))
 
     def _worked(self, request_id: int, kept_bytes: int, task: asyncio.Task[None]) -> None:
         if kept_bytes:
-            self._shared.reads.add(self._client, -kept_bytes)
+            self._shared.charge_read(self._client, -kept_bytes)
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._replies.fail(request_id, error, 0)
