@@ -97,3 +97,10 @@ def test_reads_give_way_to_writes(service):
         while not all(each.done() for each in reads):
             service.execute(f"INSERT INTO small {holding(min(spare // 2, 70))}")
         assert any([each.result() for each in reads])  # noqa: C419 - each may raise
+
+
+@pytest.mark.parametrize("sql", ["SELECT length(:large)", "SELECT zeroblob(4e6)"])
+def test_many_clients_send_or_receive_large_values(service, sql):
+    with ThreadPoolExecutor(32) as pool:
+        results = [*pool.map(service.fits, [sql] * 32)]
+    assert all(results) if service.limit_mib > 256 else any(results)

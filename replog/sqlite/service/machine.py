@@ -52,8 +52,10 @@ _ABANDONED_SECONDS: Final = 5.0
 _ABANDONED_WRITE_SECONDS: Final = 30.0
 """Longer, since its client's polls may wait for a command that waits for this write."""
 _NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's data or temporary directory"
+_AMPLE_BYTES: Final = 512 << 20
 _READERS: Final = 4
 _READS_MAX: Final = 1024
+_SMALL_READ_BYTES: Final = 16 << 10
 
 
 @dataclass(slots=True)
@@ -66,6 +68,7 @@ class _Job:
     changes: int = 0
     """The reader needs a checkpoint with this many."""
     polled_at: float = 0.0
+    size_bytes: int = 0
     is_delivered: bool = False
     reply: Future[bytes] = field(default_factory=Future)
     is_speculation: bool = False
@@ -288,16 +291,26 @@ class SQLService(SQLiteStateMachine):
                 self._deferred.pop(connection, None)
                 is_granted = self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake)
             if not is_granted:
-                self._lock_waiters.append((clock.monotonic(), reply))
+                self._waiters.append((clock.monotonic(), reply, Status.LOCKED))
                 return reply
             if not (is_exclusive or job):
                 return encode(SQLReply())
+        if job is None and isinstance(query, protocol.Read) and not self._may_hold(len(request)):
+            self._waiters.append((clock.monotonic(), reply, Status.RUNNING))
+            return reply
         job = self._jobs[connection, query.serial] = job or self._start(connection, query)
         _resolve(job.reply, Status.RUNNING)
-        job.reply, job.polled_at = reply, clock.monotonic()
+        job.reply, job.polled_at, job.size_bytes = reply, clock.monotonic(), len(request)
         if work := job.work:
             work.add_done_callback(job.deliver)
         return reply
+
+    def _may_hold(self, size_bytes: int) -> bool:
+        """Whether another read fits those that are queued. Otherwise its client keeps it."""
+        if size_bytes <= _SMALL_READ_BYTES:
+            return True
+        held_bytes = sum([job.size_bytes for job in self._jobs.values() if job.reader and not job.is_delivered])
+        return held_bytes <= protocol.PART_BYTES or 8 * held_bytes < self._replog_memory.measured().available_bytes
 
     def _start(self, connection: bytes, query: protocol.Query) -> _Job:
         if isinstance(query, protocol.Speculate):
@@ -357,8 +370,8 @@ class SQLService(SQLiteStateMachine):
         super()._run_background_step()
         now = clock.monotonic()
         self._lock.expire()
-        while self._lock_waiters and now - self._lock_waiters[0][0] > _HOLD_SECONDS:
-            _resolve(self._lock_waiters.popleft()[1], Status.LOCKED)
+        while self._waiters and now - self._waiters[0][0] > _HOLD_SECONDS:
+            _resolve(*self._waiters.popleft()[1:])
         for name in self._spools.idle():
             self._fetcher.submit(self._spools.delete, name)
         for child in self._children.expired():
@@ -412,7 +425,7 @@ class SQLService(SQLiteStateMachine):
         self._speculation: Speculation | None = None
         self._lock = WriteLock()
         self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
-        self._lock_waiters: deque[tuple[float, Future[bytes]]] = deque()
+        self._waiters: deque[tuple[float, Future[bytes], Status]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
         self._start_readers()
@@ -421,6 +434,8 @@ class SQLService(SQLiteStateMachine):
             record = super().open(directory)
         finally:  # `close` follows a failure too
             self._children = ReaderPool(self._spools, self._replog_memory)
+        if (meter := self._replog_meter) and meter.available_bytes() < _AMPLE_BYTES:
+            meter.release(collects=False)  # from now on, freed rows do not count against the next read
         # Counts of changes: all, those in the last checkpoint, and those that a reader waits for.
         self._changes, self._flushed, self._wanted = int(record is None), 0, 0
         self._speculation = self._new_speculation()

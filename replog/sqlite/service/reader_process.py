@@ -20,7 +20,6 @@ from queue import SimpleQueue
 from threading import Event, Thread
 from typing import IO, Any, Final, NamedTuple
 
-from replog.sqlite.memory import Share
 from replog.sqlite.protocol import SQLStep
 from replog.sqlite.service.reads import SlowRead, Spools, read
 from replog.system.memory import MemoryMeter, limit_growth, resident_bytes
@@ -75,6 +74,9 @@ def send(pipe: IO[bytes], *message: object) -> None:
 
 
 class _NodeSpools(Spools):
+    def check_memory(self, size_bytes: int) -> None:
+        send(sys.stdout.buffer, Spools.check_memory, size_bytes)
+
     def create(self, name: bytes) -> None:
         send(sys.stdout.buffer, Spools.create, name)
 
@@ -85,11 +87,10 @@ class _NodeSpools(Spools):
         send(sys.stdout.buffer, Spools.delete, name)
 
 
-def _respond(path: Path, steps: list[SQLStep], share: Share) -> None:
-    spools = _NodeSpools(lambda: share.size_bytes)  # the share also covers the node's copies of a row
+def _respond(path: Path, steps: list[SQLStep], share_bytes: float) -> None:
     try:
-        with limit_growth(share.size_bytes):
-            message = pickle.dumps((SlowRead(path, partial(read, spools, steps)).run(),))
+        with limit_growth(share_bytes):
+            message = pickle.dumps((SlowRead(path, partial(read, _NodeSpools(), steps)).run(),))
     except Exception as error:  # noqa: BLE001 - the node raises it
         message = pickle.dumps((error,))
     sys.stdout.buffer.write(message)

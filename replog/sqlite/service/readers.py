@@ -105,9 +105,14 @@ class ReaderPool:
         """Remove those that were idle this long. The caller closes them."""
         found = []
         with suppress(IndexError):
-            while time.monotonic() - self._idle[0].used_at >= seconds:
+            while time.monotonic() - self._idle[0].used_at >= min(seconds, self._idle_seconds()):
                 found.append(self._idle.popleft())
         return found
+
+    def _idle_seconds(self) -> float:
+        """An idle child cannot be evicted, so only few stay if memory is short."""
+        is_short = self.memory.measured(1).available_bytes < 2 * _START_BYTES * len(self._idle)
+        return 1 if is_short else _IDLE_SECONDS_MAX
 
 
 class IsolatedRead(SlowRead):
@@ -129,7 +134,8 @@ class IsolatedRead(SlowRead):
                 was_shared = len(memory.shares) > 1 or share.size_bytes < self._whole_bytes
                 return self._read_within(share)
         except MemoryError as error:
-            if not (was_shared or isinstance(error, _Evicted)):
+            is_small = self._whole_bytes < 4 * _START_BYTES  # idle children may have made the difference
+            if not (was_shared or is_small or isinstance(error, _Evicted)):
                 raise
         self.has_priority, self._rivals = True, memory.shares.copy()
         self._waits_until = time.monotonic() + _WAIT_SECONDS_MAX
@@ -162,11 +168,12 @@ class IsolatedRead(SlowRead):
         try:
             with self._interrupted_by(child.process.kill):
                 pickle.dump(Margin(memory.meter, share.available_bytes, self.has_priority), child.requests)
-                send(child.requests, self._path, self._steps, share)
+                send(child.requests, self._path, self._steps, share.size_bytes)
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
-                    method, name, *arguments = message
-                    names.add(name)
-                    method(spools, name, *arguments)
+                    if message[0] is Spools.create:
+                        names.add(message[1])
+                    message[0](spools, *message[1:])
+                    del message  # before the next page arrives
             if isinstance(reply := message[0], Exception):
                 raise reply  # noqa: TRY301
         except BaseException as error:

@@ -96,7 +96,7 @@ class Spools:
             for row in rows:
                 if (length := sum(map(length_hint, row))) <= _VALUE_BYTES_MAX:
                     if length > PART_BYTES:
-                        self._check_memory(length)
+                        self.check_memory(length)
                     _encode_into(row, encoded)
                 if length > _VALUE_BYTES_MAX or len(encoded) > _VALUE_BYTES_MAX:
                     raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
@@ -119,7 +119,8 @@ class Spools:
         first.digest = digest.digest()
         return first
 
-    def _check_memory(self, size_bytes: int) -> None:
+    def check_memory(self, size_bytes: int) -> None:
+        """Raise `MemoryError` unless the node can pass on a value of this size."""
         if _ROW_COPIES * size_bytes > self._available_bytes():
             raise MemoryError
 
@@ -155,7 +156,7 @@ class Spools:
         with self._lock:
             spool = self._use(name)
             spool.file.seek(offset)
-            self._check_memory(size := min(int.from_bytes(spool.file.read(4)), 2 * _VALUE_BYTES_MAX))
+            self.check_memory(size := min(int.from_bytes(spool.file.read(4)), 2 * _VALUE_BYTES_MAX))
             data = spool.file.read(size)
         page, end = REPLIES.decode(data), offset + 4 + len(data)
         page.more = (name, end) if end < spool.size else None
