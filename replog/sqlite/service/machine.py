@@ -411,9 +411,8 @@ class SQLService(SQLiteStateMachine):
             if self._file._wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it
                 job.changes = self._changes = max(self._changes, self._flushed + 1)
             self._wanted = max(self._wanted, job.changes)
-            if job.changes <= self._flushed or reader.is_cancelled:
-                threads = self._priority_reader if reader.has_priority else self._readers
-                work = job.work = threads.submit(_encoded, reader.run)
+            if reader.is_cancelled or (job.changes <= self._flushed and reader.may_start()):
+                work = job.work = self._readers.submit(_encoded, reader.run)
                 work.add_done_callback(job.deliver)
         elif work.running() and job.has_filled(temporary_directory()):
             reader.cancel("the node's temporary directory is nearly full")
@@ -428,7 +427,7 @@ class SQLService(SQLiteStateMachine):
         self._waiters: deque[tuple[float, Future[bytes], Status]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
-        self._start_readers()
+        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
         self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
         try:
             record = super().open(directory)
@@ -440,10 +439,6 @@ class SQLService(SQLiteStateMachine):
         self._changes, self._flushed, self._wanted = int(record is None), 0, 0
         self._speculation = self._new_speculation()
         return record
-
-    def _start_readers(self) -> None:
-        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
-        self._priority_reader = ThreadPoolExecutor(1, "replog-sql-retry")
 
     def _new_speculation(self) -> Speculation:
         self._gate = WriteGate(self._file, self._replog_memory)
@@ -484,7 +479,7 @@ class SQLService(SQLiteStateMachine):
     def restore(self, source: BinaryIO) -> None:
         """Replace the database file."""
         self._end_reads("the node is restoring a snapshot")
-        self._start_readers()
+        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
         wait([self._submit(bool)])  # ends the speculation, unless the connection has failed
         self._speculation = self._new_speculation()
         super().restore(source)
@@ -511,4 +506,3 @@ class SQLService(SQLiteStateMachine):
                 job.reader.cancel(cause)
         self._replog_interrupt()
         self._readers.shutdown()
-        self._priority_reader.shutdown()

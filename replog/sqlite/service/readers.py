@@ -7,6 +7,7 @@ A read that lacked memory because of other requests runs again, with priority ov
 
 from __future__ import annotations
 
+import math
 import os
 import pickle
 import sqlite3
@@ -34,6 +35,7 @@ _IDLE_SECONDS_MAX: Final = 60.0
 _RETRY_SECONDS: Final = 60.0
 _WAIT_SECONDS_MAX: Final = 10.0
 """How long a read waits for the memory of other requests."""
+_BACKOFF_SECONDS_MIN: Final = 1.0
 logger = named_logger("replog.node")
 
 
@@ -71,6 +73,8 @@ class ReaderPool:
         self._idle: deque[_Child] = deque()
         self._retry_at = 0.0
         self._starting = Lock()
+        self.priority = Lock()
+        """Held by the one read that may take the memory of the others."""
 
     def take(self) -> _Child | None:
         """None if this program cannot start one. Raises `_Evicted`."""
@@ -119,46 +123,56 @@ class IsolatedRead(SlowRead):
     def __init__(self, path: Path, steps: list[SQLStep], pool: ReaderPool) -> None:
         super().__init__(path, partial(read, pool.spools, steps))
         self._steps, self._pool = steps, pool
+        self._whole_bytes = 0.0
+        """The largest share that it would have had alone."""
         self._rivals: set[Share] = set()
         """The requests that had memory when its first run failed."""
-        self._waits_until = self._whole_bytes = 0.0
+        self._failed_at = self._retry_at = self._gives_up_at = math.inf
+        self._has_priority = False
+
+    def may_start(self) -> bool:
+        """A long read may keep the priority, so the others also retry without it, with backoff."""
+        if self._failed_at == math.inf:
+            return True
+        now = time.monotonic()
+        if self._rivals.isdisjoint(self._pool.memory.shares) or now >= self._failed_at + _WAIT_SECONDS_MAX:
+            self._has_priority = self._pool.priority.acquire(blocking=False)
+        return self._has_priority or now >= self._retry_at
 
     def _read(self) -> SQLReply | None:
-        return self._read_with_priority() if self.has_priority else self._read_first()
-
-    def _read_first(self) -> SQLReply | None:
-        memory = self._pool.memory
-        self._whole_bytes = memory.measured().share_bytes()
+        is_whole = False
         try:
-            with memory.share() as share:
-                was_shared = len(memory.shares) > 1 or share.size_bytes < self._whole_bytes
+            with self._pool.memory.share(self._share_bytes_min()) as share:
+                # Idle children, which a run with priority ends, matter only to a small share.
+                is_whole = len(self._pool.memory.shares) == 1 and share.size_bytes > 4 * _START_BYTES
                 return self._read_within(share)
-        except MemoryError as error:
-            is_small = self._whole_bytes < 4 * _START_BYTES  # idle children may have made the difference
-            if not (was_shared or is_small or isinstance(error, _Evicted)):
+        except _Evicted:
+            if self._has_priority:
+                self._gives_up_at = min(self._gives_up_at, time.monotonic() + _WAIT_SECONDS_MAX)
+                if time.monotonic() >= self._gives_up_at:
+                    raise
+        except MemoryError:
+            if self._has_priority or is_whole:
                 raise
-        self.has_priority, self._rivals = True, memory.shares.copy()
-        self._waits_until = time.monotonic() + _WAIT_SECONDS_MAX
+        finally:
+            if self._has_priority:
+                self._has_priority = False
+                self._pool.priority.release()
+        if (now := time.monotonic()) < self._failed_at:
+            self._failed_at, self._rivals = now, self._pool.memory.shares.copy()
+        self._retry_at = now + max(_BACKOFF_SECONDS_MIN, now - self._failed_at)
         return None
 
-    def _read_with_priority(self) -> SQLReply | None:
-        memory = self._pool.memory
-        with memory.share(self._whole_bytes):  # so that later requests leave it that much
-            while not memory.shares.isdisjoint(self._rivals) and self._pause(0.01):
-                pass
-        while True:
+    def _share_bytes_min(self) -> float:
+        """A retry ignores the other shares if it has priority, or if eviction guards the limit."""
+        if self._has_priority:
             for child in self._pool.expired(0):
                 child.close()
-            with suppress(_Evicted), memory.share(max(self._whole_bytes, memory.measured(0).share_bytes())) as share:
-                return self._read_within(share)
-            if not self._pause(0.25):
-                raise MemoryError
-
-    def _pause(self, seconds: float) -> bool:
-        """Return False instead if it has waited long enough."""
-        if may_wait := not self.is_cancelled and time.monotonic() < self._waits_until:
-            time.sleep(seconds)
-        return may_wait
+        is_retry = self._failed_at != math.inf
+        measured = self._pool.memory.measured(0) if is_retry else self._pool.memory.measured()
+        self._whole_bytes = max(self._whole_bytes, measured.share_bytes())
+        is_guarded = measured.free_bytes == measured.available_bytes
+        return self._whole_bytes if self._has_priority or (is_retry and is_guarded) else 0
 
     def _read_within(self, share: Share) -> SQLReply | None:
         if self.is_cancelled or (child := self._pool.take()) is None:
@@ -167,7 +181,7 @@ class IsolatedRead(SlowRead):
         memory.evictable.add(child.process.pid)
         try:
             with self._interrupted_by(child.process.kill):
-                pickle.dump(Margin(memory.meter, share.available_bytes, self.has_priority), child.requests)
+                pickle.dump(Margin(memory.meter, share.available_bytes, self._has_priority), child.requests)
                 send(child.requests, self._path, self._steps, share.size_bytes)
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     if message[0] is Spools.create:

@@ -254,8 +254,6 @@ class SlowRead:
     def __init__(self, path: Path, work: Callable[[Database], SQLReply]) -> None:
         self._path, self._work = path, work
         self._deadline = time.monotonic() + _SECONDS_MAX
-        self.has_priority = False
-        """It may take the memory of other reads, so only one such read may run at a time."""
         self._cause = ""
         self._interrupt: Callable[[], None] | None = None
         self._closing = Lock()
@@ -265,8 +263,12 @@ class SlowRead:
         """`run` then raises."""
         return bool(self._cause)
 
+    def may_start(self) -> bool:
+        """If so, the caller must call `run`."""
+        return True
+
     def run(self) -> SQLReply | None:
-        """None if it must run again, with priority."""
+        """None if it must run again."""
         try:
             return self._read()
         except BaseException as error:  # noqa: BLE001 - no failure of a reader may stop the node

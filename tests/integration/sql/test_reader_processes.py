@@ -82,18 +82,15 @@ def test_an_evicted_read_runs_again_and_fails_only_if_memory_stays_short(leave, 
     assert first.process.returncode == second.process.returncode == readers.EVICTED
 
 
-def test_reads_that_wait_for_memory_start_no_process_and_delay_no_other(leave, connect, monkeypatch):
-    failed, resume, read_first = threading.Semaphore(0), threading.Event(), readers.IsolatedRead._read_first
-    monkeypatch.setattr(readers.IsolatedRead, "_read_first", lambda self: read_first(self) or failed.release())
-    monkeypatch.setattr(readers.IsolatedRead, "_pause", lambda *_: failed.release() or resume.wait(60))
+def test_reads_that_lacked_memory_do_not_wait_for_the_one_with_priority(leave, node, connect, monkeypatch):
+    failed, run = SimpleQueue(), readers.IsolatedRead.run
+    monkeypatch.setattr(readers.IsolatedRead, "run", lambda self: run(self) or failed.put(self))
     leave(20)
-    with ThreadPoolExecutor(6) as pool:
-        waiting = [pool.submit(column, connect(timeout=60), SLOW) for _ in range(6)]
-        assert all(failed.acquire(timeout=60) for _ in range(7))
+    with ThreadPoolExecutor(6) as pool, node.state_machine._children.priority:
+        waiting, seen = [pool.submit(column, connect(timeout=60), SLOW) for _ in range(6)], set()
+        while len(seen) < len(waiting):  # more than there are threads
+            seen.add(failed.get(timeout=60))
         leave(600)
-        assert column(connect(), SLOW) == [50_000]
-        assert not any(each.done() for each in waiting)
-        resume.set()
         assert [each.result(60) for each in waiting] == [[50_000]] * 6
 
 
