@@ -26,6 +26,7 @@ from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.digest import count_rows, digest
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
+from replog.sqlite.memory import heap_bytes
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
@@ -64,6 +65,9 @@ class DatabaseFile:
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
         self._cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
+        self._growth_bytes_max = max(2 * memory_bytes / _CACHE_SHARE, _CACHE_KIB_MIN << 10)
+        self._heap_bytes_min = math.inf
+        """SQLite's least memory since the compiled statements were last dropped."""
         self.has_restored_pages = False
         """A rollback has read pages back from the WAL. They enlarge the cache until a commit."""
         self._schema = schema
@@ -194,6 +198,7 @@ class DatabaseFile:
         self, work: Callable[[Database], _T], budget: Budget | None = None, redo: Callable[[], None] | None = None
     ) -> _T:
         """Like `call`, but an exception rolls back the changes: large ones through `redo`."""
+        self.trim_statements()
         began = time.monotonic()
         if budget is not None and budget.rows is not None:
             with as_local_failure(self.path):
@@ -221,6 +226,20 @@ class DatabaseFile:
             self._control("SAVEPOINT flush")
         self._control("RELEASE command")
         return result
+
+    def trim_statements(self) -> None:
+        """Drop the compiled statements if they may be large, since `sqlite3` only counts them.
+
+        Only between commands: within one, the cache affects the count of steps.
+        """
+        if (used_bytes := heap_bytes()) < self._heap_bytes_min:
+            self._heap_bytes_min = used_bytes
+        elif used_bytes > self._heap_bytes_min + self._growth_bytes_max:
+            try:
+                self._database._forget_statements()
+            except (sqlite3.Error, MemoryError) as error:
+                self._database._abort(error)
+            self._heap_bytes_min = heap_bytes()
 
     def _control(self, sql: str) -> None:
         try:

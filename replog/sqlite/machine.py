@@ -218,9 +218,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
         return self._replog_contain(partial(self._replog_call, work, self.query_seconds_max))
 
-    def _replog_contain(self, work: Callable[[], _T]) -> _T:
+    def _replog_contain(self, work: Callable[[], _T], *, trims: bool = True) -> _T:
         """Run `work`, which keeps no change. If it aborts the open transaction, that is redone."""
-        return self.__open_transaction.read(work)
+        return self.__open_transaction.read(work, trims=trims)
 
     def _replog_discard_changes(self) -> None:
         self.__open_transaction.discard_changes()

@@ -118,6 +118,11 @@ class _Heap:
 HEAP: Final = _Heap()
 
 
+def heap_bytes() -> int:
+    """What SQLite has allocated in this process; 0 if that is unknown."""
+    return functions[0]() if (functions := heap_functions()) else 0
+
+
 @cache
 def heap_functions() -> list[Any] | None:
     """None if this Python hides them. `PRAGMA hard_heap_limit` could never lift a limit again."""

@@ -177,9 +177,11 @@ class OpenTransaction:
             budget = Budget(allowed, rows)
         raise self._aborted[entry]
 
-    def read(self, work: Callable[[], _T]) -> _T:
+    def read(self, work: Callable[[], _T], *, trims: bool = True) -> _T:
         """Run `work`, which calls the file and changes nothing."""
         try:
+            if trims:
+                self._file.trim_statements()
             return work()
         except Aborted as aborted:
             error = MemoryError(OUT_OF_MEMORY) if isinstance(aborted.error, MemoryError) else aborted.error

@@ -355,7 +355,7 @@ class SQLService(SQLiteStateMachine):
     def _speculate(self, job: _Job, run: Callable[..., SQLReply], *arguments: object) -> SQLReply:
         assert self._speculation is not None
         try:
-            return self._replog_contain(partial(run, self._speculation, *arguments))
+            return self._replog_contain(partial(run, self._speculation, *arguments), trims=False)
         except LocalFailure:
             raise
         except Exception as error:
@@ -446,6 +446,7 @@ class SQLService(SQLiteStateMachine):
             self._file,
             self._spools,
             self._gate,
+            self._replog_memory,
             self._replog_call,
             self._replog_discard_changes,
             self.query_seconds_max,

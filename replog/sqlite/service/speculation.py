@@ -16,6 +16,7 @@ from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
+from replog.sqlite.memory import SpareMemory, heap_bytes
 from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, connection_of, describe
 from replog.sqlite.service import commands
 from replog.sqlite.service.gate import WriteGate
@@ -37,19 +38,20 @@ class Speculation:
         file: DatabaseFile,
         spools: Spools,
         gate: WriteGate,
+        memory: SpareMemory,
         call: Callable[..., Any],
         redo: Callable[[], None],
         read_seconds: float,
     ) -> None:
         """`call` is `SQLiteStateMachine._replog_call`, and `redo` its `_replog_discard_changes`."""
-        self._gate = gate
+        self._gate, self._memory = gate, memory
         self._redo = redo
         self._file, self._spools, self._call, self._read_seconds = file, spools, call, read_seconds
         self._db: Database | None = None
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
         self._seconds = 0.0
-        self._checked_pages = 0
+        self._checked_pages = self._heap_bytes = 0
         self._counted: dict[str, int] = {}
         """The rows in the last version on which a write aborted. Its writes then run exactly."""
         self._budget: Budget | None = None
@@ -76,6 +78,8 @@ class Speculation:
         file, began, self._budget = self._file, time.thread_time(), None
         if request.after is None:
             self.end()
+            file.trim_statements()  # not again, since the commit will keep all of them too
+            self._heap_bytes = heap_bytes()
             if file._database._cluster_version != cluster_version:  # no batch has run under it
                 file.begin_batch(cluster_version)
             file._control("SAVEPOINT speculation")
@@ -122,6 +126,8 @@ class Speculation:
         return not budget.is_exact
 
     def _step(self, step: SQLStep) -> SQLReply:
+        if heap_bytes() - self._heap_bytes > 2 * self._memory.measured().available_bytes:
+            raise MemoryError  # each step has fit, but together they hold most of the memory
         match step.kind:
             case StepKind.READ:
                 return cast("SQLReply", self._call(partial(select, self._spools, step), self._read_seconds))
