@@ -10,6 +10,7 @@ from queue import SimpleQueue
 
 import pytest
 
+from replog.node.services.session import Shared
 from replog.sqlite.memory import Measurement
 from replog.sqlite.service import machine, readers, reads
 from replog.system.memory import MemoryMeter
@@ -129,3 +130,15 @@ def test_a_program_that_cannot_start_a_child_reads_in_a_thread(change, auto, mon
     monkeypatch.setattr(*change)
     assert column(auto, SLOW) == column(auto, SLOW) == [50_000]
     assert caplog.text.count("no memory limit") == 1
+
+
+def test_large_reads_wait_in_their_clients_while_memory_is_short(connect, monkeypatch):
+    def length(connection):
+        return connection.execute("SELECT length(?)", [bytes(2_000_000)]).fetchone()[0]
+
+    held, charge = [], Shared.charge_read
+    monkeypatch.setattr(Shared, "charge_read", lambda self, *both: charge(self, *both) or held.append(self.reads.used))
+    monkeypatch.setattr("replog.replica.memory.Memory.can_grow", lambda _, size: size < 16_000_000)
+    with ThreadPoolExecutor(4) as pool:
+        assert [*pool.map(length, [connect(timeout=60) for _ in range(4)])] == [2_000_000] * 4
+    assert 2_000_000 < max(held) < 4_000_000
