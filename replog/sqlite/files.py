@@ -36,7 +36,7 @@ _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
 _CACHE_KIB: Final = 32 * 1024
 _CACHE_KIB_MIN: Final = 2 * 1024
-_CACHE_SHARE: Final = 16
+_CACHE_SHARE: Final = 8
 """The cache takes at most 1/n of the memory, since a sort and a rollback each take as much."""
 _SMALL_CHANGE_SECONDS: Final = 0.1
 """Too short to change many more pages than the largest cache holds."""
@@ -65,7 +65,7 @@ class DatabaseFile:
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
         self._cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
-        self._growth_bytes_max = max(2 * memory_bytes / _CACHE_SHARE, _CACHE_KIB_MIN << 10)
+        self._growth_bytes_max = max(memory_bytes / _CACHE_SHARE, _CACHE_KIB_MIN << 10)
         self._heap_bytes_min = math.inf
         """SQLite's least memory since the compiled statements were last dropped."""
         self.has_restored_pages = False
@@ -265,8 +265,9 @@ class DatabaseFile:
 
         The growth of the WAL would not tell, since SQLite overwrites the frames of earlier work.
         """
-        is_long = seconds >= _SMALL_CHANGE_SECONDS * self._cache_kib / _CACHE_KIB
-        return is_long and self._wal_bytes + self.unflushed_bytes() > self._cache_kib << 10
+        small_kib = min(_CACHE_KIB, 2 * self._cache_kib)
+        is_long = seconds >= _SMALL_CHANGE_SECONDS * small_kib / _CACHE_KIB
+        return is_long and self._wal_bytes + self.unflushed_bytes() > small_kib << 10
 
     def undo_batch(self) -> None:
         with as_local_failure(self.path):
