@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from replog.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import DeadlineExceeded, NotLeader, ReplogError
+from replog.net.bursts import BurstGuard
 from replog.node.services.log import ClientService
 from replog.replica.effects import Waiter
 from replog.rpc.methods import CLIENT_PROTOCOL, SESSION
@@ -63,6 +64,7 @@ class ServedNode:
     def __init__(self, name: str, *, leader: bool = True, cluster_id: str = "test") -> None:
         self.name = name
         self.address = ""
+        self.bursts = BurstGuard()
         self.leads = leader
         self.hint: tuple[str | None, str | None] = (None, None)
         self.others: list[str] = []

@@ -102,9 +102,9 @@ class Shared:
     def check_read(self, client: str, size_bytes: int) -> None:
         """Raise `Busy` beyond the quota, or if large queries would take half of the free memory."""
         self.reads.check(client, size_bytes)
-        held_bytes, can_grow = self.large_reads_bytes, self.group.bursts.can_grow
-        is_burst = size_bytes > UNCHECKED_BYTES and held_bytes > MIB
-        if is_burst and can_grow and not can_grow(_QUERY_COPIES * (held_bytes + 2 * size_bytes)):
+        if size_bytes <= UNCHECKED_BYTES or (held_bytes := self.large_reads_bytes) <= MIB:
+            return
+        if (can_grow := self.group.bursts.can_grow) and not can_grow(_QUERY_COPIES * (held_bytes + 2 * size_bytes)):
             raise Busy("memory is short, and the size of large queries in flight", held_bytes, MIB)
 
     def charge_read(self, client: str, size_bytes: int) -> None:
