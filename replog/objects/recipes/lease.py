@@ -34,6 +34,8 @@ _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""
 RENEWALS: Final = 3
 """Renewals per TTL. All but one may fail."""
+_ABANDONED_MAX: Final = 8
+"""With this many unanswered entries for one lock, a node sends no further one."""
 _CONNECT_SECONDS: Final = 2.0
 """Minimum timeout of an attempt to acquire, which may have to connect and find the leader."""
 _LEAVE_SECONDS_MAX: Final = 60.0
@@ -279,7 +281,7 @@ class Holder(LeaseKeeper):
         abandoned = shared_in_flight(self._access, LOCKS_NAME, self.name)
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await abandoned.settled()
+                await (abandoned if len(abandoned) >= _ABANDONED_MAX else self._entries).settled()
                 entry = self._entries.start(self._send_entry(self._owner, None))
                 try:
                     return await result_of(entry)

@@ -10,6 +10,7 @@ import pytest
 
 from replog import testing
 from replog.objects import Queue
+from replog.objects.recipes.lease import Holder
 from replog.testing.shell import run
 from tests.unit.objects.samples import Flags
 
@@ -135,9 +136,28 @@ async def test_attempts_to_acquire_do_not_pile_up_without_a_quorum(timeout) -> N
         cluster.kill("n2")
         cluster.kill("n3")
         acquiring = asyncio.create_task(acquire())
-        await cluster.advance(5)
+        await cluster.advance(15)
         tasks = len(asyncio.all_tasks())
         await cluster.advance(15)
         assert len(asyncio.all_tasks()) < tasks + 5
         await cluster.restart("n2")
         await asyncio.wait_for(acquiring, 5)
+
+
+@testing.virtual_time
+async def test_an_acquire_does_not_wait_for_the_abandoned_entry_of_another(monkeypatch) -> None:
+    async def slow_entry(*arguments):
+        await asyncio.sleep(0.3)
+        return await send_entry(*arguments)
+
+    send_entry = Holder._send_entry
+    async with testing.cluster(Flags) as cluster:
+        node = cluster.nodes["n1"]
+        async with node.semaphore("pool", 2):
+            monkeypatch.setattr(Holder, "_send_entry", slow_entry)
+        abandoned = asyncio.create_task(node.semaphore("pool", 2).acquire())
+        await asyncio.sleep(0.01)
+        abandoned.cancel()
+        await asyncio.sleep(0.01)
+        async with node.semaphore("pool", 2, timeout=0.5) as lease:
+            assert lease.token
