@@ -104,7 +104,8 @@ class Shared:
         self.reads.check(client, size_bytes)
         if size_bytes <= UNCHECKED_BYTES or (held_bytes := self.large_reads_bytes) <= MIB:
             return
-        if (can_grow := self.group.bursts.can_grow) and not can_grow(_QUERY_COPIES * (held_bytes + 2 * size_bytes)):
+        weight_bytes = min(held_bytes + 2 * size_bytes, 10 * size_bytes)  # larger ones must not starve it
+        if (can_grow := self.group.bursts.can_grow) and not can_grow(_QUERY_COPIES * weight_bytes):
             raise Busy("memory is short, and the size of large queries in flight", held_bytes, MIB)
 
     def charge_read(self, client: str, size_bytes: int) -> None:

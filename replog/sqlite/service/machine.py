@@ -77,6 +77,11 @@ class _Job:
     cancellation: str = ""
     """Why the speculation is interrupted."""
 
+    def is_abandoned(self, now: float) -> bool:
+        """The polls of a large read repeat it, so they may be refused while memory is short."""
+        is_large = self.reader is not None and self.size_bytes > protocol.PART_BYTES
+        return now - self.polled_at > (_ABANDONED_WRITE_SECONDS if is_large else _ABANDONED_SECONDS)
+
     def has_filled(self, *directories: Path) -> bool:
         free_bytes = [*map(free_bytes_in, directories)]
         self.free_bytes = self.free_bytes or free_bytes
@@ -387,7 +392,7 @@ class SQLService(SQLiteStateMachine):
             if job.is_speculation and job.work and not job.work.done():
                 if job.work.running():
                     self._supervise(job, now)
-            elif job.is_delivered or now - job.polled_at > _ABANDONED_SECONDS:
+            elif job.is_delivered or job.is_abandoned(now):
                 del self._jobs[key]
                 if key[0] not in self._deferred:
                     job.work = None  # its callback refers to the job, and that cycle would keep the result

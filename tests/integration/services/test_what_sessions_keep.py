@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import pytest
 from grpc_health.v1 import health_pb2
 
+from replog.errors import Busy
 from replog.net.quotas import PARTS
 from replog.net.streams import Refused, Stream
 from replog.node.services import log, session
@@ -199,3 +200,12 @@ async def test_small_reads_of_all_sessions_of_a_client_are_counted_until_they_en
         async with talking(serve, *callers):
             codes = [[reply.failure.code for reply in each.replies] for each in callers]
             assert codes == [[], [pb.Failure.BUSY] * 10, []]
+
+
+async def test_huge_queries_do_not_starve_a_moderate_one_while_memory_is_short() -> None:
+    shared = service().shared
+    shared.group.bursts.can_grow = lambda size_bytes: size_bytes < 4_000_000
+    shared.charge_read("a", 2_000_000)
+    shared.check_read("b", 20_000)
+    with pytest.raises(Busy, match="memory is short"):
+        shared.check_read("b", 2_000_000)
