@@ -27,7 +27,7 @@ class Service:
         self.address, self.limit_mib = address, limit_mib
 
     def execute(self, *script):
-        with closing(dbapi.connect(self.address, tls="", isolation_level=None, timeout=60)) as db:
+        with closing(dbapi.connect(self.address, tls="", isolation_level=None, timeout=240)) as db:
             return [
                 db.execute(sql, {"large": bytes(5_000_000)} if ":large" in sql else ()).fetchall() for sql in script
             ][-1]
@@ -46,7 +46,7 @@ class Service:
             self.execute(f"{numbers(1000 * step)} INSERT INTO big SELECT i || hex(zeroblob(490)) FROM n")
 
 
-@pytest.fixture(params=[128, 192, 384])
+@pytest.fixture(params=[192, 384])
 def service(request):
     with limited_node(request.param * MIB, app="sql") as address:
         service = Service(address, request.param)

@@ -128,13 +128,14 @@ class IsolatedRead(SlowRead):
         self._rivals: set[Share] = set()
         """The requests that had memory when its first run failed."""
         self._failed_at = self._retry_at = self._gives_up_at = math.inf
-        self._has_priority = False
+        self._has_priority = self._was_cut = False
 
     def may_start(self) -> bool:
         """A long read may keep the priority, so the others also retry without it, with backoff."""
         if self._failed_at == math.inf:
             return True
-        now = time.monotonic()
+        if (now := time.monotonic()) < self._retry_at and self._gives_up_at != math.inf:
+            return False  # even priority has not helped
         if self._rivals.isdisjoint(self._pool.memory.shares) or now >= self._failed_at + _WAIT_SECONDS_MAX:
             self._has_priority = self._pool.priority.acquire(blocking=False)
         return self._has_priority or now >= self._retry_at
@@ -152,7 +153,7 @@ class IsolatedRead(SlowRead):
                 if time.monotonic() >= self._gives_up_at:
                     raise
         except MemoryError:
-            if self._has_priority or is_whole:
+            if self._has_priority or (is_whole and not self._was_cut):
                 raise
         finally:
             if self._has_priority:
@@ -161,6 +162,7 @@ class IsolatedRead(SlowRead):
         if (now := time.monotonic()) < self._failed_at:
             self._failed_at, self._rivals = now, self._pool.memory.shares.copy()
         self._retry_at = now + max(_BACKOFF_SECONDS_MIN, now - self._failed_at)
+        self._retry_at = min(self._retry_at, max(self._gives_up_at, now + _BACKOFF_SECONDS_MIN))
         return None
 
     def _share_bytes_min(self) -> float:
@@ -180,9 +182,14 @@ class IsolatedRead(SlowRead):
         spools, memory, names = self._pool.spools, self._pool.memory, set()
         memory.evictable.add(child.process.pid)
         try:
+            size_bytes, running = share.size_bytes, len(memory.evictable)
+            if memory.meter and running > 1 and not self._has_priority:
+                # A child cannot exit while Python copies a row, and all may do that together.
+                size_bytes = min(size_bytes, max(_START_BYTES, memory.meter.available_bytes()) / (running + 1))
+            self._was_cut = size_bytes < share.size_bytes
             with self._interrupted_by(child.process.kill):
                 pickle.dump(Margin(memory.meter, share.available_bytes, self._has_priority), child.requests)
-                send(child.requests, self._path, self._steps, share.size_bytes)
+                send(child.requests, self._path, self._steps, size_bytes)
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     if message[0] is Spools.create:
                         names.add(message[1])

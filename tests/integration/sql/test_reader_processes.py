@@ -58,6 +58,8 @@ def test_a_row_that_cannot_be_encoded_is_out_of_memory(auto, monkeypatch):
 @pytest.fixture
 def leave(tmp_path, monkeypatch):
     """Sets the MiB that the node's cgroup has left. List it before the node."""
+    if sys.platform != "linux":
+        pytest.skip("needs cgroups")
 
     def leave(mib):
         (tmp_path / "next").write_text(f"total_rss {(1024 - mib) << 20}")
@@ -67,6 +69,7 @@ def leave(tmp_path, monkeypatch):
     monkeypatch.setattr("replog.system.memory._cgroups", lambda: [limit])
     monkeypatch.setattr("replog.node.group.MemoryMeter", lambda *_, **__: MemoryMeter(0, reads_cgroups=True))
     monkeypatch.setattr(MemoryMeter, "measure", lambda _: None)  # the node itself admits every request
+    monkeypatch.setattr("replog.system.memory.PROCESS", tmp_path / "self")  # hides the machine's memory
     leave(600)
     return leave
 
