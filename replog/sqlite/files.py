@@ -64,7 +64,7 @@ class DatabaseFile:
         self.path = Path(directory, FILE_NAME).absolute()
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
-        self._cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
+        self.cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
         self._growth_bytes_max = max(memory_bytes / _CACHE_SHARE, _CACHE_KIB_MIN << 10)
         self._heap_bytes_min = math.inf
         """SQLite's least memory since the compiled statements were last dropped."""
@@ -138,7 +138,7 @@ class DatabaseFile:
             self._run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
             self._run(f"PRAGMA {setting}")
-        for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{self._cache_kib}"):
+        for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{self.cache_kib}"):
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
         self._database._probe.attach()
@@ -175,6 +175,7 @@ class DatabaseFile:
     def close(self) -> None:
         """Roll back to the last checkpoint."""
         connection, self._connection, self._has_batch = self._connection, None, False
+        self.has_restored_pages = False
         if connection is not None:
             connection.close()
             self._database._plain.close()
@@ -265,7 +266,7 @@ class DatabaseFile:
 
         The growth of the WAL would not tell, since SQLite overwrites the frames of earlier work.
         """
-        small_kib = min(_CACHE_KIB, 2 * self._cache_kib)
+        small_kib = min(_CACHE_KIB, 2 * self.cache_kib)
         is_long = seconds >= _SMALL_CHANGE_SECONDS * small_kib / _CACHE_KIB
         return is_long and self._wal_bytes + self.unflushed_bytes() > small_kib << 10
 

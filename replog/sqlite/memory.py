@@ -105,7 +105,9 @@ class _Heap:
                 self._hard, self._soft = hard(-1), soft(-1)
             limit = used() + int(added_bytes)
             self._limits.append(limit := min(limit, self._hard or limit))
-            hard(max(self._limits))
+            hard(highest := max(self._limits))
+            # Beyond this, the page cache reuses its pages instead of taking the statement's memory.
+            soft(min(highest - int(min(added_bytes, limit) / 4), self._soft or highest))
         try:
             yield
         finally:

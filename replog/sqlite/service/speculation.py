@@ -126,7 +126,8 @@ class Speculation:
         return not budget.is_exact
 
     def _step(self, step: SQLStep) -> SQLReply:
-        if heap_bytes() - self._heap_bytes > 2 * self._memory.measured().available_bytes:
+        held_bytes = heap_bytes() - self._heap_bytes - 1.25 * (self._file.cache_kib << 10)  # pages have headers
+        if step.statement and held_bytes > 0 and held_bytes > 2 * self._memory.measured().available_bytes:
             raise MemoryError  # each step has fit, but together they hold most of the memory
         match step.kind:
             case StepKind.READ:

@@ -1,0 +1,66 @@
+"""SQLite's caches of compiled statements and of pages give way when memory is short."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from replog.config import MIB
+from replog.sqlite import dbapi
+from replog.sqlite.memory import Measurement, heap_functions
+from replog.sqlite.service import commands, machine
+from replog.system.memory import MemoryMeter
+from tests.integration.sql.conftest import column, sql_node
+from tests.unit.sqlite.test_memory import needs_heap_limit
+
+pytestmark = needs_heap_limit
+
+
+@pytest.fixture(autouse=True)
+def small_container(monkeypatch):
+    monkeypatch.setattr(MemoryMeter, "available_bytes", lambda _: 8 * MIB)
+    monkeypatch.setattr(MemoryMeter, "release", lambda *_, **__: None)
+    monkeypatch.setattr(commands, "_CACHED_SQL_BYTES", 1 << 32)  # no seed empties the cache
+    monkeypatch.setattr(machine, "QUICK_SECONDS", 60)
+
+
+def run_lists(db, verb, statements):
+    for count in range(2000, 2000 + statements):
+        db.execute(f"{verb} FROM t WHERE id IN ({','.join('?' * count)})", [0] * count)
+
+
+@pytest.mark.parametrize("verb", ["DELETE", "SELECT *"])
+def test_distinct_statements_do_not_fill_the_memory(auto, verb):
+    used = heap_functions()[0]
+    before = used()
+    run_lists(auto, verb, 30)
+    assert used() - before < 6 * MIB
+
+
+def test_a_transaction_whose_statements_would_fill_it_is_refused_before_its_commit(auto):
+    auto.execute("BEGIN")
+    with pytest.raises(sqlite3.OperationalError, match="out of memory"):
+        run_lists(auto, "DELETE", 150)
+    auto.rollback()
+    auto.execute("INSERT INTO t (v) VALUES (1)")
+    assert column(auto) == [1]
+
+
+@pytest.mark.parametrize("statements", [1, 6])
+def test_the_page_cache_does_not_keep_a_short_node_from_deleting(statements, tmp_path, monkeypatch):
+    available = [400 * MIB]
+    monkeypatch.setattr(MemoryMeter, "available_bytes", lambda _: available[0])
+    monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", lambda *_: Measurement(*available * 2))
+    with sql_node(tmp_path / "n1") as node, closing(dbapi.connect(node.bound_address, tls="", timeout=120)) as db:
+        rows = "WITH n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n LIMIT 6000) SELECT zeroblob(3000) FROM n"
+        db.execute(f"CREATE TABLE t AS {rows}")
+        db.commit()
+        assert column(db, "SELECT printf('%d', 1)") == ["1"]  # takes a checkpoint
+        available[0] = 8 * MIB
+        with pytest.raises(sqlite3.OperationalError, match="out of memory"):  # empties the cache
+            db.execute("INSERT INTO t VALUES (hex(zeroblob(1e7)))")
+        for part in range(1, statements + 1):
+            db.execute("DELETE FROM t WHERE rowid <= ?", [6000 * part // statements])
+        db.commit()
+        available[0] = 400 * MIB
+        assert column(db, "SELECT count(*) FROM t") == [0]
