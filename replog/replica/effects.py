@@ -127,6 +127,14 @@ class Flush(Struct, frozen=True):
     flush: Callable[[], None]
 
 
+class ReadAndSend(Struct, frozen=True):
+    """Call `read` in another thread, pass its result to `done`, and send what that returns."""
+
+    read: Callable[[], Sequence[Message]]
+    done: Callable[[Sequence[Message]], Sequence[Message]]
+    """It may run while a turn waits."""
+
+
 class Reply(Struct, frozen=True):
     """The results of applied commands, one per waiter."""
 
@@ -167,4 +175,6 @@ class Observe(Struct, frozen=True):
 
 SlowEffect = Persist | DiskWork | RestoreState | KeepState
 """The turn waits for these."""
-Effect = SlowEffect | WriteRecords | Send | TakeSnapshot | Flush | Reply | Resolve | Fail | SetPeers | Observe
+BackgroundEffect = TakeSnapshot | Flush | ReadAndSend
+"""The turn only starts these."""
+Effect = SlowEffect | BackgroundEffect | WriteRecords | Send | Reply | Resolve | Fail | SetPeers | Observe

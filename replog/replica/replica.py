@@ -252,7 +252,7 @@ class Replica:
             case SnapshotChunk():
                 yield from self.receiver.receive(message)
             case SnapshotChunkReply():
-                yield from self.state.snapshots.on_reply(message)
+                yield from self.state.snapshots.streams.on_reply(message)
             case SnapshotRequest():
                 yield from self.state.snapshots.on_request(message)
             case RepairRequest() | RepairReply():

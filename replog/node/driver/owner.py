@@ -33,6 +33,7 @@ from replog.replica.effects import (
     KeepState,
     Observe,
     Persist,
+    ReadAndSend,
     Reply,
     Resolve,
     Send,
@@ -333,6 +334,8 @@ class Owner:
                     observer(effect)
             case TakeSnapshot() | Flush():
                 self.snapshots.take(effect)
+            case ReadAndSend():
+                self.snapshots.read_and_send(effect, self._transport)
             case WriteRecords():
                 pass
             case _:

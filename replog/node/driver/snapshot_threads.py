@@ -1,4 +1,4 @@
-"""Writes and restores snapshots in threads, off the event loop."""
+"""Writes, sends and restores snapshots in threads, off the event loop."""
 
 from __future__ import annotations
 
@@ -8,17 +8,19 @@ from concurrent.futures import Executor
 from replog.errors import LocalFailure, ReplogError, SnapshotCorrupt, StateCorrupt, StateMachineFailed
 from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import Inbox
-from replog.replica.effects import Flush, KeepState, TakeSnapshot
+from replog.replica.effects import Flush, KeepState, ReadAndSend, TakeSnapshot
 from replog.replica.replica import Replica
 from replog.storage.corruption.scrub import CorruptSnapshot
+from replog.storage.data_directory import data_directory_of
 from replog.text.loggers import named_logger
+from replog.transport.interface import PeerSender
 from replog.types import SnapshotMeta
 
 logger = named_logger("replog")
 
 
 class SnapshotThreads:
-    """Carries out `TakeSnapshot`, `KeepState` and `RestoreState` for the owner."""
+    """Carries out the background effects, `KeepState` and `RestoreState` for the owner."""
 
     def __init__(self, replica: Replica, inbox: Inbox, threads: Executor) -> None:
         self._replica = replica
@@ -32,6 +34,21 @@ class SnapshotThreads:
     def take(self, effect: TakeSnapshot | Flush) -> None:
         """Start writing a snapshot. Its outcome is posted to the inbox."""
         self._snapshots.start(self._flush(effect) if isinstance(effect, Flush) else self._take_snapshot(effect))
+
+    def read_and_send(self, effect: ReadAndSend, transport: PeerSender) -> None:
+        if data_directory_of(self._replica.storage) is None:  # it need not be thread-safe
+            transport.send(effect.done(effect.read()))
+        else:
+            self._snapshots.start(self._read_and_send(effect, transport))
+
+    async def _read_and_send(self, effect: ReadAndSend, transport: PeerSender) -> None:
+        try:
+            chunks = await asyncio.get_running_loop().run_in_executor(self._threads, effect.read)
+        except Exception as error:  # noqa: BLE001 - not fatal: the transfer starts again
+            logger.warning("%s: a snapshot could not be read for a peer: %r", self._name, error)
+            chunks = ()
+        if messages := effect.done(chunks):
+            transport.send(messages)
 
     async def keep(self, effect: KeepState) -> None:
         """Raises `LocalFailure`, except for corrupt files, which are about to be replaced."""
@@ -95,7 +112,7 @@ class SnapshotThreads:
         self._replica.state.snapshots.on_flushed(failure)
 
     async def settle(self) -> None:
-        """Wait for snapshots that are being written."""
+        """Wait for snapshots that are being written or read."""
         if self._snapshots:
             await asyncio.wait(self._snapshots)
 

@@ -14,8 +14,8 @@ from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine
 from replog.replica.context import ReplicaContext
-from replog.replica.effects import Effect, Fail, Flush, Resolve, Send, TakeSnapshot, Waiter, on_disk
-from replog.replica.messages import Message, SnapshotChunkReply, SnapshotRequest
+from replog.replica.effects import Effect, Fail, Flush, Resolve, TakeSnapshot, Waiter, on_disk
+from replog.replica.messages import SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 
@@ -394,14 +394,14 @@ class Snapshots:
                     self._core.snapshot_failed(install.target)
                 continue
             try:
-                messages = self.streams.begin(install, meta) if meta is not None else None
+                reads = self.streams.begin(install, meta) if meta is not None else None
             except StorageError as error:
-                self.last_error, messages = error, None
+                self.last_error, reads = error, None
                 self.streams.on_suspect()
-            if messages is None:
+            if reads is None:
                 self._core.snapshot_failed(install.target)
             else:
-                yield from _send(messages)
+                yield from reads
 
     def progress(self) -> tuple[SnapshotProgress, ...]:
         """The snapshots that this node is writing for a peer, sending or restoring."""
@@ -438,14 +438,11 @@ class Snapshots:
             yield from self.take()
         if self._is_replay_long and self._is_cheap_now:
             yield from self.take(is_early=True)
-        yield from _send(self.streams.tick())
-
-    def on_reply(self, reply: SnapshotChunkReply) -> Iterator[Effect]:
-        return _send(self.streams.on_reply(reply))
+        yield from self.streams.tick()
 
     def on_request(self, request: SnapshotRequest) -> Iterator[Effect]:
         yield from self._take_for(request)
-        yield from _send(self.streams.on_request(request))
+        yield from self.streams.on_request(request)
 
     def _take_for(self, request: SnapshotRequest) -> Iterator[Effect]:
         """Take a snapshot if the newest one is of no use to the peer."""
@@ -480,8 +477,3 @@ class _AfterFlush:
         self.is_flushed = True
         if self._body is not None:
             self._body.write(sink)
-
-
-def _send(messages: Sequence[Message]) -> Iterator[Effect]:
-    if messages:
-        yield Send(messages)

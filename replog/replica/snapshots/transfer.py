@@ -2,7 +2,8 @@
 
 The receiver answers each chunk with the next offset that it expects, and the sender resumes there
 after a disconnect. `snapshot_chunks_in_flight` bounds the sender's memory and provides
-backpressure, and `snapshot_bytes_per_second` limits the rate.
+backpressure, and `snapshot_bytes_per_second` limits the rate. Chunks are read in a thread, so a
+slow disk delays only the transfer.
 
 The leader sends snapshots on its own initiative. Any node also sends one on request to a diverged
 peer (`replog.replica.audit.quarantine`), for as long as the requests continue.
@@ -14,14 +15,17 @@ The cores see only the outcome: `snapshot_sent` or `snapshot_failed` on the send
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import BinaryIO, Final, Literal
 
 from replog.config import KIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, StorageError
 from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
+from replog.replica.effects import ReadAndSend
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.storage.interface import Storage
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
@@ -67,9 +71,24 @@ class _Sending:
     next_offset: int = 0
     done_sent: bool = False
     is_unreadable: bool = False
+    is_reading: bool = False
+    """Another thread is using `body`. Its chunks already count as sent."""
 
     def resend_from(self, offset: int, now_ticks: int) -> None:
         self.next_offset, self.done_sent, self.resent_tick = offset, False, now_ticks
+
+    def read(self, offsets: range, make_chunk: Callable[..., SnapshotChunk]) -> list[Message]:
+        """The chunks at `offsets`; fewer if the file is shorter than it was, or unreadable."""
+        chunks: list[Message] = []
+        with suppress(OSError):
+            self.body.seek(offsets.start)
+            for offset in offsets:
+                end = min(offset + offsets.step, self.meta.size_bytes)
+                if len(data := self.body.read(end - offset)) != end - offset:
+                    break
+                is_last = end == self.meta.size_bytes
+                chunks.append(make_chunk(offset=offset, data=data, checksum=zlib.crc32(data), done=is_last))
+        return chunks
 
 
 class SnapshotStreams:
@@ -130,7 +149,9 @@ class SnapshotStreams:
 
     # -- the sender -------------------------------------------------------------------------------
 
-    def begin(self, install: InstallSnapshot, meta: SnapshotMeta, *, asked_tick: int | None = None) -> list[Message]:
+    def begin(
+        self, install: InstallSnapshot, meta: SnapshotMeta, *, asked_tick: int | None = None
+    ) -> list[ReadAndSend]:
         """Start sending `meta` to `install.target`, unless that transfer is already running.
 
         `asked_tick` is as in `_Sending`. Raises `SnapshotCorrupt` or `StorageFailed`.
@@ -145,11 +166,13 @@ class SnapshotStreams:
         self._sending[install.target] = sending
         return self._fill(sending)
 
-    def tick(self) -> list[Message]:
+    def tick(self) -> list[ReadAndSend]:
         """Resume throttled transfers, retransmit, and abort those that timed out."""
-        messages: list[Message] = []
+        reads: list[ReadAndSend] = []
         for target in sorted(self._sending):
             sending = self._sending[target]
+            if sending.is_reading and sending.install.term == self._core.term:
+                continue
             asked_tick = sending.asked_tick
             is_wanted = self._core.is_leader if asked_tick is None else self.now_ticks - asked_tick < _REQUEST_TICKS
             if sending.install.term != self._core.term or not is_wanted:
@@ -163,8 +186,8 @@ class SnapshotStreams:
                 continue
             if self.now_ticks - sending.resent_tick >= _RESEND_TICKS:
                 sending.resend_from(sending.acknowledged, self.now_ticks)
-            messages += self._fill(sending)
-        return messages
+            reads += self._fill(sending)
+        return reads
 
     def peer_lost(self, peer: NodeId) -> None:
         """Retransmit the unacknowledged chunks after a disconnect."""
@@ -172,61 +195,48 @@ class SnapshotStreams:
         if sending is not None:
             sending.resend_from(sending.acknowledged, self.now_ticks)
 
-    def _read(self, sending: _Sending) -> bytes | None:
-        """The next chunk's data; None if the file is shorter than it was, or unreadable."""
-        size_bytes = min(self._config.snapshot_chunk_bytes, sending.meta.size_bytes - sending.next_offset)
-        try:
-            sending.body.seek(sending.next_offset)
-            data = sending.body.read(size_bytes)
-        except OSError:
-            return None
-        return data if len(data) == size_bytes else None
-
     def close(self) -> None:
         for target in sorted(self._sending):
             self._end(target)
 
     def _end(self, target: NodeId) -> None:
         sending = self._sending.pop(target, None)
-        if sending is not None:
+        if sending is not None and not sending.is_reading:
             sending.body.close()
 
-    def _fill(self, sending: _Sending) -> list[Message]:
-        """As many chunks as the window and the throttle allow."""
-        config = self._config
-        window = config.snapshot_chunks_in_flight * config.snapshot_chunk_bytes
-        size, late_from = sending.meta.size_bytes, self.late_from()
-        messages: list[Message] = []
-        while (
-            not sending.done_sent
-            and sending.next_offset - sending.acknowledged < window
-            and self._allowed(config.snapshot_chunk_bytes)
-        ):
-            data = self._read(sending)
-            if data is None:
-                sending.is_unreadable = True
-                self.on_suspect()
-                break
-            end = sending.next_offset + len(data)
-            messages.append(
-                SnapshotChunk(
-                    source=sending.install.source,
-                    target=sending.install.target,
-                    term=sending.install.term,
-                    meta=sending.meta,
-                    offset=sending.next_offset,
-                    data=data,
-                    checksum=zlib.crc32(data),
-                    body_checksum=sending.body_checksum,
-                    done=end >= size,
-                    requested=sending.asked_tick is not None,
-                    late_from=late_from if late_from <= sending.meta.index else 0,
-                )
-            )
-            sending.next_offset = end
-            sending.done_sent = end >= size
-            self.chunks_sent += 1
-        return messages
+    def _fill(self, sending: _Sending) -> list[ReadAndSend]:
+        """Read as many chunks as the window and the throttle allow, unless a read is in flight."""
+        chunk_bytes, size_bytes = self._config.snapshot_chunk_bytes, sending.meta.size_bytes
+        window_end = sending.acknowledged + self._config.snapshot_chunks_in_flight * chunk_bytes
+        start = end = sending.next_offset
+        while not (sending.done_sent or sending.is_reading) and end < window_end and self._allowed(chunk_bytes):
+            end += chunk_bytes
+            sending.next_offset, sending.done_sent = min(end, size_bytes), end >= size_bytes
+        if not (offsets := range(start, end, chunk_bytes)):
+            return []
+        sending.is_reading, late_from = True, self.late_from()
+        make_chunk = partial(
+            SnapshotChunk,
+            source=sending.install.source,
+            target=sending.install.target,
+            term=sending.install.term,
+            meta=sending.meta,
+            body_checksum=sending.body_checksum,
+            requested=sending.asked_tick is not None,
+            late_from=late_from if late_from <= sending.meta.index else 0,
+        )
+        return [ReadAndSend(partial(sending.read, offsets, make_chunk), partial(self._on_read, sending, len(offsets)))]
+
+    def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> Sequence[Message]:
+        sending.is_reading, sending.resent_tick = False, self.now_ticks
+        if self._sending.get(sending.install.target) is not sending:
+            sending.body.close()
+            return ()
+        if len(chunks) < count:
+            sending.is_unreadable = True
+            self.on_suspect()
+        self.chunks_sent += len(chunks)
+        return chunks
 
     def _allowed(self, size_bytes: int) -> bool:
         """Take `size_bytes` from the rate limiter, a token bucket with a one-second burst."""
@@ -243,7 +253,7 @@ class SnapshotStreams:
         self._allowance_bytes -= size_bytes
         return True
 
-    def on_reply(self, reply: SnapshotChunkReply) -> list[Message]:
+    def on_reply(self, reply: SnapshotChunkReply) -> list[ReadAndSend]:
         sending = self._sending.get(reply.source)
         if sending is None or (sending.meta.index, sending.meta.term) != (reply.snapshot_index, reply.snapshot_term):
             return []
@@ -269,7 +279,7 @@ class SnapshotStreams:
         sending.acknowledged = reply.next_offset
         return self._fill(sending)
 
-    def on_request(self, request: SnapshotRequest) -> list[Message]:
+    def on_request(self, request: SnapshotRequest) -> list[ReadAndSend]:
         """Send the latest snapshot if it is recent enough, or keep the running transfer alive."""
         if request.term < self._core.term:
             return []

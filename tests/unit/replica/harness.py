@@ -15,6 +15,7 @@ from replog.replica.effects import (
     Effect,
     Fail,
     Persist,
+    ReadAndSend,
     Reply,
     Resolve,
     RestoreState,
@@ -101,6 +102,8 @@ class LocalNode:
                 match effect:
                     case Send(messages):
                         sent += messages
+                    case ReadAndSend(read, done):
+                        sent += done(read())
                     case Persist(write):
                         persist_change(self.storage, write)
                     case DiskWork(work):

@@ -29,15 +29,19 @@ def throttled(limit: int, *, leads: bool = True) -> tuple[SnapshotStreams, Snaps
     return SnapshotStreams(config, SimpleNamespace(is_leader=leads, term=1), storage, tick_seconds=0.02), meta
 
 
+def sent(reads):
+    return [chunk for each in reads for chunk in each.done(each.read())]
+
+
 def sent_in(streams: SnapshotStreams, meta: SnapshotMeta, ticks: int) -> list[int]:
     """Bytes sent by each tick so far, the receiver answering nothing."""
     install = InstallSnapshot(source="n1", target="n2", term=1, meta=meta)
-    first = streams.begin(install, meta)
+    first = sent(streams.begin(install, meta))
     total = sum(len(message.data) for message in first if isinstance(message, SnapshotChunk))
     sums = [total]
     for _ in range(ticks):
         streams.now_ticks += 1
-        total += sum(len(message.data) for message in streams.tick() if isinstance(message, SnapshotChunk))
+        total += sum(len(message.data) for message in sent(streams.tick()) if isinstance(message, SnapshotChunk))
         sums.append(total)
     return sums
 
@@ -62,7 +66,7 @@ def test_without_a_throttle_the_window_is_the_only_limit() -> None:
 def ask(streams: SnapshotStreams, snapshot_index: int) -> int:
     """How many chunks n2 is sent for its request."""
     request = SnapshotRequest(source="n2", target="n1", term=1, snapshot_index=snapshot_index)
-    return len(streams.on_request(request))
+    return len(sent(streams.on_request(request)))
 
 
 def test_who_asks_for_a_snapshot_gets_one_that_is_new_enough() -> None:
@@ -77,14 +81,38 @@ def test_who_asks_no_more_gets_no_more() -> None:
     ask(streams, 5)
 
     streams.now_ticks = 60
-    assert streams.tick()
+    assert sent(streams.tick())
     ask(streams, 5)
     streams.now_ticks = 120
-    assert streams.tick()
+    assert sent(streams.tick())
     streams.now_ticks = 220
-    assert not streams.tick()
+    assert not sent(streams.tick())
 
     assert ask(streams, 5) > 0, "it may ask again"
+
+
+def test_a_slow_read_is_not_repeated_and_does_not_count_towards_the_retransmission_timeout():
+    streams, meta = throttled(0)
+    reads = streams.begin(InstallSnapshot(source="n1", target="n2", term=1, meta=meta), meta)
+
+    streams.now_ticks = 200
+    assert not streams.tick()
+    assert len(sent(reads)) == 64
+    assert not streams.tick()
+    streams.now_ticks = 250
+    assert len(sent(streams.tick())) == 64
+
+
+def test_a_transfer_that_ends_during_a_read_sends_nothing_and_closes_its_file_afterwards():
+    streams, meta = throttled(0)
+    reads = streams.begin(InstallSnapshot(source="n1", target="n2", term=1, meta=meta), meta)
+    body = streams._sending["n2"].body
+
+    streams.close()
+
+    assert not body.closed
+    assert not sent(reads)
+    assert body.closed
 
 
 def test_who_sends_a_requested_snapshot_is_not_taken_for_the_leader() -> None:
@@ -96,7 +124,7 @@ def test_who_sends_a_requested_snapshot_is_not_taken_for_the_leader() -> None:
     sender, late = cluster["n2"], cluster["n3"]
     term = late.replica.core.term
     request = SnapshotRequest(source="n3", target="n2", term=term, snapshot_index=1)
-    chunks = sender.replica.state.snapshots.streams.on_request(request)
+    chunks = sent(sender.replica.state.snapshots.streams.on_request(request))
 
     late.inputs.messages += chunks
     late.turn()
