@@ -13,6 +13,8 @@ queueing::
 - An append carries at most half the window, so one is in flight while the other is synced.
 - High latency with little in flight is noise. If it persists at the smallest window, the minimum
   latency has risen.
+- After a disconnect the window starts small again. The entries then come from the leader's disk,
+  which may be much slower than the link.
 
 Only one append per follower is sampled at a time, so there is no per-entry cost.
 """
@@ -151,6 +153,7 @@ class SendWindows:
         window = self.by_node.get(node)
         if window is not None:
             window.lost()
+            self.changed[node] = window.bytes = min(window.bytes, WINDOW_BYTES_FIRST)
 
     def take_changed(self) -> dict[NodeId, int] | None:
         """The windows that have changed since the last call, in bytes; None: none has."""

@@ -6,8 +6,12 @@ from unittest.mock import patch
 
 import pytest
 
+from replog.node.driver.snapshot_threads import SnapshotThreads
+from replog.replica.flow_control import SendWindows
 from replog.testing.disks.memory_files import MemoryFile
+from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell.hosts import HOST
+from replog.testing.shell.tasks import VirtualExecutors
 from tests.simulation.disks.support import cluster_of, virtual, whole
 
 COMPACTING = {"trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
@@ -21,31 +25,67 @@ async def write(node, megabytes):
 
 @contextmanager
 def slow_reads(name, bytes_per_second):
-    loop, pread = asyncio.get_running_loop(), MemoryFile.pread
+    """A read blocks the loop of that node, or delays the result of its thread."""
+    loop, pread, submit = asyncio.get_running_loop(), MemoryFile.pread, VirtualExecutors.submit
+    spent = []
 
     def read(file, *where):
         data = pread(file, *where)
-        if HOST.get().name == name and asyncio._get_running_loop():
-            loop.block(len(data) / bytes_per_second)
+        if HOST.get().name == name:
+            (loop.block if asyncio._get_running_loop() else spent.append)(len(data) / bytes_per_second)
         return data
 
-    with patch.object(MemoryFile, "pread", read):
+    async def run(executors, executor, function, arguments):
+        def timed():
+            spent.clear()
+            return function(*arguments), sum(spent)
+
+        result, seconds = await submit(executors, executor, timed, ())
+        return await asyncio.sleep(seconds, result)
+
+    with (
+        patch.object(MemoryFile, "pread", read),
+        patch.object(VirtualExecutors, "submit", lambda *job: loop.create_task(run(*job))),
+    ):
         yield
 
 
-@pytest.mark.parametrize("source", ["snapshot"])
-@virtual
-async def test_a_catch_up_causes_no_election(source):
+async def catch_up(source):
+    loop = asyncio.get_running_loop()
     async with cluster_of(**SETTINGS) as cluster:
         name, late, _ = await whole(cluster)
-        leader = cluster.nodes[name]
+        leader, latencies = cluster.nodes[name], []
         await write(leader, 16)  # the send window grows
         cluster.kill(late)
-        await write(leader, 24)
+        await write(leader, 12)
         if source == "snapshot":
             await leader.take_snapshot()
-        term = leader.status().term
+        before = leader.status()
         with slow_reads(name, 5e6):
             await cluster.start(late)
-            await whole(cluster)
-        assert leader.status().term == term
+            while cluster.nodes[late].status().applied_index < before.last_index:
+                began = loop.time()
+                await asyncio.sleep(0.02)
+                await leader.propose(b"a=b")
+                latencies.append(loop.time() - began)
+        assert leader.status().term == before.term, "disturbed: an election"
+        assert max(latencies) < LATENCY_MAX[source], "disturbed: writes waited"
+
+
+LATENCY_MAX = {"snapshot": 0.1, "log": 0.7}
+MUTANTS = {
+    "chunks on the loop": ("snapshot", edit(SnapshotThreads.read_and_send, "is None", "is not None")),
+    "old window": ("log", edit(SendWindows.lost, "min(", "max(")),
+}
+
+
+@pytest.mark.parametrize("source", LATENCY_MAX)
+@virtual
+async def test_writes_continue_during_a_catch_up(source):
+    await catch_up(source)
+
+
+@pytest.mark.parametrize(("source", "mutant"), MUTANTS.values(), ids=MUTANTS)
+def test_the_check_finds_a_mutant(source, mutant):
+    with edited(mutant), pytest.raises(AssertionError, match="disturbed"):
+        virtual(catch_up)(source)
