@@ -18,6 +18,7 @@ RELEASES = (
     "78a2dc6d",
     "cf57bcdf",
     "d258a01a",
+    "9665d1af",
 )
 """Add each new release here."""
 
