@@ -29,7 +29,8 @@ _OLD_MESSAGES_BYTES_MAX: Final = 64 * MIB
 class Inbox:
     """A bounded queue: callers wait while it holds `proposals_max` proposals.
 
-    One turn takes at most `turn_bytes_max` bytes of them.
+    Single commands and groups queue separately, so that a lease renewal does not wait behind a
+    backlog of batches. One turn takes at most `turn_bytes_max` bytes of each.
     """
 
     def __init__(self, *, proposals_max: int, turn_bytes_max: int) -> None:
