@@ -39,6 +39,8 @@ _ISO: Final = re.compile(
     re.VERBOSE,
 )
 """The spellings that have one reading. `fromisoformat` accepts more, and guesses."""
+_MISREAD_OFFSET: Final = re.compile(r"\.0*[1-9]|^[+-][0-9]{2}:?[6-9]")
+"""`fromisoformat` takes +05.5 for five hours and half a second, and +05:75 for +06:15."""
 
 
 def parse_time(source: str, value: object) -> datetime:
@@ -65,6 +67,8 @@ def _parse(text: str) -> datetime:
     text = re.sub(r"(?i) ?(?<!/)(?:UTC|GMT)([+-])([0-9]{1,2})\b", lambda offset: f" {offset[1]}{offset[2]:0>2}", text)
     named = _NAMED_ZONE.fullmatch(text)
     moment = _parse_without_name(named[1] if named else text)
+    if named and named[2].upper() == ("PM" if moment.hour < 12 else "AM"):  # it must not pass for a zone's name
+        raise ValueError(text)
     if named is None or moment.tzinfo is not None:  # an offset is exact, as in Go's "+0100 CET"
         return moment
     return moment.replace(tzinfo=_zone(named[2], moment))
@@ -82,7 +86,7 @@ def _parse_without_name(text: str) -> datetime:
     text = re.sub(r" (?=[+-][0-9]|Z$)", "", text)
     # After a week date, a dash is a separator if what follows is no zone's offset.
     text = re.sub(r"(W[0-9]{2}-?[0-9])-(?=1[3-9]|2[0-3]|[0-9]{2}:?[0-9]{2}:?[0-9]{2}|[0-9:]+[Z+])", r"\1T", text)
-    if not (found := _ISO.fullmatch(text)):
+    if not (found := _ISO.fullmatch(text)) or _MISREAD_OFFSET.search(found["zone"] or ""):
         raise ValueError(text)
     fraction = f".{found['fraction']}" if found["fraction"] else ""
     return datetime.fromisoformat(f"{found['date']}T{found['clock'] or '00'}{fraction}{found['zone'] or ''}")

@@ -115,3 +115,14 @@ def test_an_unusual_time_of_day_with_one_reading_is_accepted(clock):
 )
 def test_a_local_abbreviation_means_its_own_offset_in_every_season(text, utc):
     assert parse_time("--to-time", text) == datetime.fromisoformat(utc)
+
+
+@pytest.mark.parametrize("zone", ["UTC+5.5", "GMT+5.30", "+05.45", "-03.5", "+05:30.5", "+05:75", "+0575", "+01:00 PM"])
+def test_an_offset_that_would_be_misread_is_refused(zone: str) -> None:
+    with pytest.raises(ConfigError, match="a time such as"):
+        parse_time("--to-time", f"2026-03-01 02:30 {zone}")
+
+
+@pytest.mark.parametrize("zone", ["UTC+5.0", "+05.00", "+05:00:00", "+050000.000", "+05:00 AM"])
+def test_an_unusual_offset_with_one_reading_is_accepted(zone: str) -> None:
+    assert parse_time("--to-time", f"2026-03-01 07:30 {zone}").isoformat() == "2026-03-01T02:30:00+00:00"
