@@ -41,7 +41,8 @@ class Anchor(NamedTuple):
 
 def unix_ms_of(anchors: Sequence[Anchor], term: Term, time: Time) -> int:
     """When an entry was appended, by the wall clock. The estimate may be late, but not early."""
-    return time + anchors[min(bisect_left(anchors, (term, time)), len(anchors) - 1)].offset_ms
+    offset_ms = anchors[min(bisect_left(anchors, (term, time)), len(anchors) - 1)].offset_ms
+    return max(0, time + offset_ms)  # a clock may boot at 1970, and the format has no earlier times
 
 
 class EntryMark(Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
@@ -10,7 +11,7 @@ from replog.errors import BackupNotFound
 from replog.node.backup import shipper
 from replog.restore import plan_restore
 from replog.restore.commands import logged_commands
-from tests.integration.backup.support import NEVER, Writer, a_moment, commands_at, pass_time, shipped
+from tests.integration.backup.support import NEVER, Writer, a_moment, commands_at, pass_time, real_node, shipped
 from tests.integration.cluster_of_nodes import nodes, until
 from tests.integration.restore.clusters import configure, restore_all, running
 
@@ -142,3 +143,20 @@ async def test_a_cluster_that_is_dated_later_is_not_taken_for_the_successor_of_i
     for moment in (None, clock.now()):
         with pytest.raises(BackupNotFound, match="several clusters; name one of"):
             Catalog(backups).select(time=moment)
+
+
+@pytest.mark.parametrize("kind", ["create", "continuous"])
+async def test_a_boot_with_the_clock_at_1970_leaves_a_readable_backup(kind: str, tmp_path: Path, clock: Clock) -> None:
+    store = tmp_path / "store"
+    async with real_node(tmp_path / "n1", snapshot_entries=0, snapshot_bytes=0) as node:
+        await (writer := Writer()).write(node)
+        await node.take_snapshot()
+        clock.wait(node, HOUR)
+        await node.read_barrier()
+        await writer.write(node)
+    clock.error = 60 - clock.time()
+    async with real_node(tmp_path / "n1", backup_to="" if kind == "create" else store, **NEVER) as node:
+        await (node.create_backup(store) if kind == "create" else shipped(node))
+
+        assert commands_at(store) == writer.commands
+        assert not Catalog(store).verify().defects
