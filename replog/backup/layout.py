@@ -72,6 +72,12 @@ def new_name(cluster_id: str) -> str:
     return f"{cluster_id}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(3)}"
 
 
+def folders_of(folders: Iterable[str], cluster_id: str) -> list[str]:
+    """Those that `new_name` named, newest first. Any other may be a copy that must not expire."""
+    name = re.compile(re.escape(cluster_id) + r"-[0-9]{8}T[0-9]{6}Z-[0-9a-f]{6}")
+    return sorted(filter(name.fullmatch, folders), reverse=True)
+
+
 def part_name(folder: str, manifest: Manifest) -> str:
     """The name of a file in the continuous backup `folder`."""
     if manifest.snapshot is not None:

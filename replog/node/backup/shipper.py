@@ -168,18 +168,13 @@ class Shipper:
             await asyncio.sleep(_INTERVALS_PER_CHECK * self._group.config.backup_interval_seconds)
 
     async def _find_folder(self, worker: Worker, folders: list[str]) -> None:
-        for folder in _candidates(folders, self._group.cluster.cluster_id):
+        for folder in layout.folders_of(folders, self._group.cluster.cluster_id):
             if snapshots := await worker.run(layout.list_snapshots, self._target.store, folder):
                 with suppress(BackupCorrupt, FormatUnknown):
                     receipt = await worker.run(snapshots[-1].inspect, self._target.store)
                     if self._exporter.is_same_cluster(receipt.manifest):
                         await self._target.losses.watch(worker, folder, snapshots[0].last_index)
                         return
-
-
-def _candidates(folders: list[str], cluster_id: str) -> list[str]:
-    """The folders that may be this cluster's, newest first."""
-    return sorted((each for each in folders if each.startswith(cluster_id + "-")), reverse=True)
 
 
 class _Target:
@@ -335,7 +330,7 @@ class _Tenure:
     async def _resume(self) -> bool:
         """Find this cluster's folder and its last index. Returns False if it has none."""
         _, folders = await self._worker.run(self._store.children)
-        for folder in _candidates(folders, self._group.cluster.cluster_id):
+        for folder in layout.folders_of(folders, self._group.cluster.cluster_id):
             parts = await self._worker.run(self._newest_chain, folder)
             try:
                 ends, defect = await self._worker.run(self._inspect_ends, parts)

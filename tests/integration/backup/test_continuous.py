@@ -6,6 +6,7 @@ import threading
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
@@ -479,3 +480,18 @@ def test_a_location_with_credentials_is_refused_without_repeating_them(location,
         Node(ClusterConfig(), NodeConfig(node_id="n1", data_dir=tmp_path / "n1", backup_to=location), Register())
 
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize("name", ["{folder}.keep", "{folder} (copy)", "{cluster}-before-upgrade"])
+async def test_a_new_leader_leaves_a_copy_of_its_subfolder_alone(name: str, tmp_path: Path) -> None:
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        await shipped(node := await cluster.leader())
+        await node.stop()
+        (backup,) = Catalog(tmp_path).backups
+        copy = tmp_path / name.format(folder=backup.name, cluster=backup.source.cluster_id)
+        files = {*shutil.copytree(backup.path, copy).rglob("*")}
+        await cluster.start("n1")
+        commands = await Writer().write(await cluster.leader())
+
+    assert {*copy.rglob("*")} == files
+    assert commands_at(backup.path) == commands_at(tmp_path) == commands
