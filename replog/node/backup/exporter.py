@@ -28,7 +28,7 @@ from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog
 from replog.replica.replica import Replica
 from replog.statemachine import StateMachine, internal_hooks
-from replog.types import EntryKind, Index, SnapshotMeta, Term, Time
+from replog.types import INDEX_MAX, EntryKind, Index, SnapshotMeta, Term, Time
 
 _T = TypeVar("_T")
 _SNAPSHOT_BLOCK_BYTES: Final = MIB
@@ -90,9 +90,9 @@ class Exporter:
             manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum))
             yield BackupExport(manifest, self._blocks(manifest, body))
 
-    async def log_after(self, base: Index, bytes_max: int) -> BackupExport:
+    async def log_after(self, base: Index, bytes_max: int, upto: Index = INDEX_MAX) -> BackupExport:
         """The applied entries after `base`: at least one, and about `bytes_max` at most."""
-        last, blocks = self._replica.applied_index, []
+        last, blocks = min(upto, self._replica.applied_index), []
         index, left_bytes = base, bytes_max
         while index < last and left_bytes > 0:
             data, index, _ = await self._read_log(index, last)

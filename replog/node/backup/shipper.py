@@ -4,8 +4,8 @@ The store is the only record of progress. A new leader finds its cluster's folde
 after the last file (`replog.backup.layout`). Nothing is buffered or pinned for the store: entries
 are reread from the log, and if they were compacted meanwhile, the backup continues from a snapshot.
 
-A write is applied by the leader that acknowledges it. So if every node that has led uploads its
-applied entries after it has stopped serving, a clean stop in any order leaves no write out.
+A write is applied by the leader that acknowledges it. So if every node that has led uploads the
+entries of its terms after it has stopped serving, a clean stop in any order leaves no write out.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -45,7 +46,7 @@ from replog.node.backup.losses import Losses
 from replog.node.backup.verifier import Verifier
 from replog.node.group import Group
 from replog.text.loggers import named_logger
-from replog.types import Index, Time
+from replog.types import INDEX_MAX, Index, Time
 
 logger = named_logger("replog.backup")
 
@@ -104,18 +105,27 @@ class Shipper:
         has_led = self._group.observations.has_led
         if not replica.applied_index or (not has_led and replica.core.leader is not None):
             return  # it has acknowledged nothing, and the leader uploads what it has applied
+        last = self._last_index_to_upload()
         with Worker() as worker:
             tenure = _Tenure(self._group, self._exporter.after_stop(), worker, self._target)
             try:
                 async with asyncio.timeout(_FINAL_UPLOAD_SECONDS):
-                    await tenure.finish(may_start=has_led)
+                    await tenure.finish(last, may_start=has_led)
             except (ReplogError, OSError) as error:
                 logger.warning(
                     "%s: the backup may lack writes up to index %d: %s; the next leader uploads them",
                     self._group.config.node_id,
-                    replica.applied_index,
+                    last,
                     str(error) or f"the upload did not finish within {_FINAL_UPLOAD_SECONDS:g} s",
                 )
+
+    def _last_index_to_upload(self) -> Index:
+        """Leave a successor's entries to it: it may have new keys, and this node the old ones."""
+        replica = self._group.started().replica
+        core, applied = replica.core, replica.applied_index
+        if core.leader in (None, self._group.config.node_id):
+            return applied
+        return bisect_left(range(1, applied + 1), core.term, key=lambda index: core.term_at(index) or 0)
 
     def status(self) -> BackupStatus:
         tenure, status = self._tenure, self._target.status
@@ -266,11 +276,11 @@ class _Tenure:
         self._is_due.set()
         return True
 
-    async def finish(self, *, may_start: bool) -> None:
-        """Catch up once. Without `may_start`, only continue a folder that exists."""
+    async def finish(self, last: Index, *, may_start: bool) -> None:
+        """Catch up to `last`. Without `may_start`, only continue a folder that exists."""
         if may_start or await self._resume():
             await self._find_end()
-            await self._catch_up()
+            await self._catch_up(last)
 
     async def _attempt(self, activity: str, work: Callable[[], Awaitable[None]]) -> bool:
         node = self._config.node_id
@@ -310,11 +320,11 @@ class _Tenure:
         if not is_in_place and not await self._resume():
             await self._start_folder()
 
-    async def _catch_up(self) -> None:
-        now, target = self._group.clock(), self._group.started().replica.applied_index
+    async def _catch_up(self, last: Index = INDEX_MAX) -> None:
+        now, target = self._group.clock(), min(last, self._group.started().replica.applied_index)
         while self.index < target:
             try:
-                export = await self._exporter.log_after(self.index, LOG_FILE_BYTES_MAX)
+                export = await self._exporter.log_after(self.index, LOG_FILE_BYTES_MAX, last)
             except HistoryCompacted:
                 await self._skip_gap()
                 continue

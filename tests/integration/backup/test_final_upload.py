@@ -1,0 +1,53 @@
+"""What a node uploads after it has stopped serving."""
+
+from pathlib import Path
+
+import pytest
+
+from replog.node.backup import shipper
+from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, commands_at, shipped
+from tests.integration.backup.test_encrypted import OTHER_PUBLIC
+from tests.integration.cluster_of_nodes import nodes, until
+
+
+@pytest.fixture(autouse=True)
+def _without_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave everything to the final upload, like the writes that arrive during a stop."""
+    monkeypatch.setattr(shipper._Tenure, "hurry", lambda *_: False)
+    monkeypatch.setattr(shipper, "_FINAL_UPLOAD_SECONDS", 20)
+
+
+@pytest.mark.parametrize("old_keys", [[], [OTHER_PUBLIC]], ids=["turned on", "rotated"])
+async def test_a_former_leader_does_not_make_the_newest_point_need_its_old_key(
+    old_keys: list[str], tmp_path: Path
+) -> None:
+    async with nodes(3, backup_to=tmp_path, backup_recipients=old_keys, **NEVER) as cluster:
+        await shipped(former := await cluster.leader())
+        cluster.settings["backup_recipients"] = [PUBLIC]
+        for node in cluster.followers():
+            await node.stop()
+            await cluster.start(node.config.node_id)
+            await cluster.nodes[node.config.node_id].read_barrier()
+        await former.transfer_leadership()
+        await shipped(leader := await cluster.leader(other_than=former.config.node_id))
+        await until(lambda: leader.status().backup.verified_age_seconds is not None)
+        await (writer := Writer()).write(leader, 3)
+        await former.read_barrier()
+        await former.stop()
+
+        await writer.write(leader)
+        await shipped(leader)
+        assert commands_at(tmp_path, identities=PRIVATE) == writer.commands
+
+
+async def test_a_former_leader_uploads_its_own_writes_if_its_successor_does_not(tmp_path: Path) -> None:
+    async with nodes(3, backup_to=tmp_path, **NEVER) as cluster:
+        await shipped(former := await cluster.leader())
+        for node in cluster.followers():
+            await node._shipper.stop()
+        commands = await Writer().write(former, 3)
+        await former.transfer_leadership()
+        await former.read_barrier()
+        await former.stop()
+
+        assert commands_at(tmp_path) == commands
