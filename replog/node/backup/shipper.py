@@ -76,6 +76,8 @@ class Shipper:
         self._exporter = exporter
         self._task: asyncio.Task[None] | None = None
         self._tenure: _Tenure | None = None
+        self._last_tenure: _Tenure | None = None
+        """It outlasts the role, so that the final upload knows where the store ends."""
         self._check_error = ""
         self._unreachable_since = math.inf
         """When the first unsuccessful check began. The next tenure's age counts from it."""
@@ -96,6 +98,9 @@ class Shipper:
                         break
                     await asyncio.sleep(_POLL_SECONDS / 10)
         await cancel_and_wait(self._task)
+        term_at = replica.core.term_at
+        if self._last_tenure is not None and term_at(self._last_tenure.index) != term_at(replica.applied_index):
+            self._last_tenure = None  # a successor has continued from there
 
     async def upload_rest(self) -> None:
         """Upload the applied entries that the store lacks. Call it after the owner has stopped."""
@@ -110,6 +115,8 @@ class Shipper:
             tenure = _Tenure(self._group, self._exporter.after_stop(), worker, self._target)
             try:
                 async with asyncio.timeout(_FINAL_UPLOAD_SECONDS):
+                    if self._last_tenure is not None:
+                        await tenure.extend(self._last_tenure, last)
                     await tenure.finish(last, may_start=has_led)
             except (ReplogError, OSError) as error:
                 logger.warning(
@@ -146,7 +153,7 @@ class Shipper:
             with Worker() as worker:
                 await self._while(self._check_store(worker), is_leader=False)
             with Worker() as worker:
-                self._tenure = tenure = _Tenure(self._group, self._exporter, worker, self._target)
+                self._tenure = self._last_tenure = tenure = _Tenure(self._group, self._exporter, worker, self._target)
                 tenure.complete_at = min(tenure.complete_at, self._unreachable_since)
                 await self._while(tenure.ship(), tenure.maintain(), is_leader=True)
                 self._check_error, self._unreachable_since = "", tenure.complete_at
@@ -275,6 +282,20 @@ class _Tenure:
             return False
         self._is_due.set()
         return True
+
+    async def extend(self, former: _Tenure, last: Index) -> None:
+        """Continue the log of `former` without a listing, which a slow link may not finish in time.
+
+        `finish` must follow. It finds whatever is still missing, and reports the errors.
+        """
+        index = former.index
+        with suppress(HistoryCompacted, BackupStoreFailed):
+            while index < last and former._snapshot:
+                if await self._worker.run(self._store.size, former._snapshot) is None:
+                    return
+                export = await self._exporter.log_after(index, LOG_FILE_BYTES_MAX, last)
+                await self._upload(export, layout.part_name(former._folder, export.manifest))
+                index = export.manifest.last_index
 
     async def finish(self, last: Index, *, may_start: bool) -> None:
         """Catch up to `last`. Without `may_start`, only continue a folder that exists."""

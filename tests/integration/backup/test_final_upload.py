@@ -4,8 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from replog.backup.folder import FolderStore
+from replog.errors import BackupStoreFailed
 from replog.node.backup import shipper
-from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, commands_at, shipped
+from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, a_moment, commands_at, shipped
 from tests.integration.backup.test_encrypted import OTHER_PUBLIC
 from tests.integration.cluster_of_nodes import nodes, until
 
@@ -51,3 +53,35 @@ async def test_a_former_leader_uploads_its_own_writes_if_its_successor_does_not(
         await former.stop()
 
         assert commands_at(tmp_path) == commands
+
+
+@pytest.mark.parametrize("size", [1, 3], ids=["as the leader", "without a quorum"])
+async def test_the_last_writes_do_not_wait_for_a_listing(
+    size: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def time_out(*_: object) -> None:
+        raise BackupStoreFailed("timed out")
+
+    async with nodes(size, backup_to=tmp_path, **NEVER) as cluster:
+        await shipped(leader := await cluster.leader())
+        await a_moment()  # `shipped` may have requested another round
+        commands = await Writer().write(leader, 3)
+        with monkeypatch.context() as patch:
+            patch.setattr(FolderStore, "files", time_out)
+            for node in cluster.followers():
+                await node.stop()
+            await until(lambda: size == 1 or leader.status().backup.age_seconds is None)
+            await leader.stop()
+
+    assert commands_at(tmp_path) == commands
+
+
+async def test_a_stop_replaces_a_log_file_that_was_just_lost(tmp_path: Path) -> None:
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        await shipped(node := await cluster.leader())
+        await (writer := Writer()).write(node)
+        await shipped(node)
+        max(tmp_path.glob("*/log/*.rbk")).unlink()
+        await writer.write(node)
+
+    assert commands_at(tmp_path) == writer.commands
