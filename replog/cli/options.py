@@ -14,7 +14,7 @@ from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
-from replog.security.description import WARNING_DAYS, remaining, valid_until
+from replog.security.description import expiry_of, remaining
 from replog.security.discovery import DIRECTORY_DEFAULT, chosen, dir_option, of_local_cluster, renewal_advice
 from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
@@ -126,8 +126,8 @@ def _warned(found: CertificateFiles | None, directory: str) -> CertificateFiles 
     """Return `found`, with a warning on stderr if it expires soon. Raises `ConfigError`."""
     if found is None:
         return ""
-    left = valid_until(found) - datetime.now(UTC)
-    if left < timedelta(days=WARNING_DAYS):
+    if (expiry := expiry_of(found)).is_near:
+        left = expiry.at - datetime.now(UTC)
         ends = "expires" if left > timedelta() else "expired"
-        print_warning(f"{found.certificate} {ends} {remaining(left)}: {renewal_advice(found, directory)}")
+        print_warning(f"{found.certificate} {ends} {remaining(left)}: {renewal_advice(found, expiry.of, directory)}")
     return found

@@ -241,10 +241,8 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         notes += [f"{row.node}: {each['text']}" for each in row.repairs if latest.get(each["kind"], each) is each]
         # A failure of `apply` goes to the command's caller. The other methods have no caller.
         notes += [f"{row.node}: {each['last']}" for each in row.application_failures if each["hook"] != "apply"]
-        left = timedelta(seconds=row.certificate_seconds_left or 0)
-        if row.certificate_seconds_left is not None and left < timedelta(days=WARNING_DAYS):
-            verb = "expires" if left > timedelta() else "expired"
-            notes.append(f"{row.node}: its certificate {verb} {remaining(left)}: renew it (`replog cert renew`)")
+        if row.certificate_seconds_left is not None:
+            notes += _expiry_notes(by_node[row.node])
         if row.failure:
             notes.append(f"{row.node}: failed: {row.failure}")
         elif row.disk_stalls:
@@ -287,6 +285,15 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
     return notes
+
+
+def _expiry_notes(status: Status) -> list[str]:
+    left = timedelta(seconds=status["certificate_seconds_left"])
+    # Earlier releases report only the time.
+    expiring = status.get("certificate_expiring", "certificate" if left.days < WARNING_DAYS else "")
+    verb = "expires" if left > timedelta() else "expired"
+    advice = "rotate it (`replog cert rotate`)" if expiring == "CA" else "renew it (`replog cert renew`)"
+    return [f"{status['node_id']}: its {expiring} {verb} {remaining(left)}: {advice}"] if expiring else []
 
 
 def _divergence_notes(by_node: _ByNode) -> list[str]:

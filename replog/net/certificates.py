@@ -63,7 +63,7 @@ class Certificates:
         self._seen = self._stamps()
         self._shrunk: object = None
         """The file stamps at which the revocation list was first seen to have shrunk."""
-        self._server, self._client, self.valid_until, self.trust = self._load()
+        self._server, self._client, self.expiry, self.trust = self._load()
         self._last_warning = ""
         self._warned_at = -math.inf
         self.revocation_error = ""
@@ -83,7 +83,7 @@ class Certificates:
     @property
     def seconds_left(self) -> float:
         """Seconds until the certificate expires; negative if it has."""
-        return (self.valid_until - datetime.now(UTC)).total_seconds()
+        return (self.expiry.at - datetime.now(UTC)).total_seconds()
 
     def poll(self) -> None:
         """Reload changed files, and warn of an approaching expiry.
@@ -100,11 +100,11 @@ class Certificates:
     def _warn(self) -> None:
         """Warn of expiry at most once a day."""
         left, now = timedelta(seconds=self.seconds_left), self._clock()
-        if left > timedelta(days=description.WARNING_DAYS) or now < self._warned_at + _WARNING_SECONDS:
+        if not self.expiry.is_near or now < self._warned_at + _WARNING_SECONDS:
             return
         self._warned_at = now
-        path, when = self._files.certificate, f"{description.remaining(left)} ({description.shown(self.valid_until)})"
-        advice = f"{renewal_advice(self._files)}; no restart is needed"
+        path, when = self._files.certificate, f"{description.remaining(left)} ({description.shown(self.expiry.at)})"
+        advice = f"{renewal_advice(self._files, self.expiry.of)}; no restart is needed"
         if left > timedelta():
             logger.warning("%s expires %s: %s", path, when, advice)
         else:
@@ -116,7 +116,7 @@ class Certificates:
             return
         before = self.trust.revoked
         try:
-            self._server, self._client, self.valid_until, self.trust = self._load()
+            self._server, self._client, self.expiry, self.trust = self._load()
         except ConfigError as error:  # a rotation may be half done; the next check sees the rest
             self._read_revoked()
             if str(error) not in (self._last_warning, self.revocation_error):
@@ -154,7 +154,7 @@ class Certificates:
         files = self._files
         return tuple(_stamp(path) for path in (files.certificate, files.key, files.authority, files.revoked))
 
-    def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext, datetime, TrustStore]:
+    def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext, description.Expiry, TrustStore]:
         client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None
         client.set_alpn_protocols([self._alpn])
         if self._listens:
@@ -163,7 +163,7 @@ class Certificates:
             server.num_tickets = 0  # a resumed session could outlive its certificate
             server.set_alpn_protocols([HTTP2, HTTP1])
         files = self._files
-        ends = description.valid_until(files)  # first, since its error names a missing file
+        expiry = description.expiry_of(files)  # first, since its error names a missing file
         if self._node is not None:
             _check_files_of(self._node, files)
         for context in (client, server) if server is not None else (client,):
@@ -178,7 +178,7 @@ class Certificates:
                 context.load_verify_locations(cadata=read_normalized(files.authority, "certificate").decode())
             except (OSError, ssl.SSLError) as error:
                 raise ConfigError("tls_ca", files.authority, f"a PEM file of certificates ({error})") from None
-        return server, client, ends, TrustStore.read(files)
+        return server, client, expiry, TrustStore.read(files)
 
 
 def _check_files_of(node: NodeId, files: CertificateFiles) -> None:

@@ -166,6 +166,8 @@ class NodeStatus:
     """Seconds until this node's certificate or its CA expires; negative if expired, None without
     TLS.
     """
+    certificate_expiring: str = ""
+    """``certificate`` or ``CA`` while the node warns of that expiry; otherwise empty."""
     revocation_error: str = ""
     """Why the revocation list could not be read completely; otherwise empty."""
     backup: BackupStatus | None = None
@@ -265,6 +267,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
             for hook, (count, last) in sorted(replica.application.failures.by_hook.items())
         ),
         certificate_seconds_left=int(certificates.seconds_left) if certificates is not None else None,
+        certificate_expiring=certificates.expiry.of if certificates is not None and certificates.expiry.is_near else "",
         revocation_error=certificates.revocation_error if certificates is not None else "",
         failure=str(owner.failure) if owner.failure is not None else None,
     )

@@ -29,7 +29,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles, check_range
 from replog.errors import ConfigError
 from replog.filesystem import private
-from replog.security.description import WARNING_DAYS, signer_of
+from replog.security.description import last_third, signer_of
 from replog.security.discovery import dir_option, root_of
 from replog.security.identity import CERTIFIED_NAME, ClientRole, client_uri, identity_in, node_uri, serial_of
 from replog.security.pem import Key, fits, read_certificates, read_keys, write_certificates, write_keys
@@ -43,7 +43,7 @@ CERTIFICATE_DAYS: Final = 825
 RENEWED_BEFORE: Final = timedelta(days=60)
 """Renewal threshold: this much remaining validity, or a third of the lifetime if that is less.
 
-It is never below `WARNING_DAYS`, because the expiry warning advises a renewal.
+It must not be below `WARNING_DAYS`, because the expiry warning advises a renewal.
 """
 KEY_FILE: Final = "ca.key"
 _NAME: Final = "replog authority"
@@ -135,7 +135,7 @@ class Authority:
         files = CertificateFiles.in_directory(directory)
         own, _ = self._renewable(files)
         left = own.not_valid_after_utc - datetime.now(UTC)
-        is_good = left > max(min(RENEWED_BEFORE, _length(own) / 3), timedelta(days=WARNING_DAYS))
+        is_good = left > min(RENEWED_BEFORE, last_third(own))
         add_revoked(files.revoked, read_revoked(self._revoked))
         if is_good and self.is_current_in(directory):
             return False
@@ -160,7 +160,7 @@ class Authority:
         old, key = self._renewable(files)
         names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         purposes = old.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-        days = (_length(old) - _CLOCK_DIFFERENCE) / timedelta(days=1)
+        days = (old.not_valid_after_utc - old.not_valid_before_utc - _CLOCK_DIFFERENCE) / timedelta(days=1)
         return self._sign(files, key, old.subject, names, purposes, days)
 
     def _renewable(self, files: CertificateFiles) -> tuple[x509.Certificate, Key]:
@@ -317,10 +317,6 @@ def _builder(
         .add_extension(x509.BasicConstraints(ca=is_authority, path_length=0 if is_authority else None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
-
-
-def _length(certificate: x509.Certificate) -> timedelta:
-    return certificate.not_valid_after_utc - certificate.not_valid_before_utc
 
 
 def _subject(name: str) -> x509.Name:

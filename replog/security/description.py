@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Final, Literal
 
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -16,7 +16,7 @@ from replog.security.pem import fits, read_certificates, read_keys
 from replog.security.trust import has_signed, marks_of, read_revoked
 
 WARNING_DAYS: Final = 14
-"""Warn about a certificate that expires within this many days."""
+"""Warn about a certificate that expires within this many days, if it is in its `last_third`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +38,7 @@ class Description:
 
 def describe(files: CertificateFiles) -> Description:
     """Raises `ConfigError` when a file cannot be read."""
-    certificate, ends = read_certificates(files.certificate)[0], valid_until(files)
+    certificate, ends = read_certificates(files.certificate)[0], expiry_of(files).at
     identity, now = identity_in(certificate), datetime.now(UTC)
     problems: list[str] = []
     try:
@@ -72,11 +72,31 @@ def describe(files: CertificateFiles) -> Description:
     )
 
 
-def valid_until(files: CertificateFiles) -> datetime:
-    """Expiry of the certificate or its CA, whichever is earlier. Raises `ConfigError`."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Expiry:
+    """Expiry of a certificate or its CA, whichever is earlier."""
+
+    at: datetime
+    of: Literal["certificate", "CA"]
+    warn_from: datetime
+
+    @property
+    def is_near(self) -> bool:
+        return datetime.now(UTC) >= self.warn_from
+
+
+def last_third(certificate: x509.Certificate) -> timedelta:
+    """The longest before its expiry that a certificate is renewed or warned about."""
+    return (certificate.not_valid_after_utc - certificate.not_valid_before_utc) / 3
+
+
+def expiry_of(files: CertificateFiles) -> Expiry:
+    """Raises `ConfigError`."""
     own, authorities = read_certificates(files.certificate), read_certificates(files.authority)
     signer = signer_of(own, authorities)
-    return min(each.not_valid_after_utc for each in (*own, *([signer] if signer is not None else [])))
+    first = min((*own, *([signer] if signer is not None else [])), key=lambda each: each.not_valid_after_utc)
+    at, notice = first.not_valid_after_utc, min(timedelta(days=WARNING_DAYS), last_third(first))
+    return Expiry(at=at, of="certificate" if first is own[0] else "CA", warn_from=at - notice)
 
 
 def is_signed(files: CertificateFiles) -> bool:

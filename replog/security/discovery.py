@@ -93,12 +93,16 @@ def root_of(directory: str) -> str | None:
     return str(path.parent.parent) if "certificates" in path.parts[-2:] else None
 
 
-def renewal_advice(files: CertificateFiles, root: str | None = None) -> str:
-    """How to renew `files`. `root` is the `--dir` of the running command."""
+def renewal_advice(files: CertificateFiles, expiring: str, root: str | None = None) -> str:
+    """The remedy for `files`. `expiring` is `Expiry.of`; `root` is the command's `--dir`."""
     directory = str(Path(files.certificate).parent)
     for each in (root_of(directory), root or _directory()):
         if each is not None and os.path.exists(f"{each}/certificates/authority"):
+            if expiring == "CA":
+                return f"rotate its CA (`replog cert rotate{dir_option(each)}`)"
             return f"renew it (`replog cert renew {quote(directory)}{dir_option(each)}`)"
+    if expiring == "CA":
+        return "rotate its CA where that is kept (`replog cert rotate`)"
     return f"renew it where its CA is (`replog cert renew`), and copy it to {directory}"
 
 

@@ -180,8 +180,9 @@ def do_at_leader(
 def show_report(request: Request, show: Callable[..., None]) -> None:
     """Query every node's status and print it with `show`. Exits with 1 if there is no leader."""
     report = report_of(ask(request, ClusterCalls.statuses))
-    renewal = f"`replog cert renew{dir_option(request.directory)}`"
-    report = replace(report, notes=tuple(note.replace("`replog cert renew`", renewal) for note in report.notes))
+    for advice in ("`replog cert renew`", "`replog cert rotate`"):
+        complete = f"{advice[:-1]}{dir_option(request.directory)}`"
+        report = replace(report, notes=tuple(note.replace(advice, complete) for note in report.notes))
     if request.as_json:
         emit_one(Form.JSON, report.as_json())
     else:

@@ -359,35 +359,68 @@ def test_a_missing_certificate_is_issued_after_the_advice(follow, cert, root, ki
 
 
 @pytest.fixture
-def issue_expiring(cert, monkeypatch):
-    """Issues a certificate with 13 of its 30 days left, which is more than a third."""
+def issue(cert, monkeypatch):
+    """Issues a certificate that has `left` of its `lifetime` days left."""
 
-    def issue(*arguments):
+    def call(*arguments, left, lifetime):
         with monkeypatch.context() as patch:
-            patch.setattr("replog.security.authority._CLOCK_DIFFERENCE", timedelta(days=17))
-            assert cert(*arguments, "--days", "13").code == 0
+            patch.setattr("replog.security.authority._CLOCK_DIFFERENCE", timedelta(days=lifetime - left))
+            assert cert(*arguments, "--days", left).code == 0
 
+    return call
+
+
+@pytest.fixture(params=["client", "log", "status"])
+def warning(request, replog, root, caplog):
+    """What one source of expiry warnings says about the certificate of n1."""
+
+    async def read():
+        own = f"{root}/certificates/n1"
+        if request.param == "log":
+            caplog.clear()
+            Certificates(CertificateFiles.in_directory(own), clock=count().__next__).poll()
+            return caplog.text
+        async with real_node("n1", certificates=own) as node:
+            options = "-e", node.bound_address, "--dir", root, "--certificates", own
+            done = await asyncio.to_thread(replog, "status", *options)
+        return done.err if request.param == "client" else done.out
+
+    return read
+
+
+def test_the_advice_renews_a_certificate_outside_the_directory(follow, replog, cert, root, issue):
     cert("ca")
-    return issue
-
-
-def test_the_advice_ends_a_clients_expiry_warning(follow, replog, root, issue_expiring):
-    issue_expiring("client", "ann", "--out", "ann's keys")
+    issue("client", "ann", "--out", "ann's keys", left=9, lifetime=30)
     status = "status", "-e", f"127.0.0.1:{free_ports(1)[0]}", "--certificates", "ann's keys", "--timeout", "0.1"
     follow(replog(*status, "--dir", root).err, "cert renew")
     assert "expires" not in replog(*status).err
 
 
-@pytest.mark.parametrize("source", ["log", "status"])
-async def test_the_advice_ends_a_nodes_expiry_warning(follow, replog, root, issue_expiring, caplog, source):
-    issue_expiring("node", "n1")
-    files = CertificateFiles.in_directory(own := f"{root}/certificates/n1")
-    if source == "log":
-        Certificates(files, clock=count().__next__).poll()
-        message = caplog.text
-    else:
-        async with real_node("n1", certificates=own) as node:
-            options = "-e", node.bound_address, "--dir", root, "--certificates", f"{root}/certificates/client"
-            message = (await asyncio.to_thread(replog, "status", *options)).out
-    follow(message, "cert renew")
-    assert Certificates(files).seconds_left > timedelta(days=29).total_seconds()
+@pytest.mark.parametrize("root", ["data"], indirect=True)
+@pytest.mark.parametrize(
+    ("left", "lifetime", "done"), [(7, 7, "still good"), (13, 30, "still good"), (59, 825, "renewed")]
+)
+async def test_no_warning_precedes_the_renewal_period(cert, issue, warning, left, lifetime, done):
+    cert("ca")
+    issue("node", "n1", left=left, lifetime=lifetime)
+    before = await warning()
+    assert f"n1: {done}" in cert("renew").out
+    assert "expires" not in before
+
+
+@pytest.mark.parametrize(("root", "left", "lifetime"), [("data", 2, 7), ("ann's cluster", 13, 825)], indirect=["root"])
+async def test_the_advised_renewal_ends_the_warning(follow, cert, issue, warning, left, lifetime):
+    cert("ca")
+    issue("node", "n1", left=left, lifetime=lifetime)
+    follow(await warning(), "cert renew")
+    assert "expires" not in await warning()
+
+
+@pytest.mark.parametrize("root", ["ann's cluster"], indirect=True)
+async def test_an_expiring_ca_needs_a_rotation_and_not_a_renewal(follow, cert, issue, warning):
+    issue("ca", left=13, lifetime=3650)
+    cert("node", "n1")
+    for _ in range(2):  # the new CA signs from the second step on
+        follow(await warning(), "cert rotate")
+        cert("renew")
+    assert "expires" not in await warning()

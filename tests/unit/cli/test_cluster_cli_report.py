@@ -344,8 +344,8 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
     notes = report_of(
         answers(
             replace(LEADER, certificate_seconds_left=20 * 86_400),
-            status("n2", certificate_seconds_left=13 * 86_400 + 5),
-            status("n3", certificate_seconds_left=-3_700),
+            status("n2", certificate_seconds_left=13 * 86_400 + 5, certificate_expiring="certificate"),
+            status("n3", certificate_seconds_left=-3_700, certificate_expiring="certificate"),
         )
     ).notes
 
@@ -353,6 +353,13 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
         "n2: its certificate expires in 13 days: renew it (`replog cert renew`)",
         "n3: its certificate expired 1 hour ago: renew it (`replog cert renew`)",
     )
+
+
+@pytest.mark.parametrize(("days", "is_noted"), [(13, True), (14, False)])
+def test_the_expiry_of_an_earlier_releases_certificate_is_noted_by_its_time(days, is_noted):
+    old = json.loads(replace(LEADER, certificate_seconds_left=days * 86_400).to_json())
+    del old["certificate_expiring"]
+    assert any("its certificate expires" in note for note in report_of({"10.0.0.1:7000": old}).notes) == is_noted
 
 
 FIELDS_OF_FORMAT_1 = (

@@ -8,6 +8,7 @@ import shutil
 import socket
 import ssl
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -149,8 +150,9 @@ async def test_a_client_that_is_not_trusted_is_told_whose_certificate_is_wrong_a
 
 
 def test_a_certificate_that_ends_soon_is_warned_of_once_a_day_until_it_is_replaced(
-    authority: Authority, caplog: pytest.LogCaptureFixture
+    authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("replog.security.authority._CLOCK_DIFFERENCE", timedelta(days=100))
     now = [0.0]
     certificates = Certificates(authority.node("n1", days=13.5), clock=lambda: now[0])
     for _ in range(50):  # hours
