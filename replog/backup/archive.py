@@ -90,7 +90,7 @@ class ArchiveWriter:
         if self._snapshot_left or self._snapshot_checksum != self._manifest.snapshot_checksum:
             raise SnapshotCorrupt(
                 f"the snapshot at index {self._manifest.base_index} on {self._manifest.source.node_id} is corrupt; "
-                "use another node, or replace the snapshot with `replog snapshot take`"
+                "use another node, or replace the snapshot with `replog scrub`"
             )
         self._record(_RecordKind.END, self._hash.digest())
         self._upload.commit()
