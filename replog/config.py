@@ -550,7 +550,7 @@ class NodeConfig:
                 raise ConfigError(
                     name,
                     address,
-                    "127.0.0.1 or [::1] without certificates; create them (`replog cert node`) and set "
+                    f"127.0.0.1 or [::1] without certificates; create them (`replog cert node {self.node_id}`) and set "
                     "`certificates`, or set `insecure_anywhere`, which gives anyone who can connect full access",
                 )
 

@@ -23,6 +23,7 @@ from replog.backup.point import RestorePoint
 from replog.backup.store import open_store
 from replog.backup.verify import Verification, verify_files
 from replog.errors import BackupCorrupt, BackupKeyMismatch, BackupNotFound, ConfigError, FormatUnknown
+from replog.text.escaping import quote
 from replog.types import Entry, EntryKind, Index
 
 _DISORDER_MS_MAX: Final = 1000
@@ -121,6 +122,7 @@ class Catalog:
     ) -> None:
         self._identities = load_identities(identities, allow_unencrypted=allow_unencrypted)
         parsed = parse_location("SOURCE", location)
+        self._location = os.fspath(location)
         self._store = store = open_store(parsed)
         self.backups: list[Backup] = []
         """Ordered by the time of their last entry."""
@@ -357,10 +359,11 @@ class Catalog:
                             following, following_time = appended, entry.time
                         earliest = min(earliest, following_time + appended - entry.time)
         if latest > max(unix_ms, last + _DISORDER_MS_MAX) or earliest <= min(unix_ms, following - _DISORDER_MS_MAX):
+            source = quote(self._location) + (f" --backup {quote(backup.name)}" if backup.name else "")
             raise BackupNotFound(
                 f"{backup.path}: {format_time(time)} is ambiguous: the backup's times are out of order, as after a "
-                f"step of the wall clock; find the point with `replog backup log`, near index {index}, and restore it "
-                "with --to-index"
+                f"step of the wall clock; find the point with `replog backup log {source} --limit 0`, near index "
+                f"{index}, and restore it with --to-index"
             )
 
 

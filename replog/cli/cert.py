@@ -106,7 +106,7 @@ def node(
         as_json,
         where,
         f"issued the certificate of node {name} in {where}: copy the directory to its machine, "
-        "and start the node with `replog serve --certificates DIR`",
+        "and start the node with `replog serve --config FILE --certificates CERT_DIR`",
     )
 
 

@@ -220,14 +220,16 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         if row.fenced_by_epoch:
             notes.append(
                 f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.fenced_by_epoch}): "
-                "wipe its data directory (`replog reset`), start it without initial_members, add it as a learner"
+                "wipe its data directory (`replog reset DATA_DIR --yes`), start it without initial_members, "
+                "add it as a learner"
             )
         elif row.fenced:
             notes.append(f"{row.node}: {row.fenced}")
         elif row.removed:
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
         elif row.member == "none" and not row.bootstrap_pending.startswith("joining"):
-            notes.append(f"{row.node}: running, but not a member: add it (member add-learner) or stop it")
+            add = f"`replog member add-learner {row.node} ADDRESS`"  # peers may dial another one than we did
+            notes.append(f"{row.node}: running, but not a member: add it ({add}) or stop it")
         if row.corruption:
             notes.append(f"{row.node}: {row.corruption}")
         if row.bootstrap_pending:
@@ -305,7 +307,8 @@ def _divergence_notes(by_node: _ByNode) -> list[str]:
     if disputed := [index for status in by_node.values() if (index := status.get("disputed_since"))]:
         notes.append(
             f"the nodes' states differ since index {min(disputed)}, and none has a majority, so reads depend on the"
-            " node: their logs name what differs. Choose one to keep, and reset the others (`replog reset`)"
+            " node: their logs name what differs. Choose one to keep, and reset the others"
+            " (`replog reset DATA_DIR --yes`)"
         )
     return notes
 

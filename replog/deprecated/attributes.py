@@ -171,7 +171,7 @@ def of_disk_storage(cls: _Class) -> _Class:
     def export_snapshot(self: Any, meta: object, path: str) -> None:
         self._snapshots.export(meta, path)
 
-    add_method(cls, "export_snapshot", "use the command `replog snapshot export`", export_snapshot)
+    add_method(cls, "export_snapshot", "use the command `replog snapshot export DATA_DIR FILE`", export_snapshot)
     add_property(cls, "damaged_snapshots", "use repairs", lambda self: tuple(_corrupt_snapshots(self._snapshots)))
     add_property(cls, "log_recovery", "use repairs", attrgetter("_log.recovery"))
     return cls

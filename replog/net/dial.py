@@ -43,9 +43,10 @@ _handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakeQueue]]
 """One queue per loop. Otherwise many clients in one process would block it for seconds."""
 _lookups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
 """Name lookups in flight."""
+_RENEW: Final = "renew it where its CA is (`replog cert renew CERT_DIR`)"
 _THEIRS: Final = {
     9: "peer certificate is not yet valid: compare the clocks of both machines",
-    10: "peer certificate has expired: renew it there (`replog cert renew`)",
+    10: f"peer certificate has expired: {_RENEW}",
     26: "peer presented a client certificate instead of a node certificate",
     62: "peer certificate is not a replog node certificate",
 }
@@ -56,10 +57,10 @@ _THEIRS_UNKNOWN: Final = (
 )
 _OURS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": "server does not trust the CA of our certificate: use one issued for this cluster",
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "server rejected our certificate as expired: renew it (`replog cert renew`)",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "server rejected our certificate; `replog cert show` may say why",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": f"server rejected our certificate as expired: {_RENEW}",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "server rejected our certificate; `replog cert show CERT_DIR` may say why",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "server rejected our certificate: it is for another purpose",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "server rejected our certificate; `replog cert show` may say why",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "server rejected our certificate; `replog cert show CERT_DIR` may say why",
 }
 """Problems with our certificate, by the server's alert."""
 SPEAKS_PLAIN_TEXT: Final = "server uses plain text, not TLS: connect without a certificate (--certificates '')"

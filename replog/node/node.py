@@ -57,7 +57,7 @@ from replog.validation.arguments import check_bytes, check_many_bytes, check_sec
 _P = ParamSpec("_P")
 _ONE_NODE_PER_DIRECTORY = (
     "only one node can use a directory. For a server with several workers, such as gunicorn, run the node with"
-    " `replog serve` and give each worker a ReplogClient, as in examples/shop_gunicorn.py"
+    " `replog serve MACHINE --config FILE` and give each worker a ReplogClient, as in examples/shop_gunicorn.py"
 )
 
 

@@ -102,7 +102,8 @@ def open_source(
     else:
         defect = "the file is empty" if not start else "unknown file type, or its first bytes are corrupt"
         raise BackupCorrupt(
-            f"{parsed.path}: {defect}; expected a file from `replog backup create`, `replog snapshot export` or "
+            f"{parsed.path}: {defect}; expected a file from `replog backup create DEST`, "
+            "`replog snapshot export DATA_DIR FILE` or "
             "`etcdctl snapshot save`" + ("; decompress it first" if start.startswith(b"\x1f\x8b") else "")
         )
     encryption.check_unencrypted_allowed(parsed.path, load_identities(identities, allow_unencrypted=allow_unencrypted))

@@ -53,7 +53,7 @@ def in_directory(directory: str) -> CertificateFiles:
     if os.path.exists(files.certificate):
         return files
     raise ConfigError(
-        "certificates", directory, "a directory with tls.crt, tls.key and ca.crt, as `replog cert client` makes it"
+        "certificates", directory, "a directory with tls.crt, tls.key and ca.crt, as `replog cert client USER` makes it"
     )
 
 

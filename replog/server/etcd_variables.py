@@ -38,7 +38,7 @@ SETTINGS: Final = {
 _ADVICE: Final = {
     **{pattern: f"replog's setting is {name} (REPLOG_{name.upper()})" for pattern, name in SETTINGS.items()},
     "CONFIG_FILE": "pass a TOML file with --config",
-    "FORCE_NEW_CLUSTER": "use `replog recover`",
+    "FORCE_NEW_CLUSTER": "use `replog recover DATA_DIR`",
     "AUTO_COMPACTION_.*": 'see "Compaction and history retention" in docs/etcd.md',
 }
 _OF_SERVICE: Final = re.compile(r"_SERVICE_HOST$|_PORT(_|$)")

@@ -55,15 +55,16 @@ from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
 from replog.system.memory import MemoryMeter
+from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 
 EXIT_FAILED = 1
 EXIT_REFUSED = 2
 _DESCRIPTORS_MAX: Final = 100_000
 _NOT_A_MEMBER: Final = (
-    "not a member of a cluster yet: add it with `replog member add-learner`, or restart it with seed addresses"
-    " (--join). To bootstrap a new cluster instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS, even if"
-    " there is only this one"
+    "%s: not a member of a cluster yet: add it with `replog member add-learner %s %s`, or restart it with seed"
+    " addresses (--join). To bootstrap a new cluster instead, stop it and list all nodes in REPLOG_INITIAL_MEMBERS,"
+    " even if there is only this one"
 )
 """Logged by a node that starts without a membership or seeds."""
 _RANDOM_PORT: Final = (
@@ -222,7 +223,7 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
 
 def _explain_empty(node: NodeConfig) -> None:
     if not node.join:
-        logger.info("%s: %s", node.node_id, _NOT_A_MEMBER)
+        logger.info(_NOT_A_MEMBER, node.node_id, node.node_id, quote(node.advertise_address or "ADDRESS"))
     if not node.advertise_address and not int((node.peer_bind_address or node.bind_address).rpartition(":")[2]):
         logger.warning("%s: %s", node.node_id, _RANDOM_PORT)
 

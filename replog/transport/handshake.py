@@ -264,9 +264,9 @@ def describe(refused: pb.Refused) -> str:
         ORIGIN: "; the nodes were not restored from the same backup and point with the same options, "
         "or one is a member of the old cluster",
         "epoch": "; one of the two nodes was recovered without the other: reset the one that is fenced, "
-        "or else the one whose data you do not need (`replog reset`), and let it rejoin",
+        "or else the one whose data you do not need (`replog reset DATA_DIR --yes`), and let it rejoin",
         "history": "; the nodes are of clusters that were founded, recovered or restored separately: "
-        "check the address, or give up the data of one (`replog reset`)",
+        "check the address, or give up the data of one (`replog reset DATA_DIR --yes`)",
         "log": "; the logs have diverged, because a disk went back in time: see the status of the fenced node",
     }.get(refused.field, "")
     return f"{refused.field}: found {refused.found!r}, expected {refused.expected!r}{advice}"

@@ -92,7 +92,7 @@ def test_without_certificates_a_node_is_for_this_machine_alone_unless_more_is_as
         if is_here:
             config.check_plain_text()
         else:
-            with pytest.raises(ConfigError, match=f"^{field}: .*`replog cert node`.*`insecure_anywhere`"):
+            with pytest.raises(ConfigError, match=f"^{field}: .*`replog cert node n1`.*`insecure_anywhere`"):
                 Node(ClusterConfig(), config, KeyValueStore())
         replace(config, insecure_anywhere=True).check_plain_text()
         replace(config, certificates="somewhere").check_plain_text()

@@ -16,6 +16,7 @@ from replog.cli.options import Request
 from replog.client.admin import AdminClient, add_learner, add_voter, demote, promote, remove, update_address
 from replog.errors import ConfigError, NotLeader
 from replog.rpc import admin_pb2 as pb
+from replog.text.escaping import quote
 from replog.validation import parsing
 
 member = Commands(name="member", help="List and change cluster membership.")
@@ -137,7 +138,9 @@ async def _set_members(admin: AdminClient, wanted: Mapping[str, str]) -> str:
         raise ConfigError("NODE", ", ".join(wanted), f"at least one current voter: {', '.join(membership['voters'])}")
     for node, address in wanted.items():
         if current.get(node, address) != address:
-            raise ConfigError(node, address, f"its address, {current[node]}; `replog member update` moves a node")
+            raise ConfigError(
+                node, address, f"its address, {current[node]}; `replog member update {node} {quote(address)}` moves it"
+            )
     changes = [add_learner(node, address) for node, address in wanted.items() if node not in current]
     active = {peer["node"] for peer in status["peers"] if peer["recently_active"]}
     # Unresponsive members go first, so that the rest keep a majority, and the leader goes last.

@@ -241,7 +241,7 @@ def import_(
         print_warning(f"the new directory belongs to root; for another user: chown -R USER {quote(directory)}")
     message = f"{directory}: the state is now the snapshot of index {meta.index}, {format_size(meta.size_bytes)}"
     if is_restore:
-        message += f"; {node.node_id} is its only voter, so it was recovered as by `replog recover`"
+        message += f"; {node.node_id} is its only voter, so it was recovered as by `replog recover {quote(directory)}`"
     _print_done(as_json, meta, message)
 
 
@@ -317,8 +317,8 @@ def recover(
     print_result(
         as_json,
         {**plan.as_dict(), "executed": True, "membership_index": done.index},
-        f"done: start {plan.node_id} again, wipe the others' directories (replog reset), and add them as learners "
-        "(replog member add-learner)",
+        f"done: start {plan.node_id} again, wipe the others' directories (`replog reset DATA_DIR --yes`), start them "
+        "without initial_members, and add them as learners (`replog member add-learner NODE ADDRESS`)",
     )
 
 

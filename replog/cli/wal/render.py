@@ -74,7 +74,8 @@ def _verdict(report: LogReport) -> Text:
     if report.is_intact and report.verified:
         return styled(f"ok: {format_number(report.entries)} entries read and verified", style="green")
     if report.is_intact:
-        return styled("only headers and the last segment were read; `replog wal verify` reads everything", style="dim")
+        verify = f"`replog wal verify {quote(report.directory)}`"
+        return styled(f"only headers and the last segment were read; {verify} reads everything", style="dim")
     worst = [finding.severity for finding in report.findings]
     if "damage" in worst:
         return styled(

@@ -10,6 +10,7 @@ from typing import Final
 
 from replog.cli.output import Json
 from replog.filesystem import File, FileSystem, join
+from replog.text.escaping import quote
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import WalOptions
 from replog.wal.recovery import inspect
@@ -105,7 +106,7 @@ def describe(fs: FileSystem, directory: str, options: WalOptions) -> LogReport:
                 following, end = scan.segment.next_sequence, scan.segment.end_offset
                 state = CLEAN if is_zero(file, end, scan.size_bytes) else TORN
                 if state == TORN:
-                    detail = "invalid bytes follow the last valid entry; run `replog wal verify` for details"
+                    detail = f"invalid bytes follow the last valid entry; see `replog wal verify {quote(directory)}`"
                     findings.append(finding(severity=TORN, offset=end, sequence=following, detail=detail))
         used = scan.segment.end_offset if scan.segment is not None else scan.size_bytes if state == NOT_READ else None
         segments.append(_segment_report(name, first, following, scan, used, state))

@@ -43,7 +43,7 @@ _POLL_SECONDS: Final = 0.05
 _TIMEOUT_SECONDS_MIN: Final = 2.0
 """Founding counts an election timeout as at least this long, since members redial once a second."""
 _ERRORS_SHOWN_MAX: Final = 3
-_START_OVER: Final = "if it is lost for good, stop all empty nodes and run `replog reset` on each"
+_START_OVER: Final = "if it is lost for good, stop all empty nodes and run `replog reset DATA_DIR --yes` on each"
 
 
 def _knows_cluster(replica: Replica) -> bool:
@@ -208,7 +208,9 @@ class Joiner:
         if witness is not None and witness.leader_address:
             return await self._join(witness.leader_address)
         if witness is not None and witness.term:
-            reason = f"{witness.node_id} knows no leader; if a majority has lost its data, see `replog recover`"
+            reason = (
+                f"{witness.node_id} knows no leader; if a majority has lost its data, see `replog recover DATA_DIR`"
+            )
             return _with_errors(f"the cluster exists, but {reason}", view)
         if self.profile().knows_cluster:
             source = self._record.cluster_seen_at or "this node's earlier contacts"

@@ -37,7 +37,7 @@ class _Client(AdminClient):
         if error.status in (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED):
             return PeerRefused(
                 f"{self.address}: {error.text[:200]}; if it runs a release without joining by address, upgrade it, or "
-                "use `replog member add-learner`"
+                "use `replog member add-learner NODE ADDRESS`"
             )
         return super()._error(method, error, harmless=harmless)
 

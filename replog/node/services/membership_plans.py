@@ -36,6 +36,7 @@ from replog.errors import (
 from replog.node.services.interfaces import ServedForOperators
 from replog.node.status import NodeStatus
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
+from replog.text.escaping import quote
 from replog.types import Index, NodeId
 from replog.validation.arguments import WrongArgument, check_number, check_timeout, check_type
 
@@ -129,7 +130,8 @@ class MembershipPlan:
             known = membership.members[incoming].address
             if address and known != address:
                 raise MembershipRefused(
-                    f"{incoming} is a member at {known}, not at {address}; correct one (member update), then call again"
+                    f"{incoming} is a member at {known}, not at {address}; if it has moved, run "
+                    f"`replog member update {incoming} {quote(address)}`, then call again"
                 )
             await self._caught_up(incoming)
             if outgoing == self._node.config.node_id:

@@ -1,5 +1,6 @@
 """Restoring to a time, and retention, when the wall clock is wrong for a while."""
 
+import shlex
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from replog.backup import Catalog
+from replog.cli import main
 from replog.errors import BackupNotFound
 from replog.node.backup import shipper
 from replog.restore import plan_restore
@@ -68,14 +70,18 @@ async def test_a_time_selects_the_right_point_or_is_refused(error, wrong_writes,
         if kind == "create":
             await node.create_backup(tmp_path)
 
+    advice = set()
     for moment, commands in points:
         try:
             found = commands_at(tmp_path, time=moment)
         except BackupNotFound as refusal:
             assert "wall clock" in str(refusal)  # noqa: PT017
+            advice.add(str(refusal).split("`")[1])
             assert error < 0 or len(commands) > 2, "a step ahead cannot affect earlier times"
         else:
             assert found == commands
+    for line in advice:
+        assert main.run(shlex.split(line)[1:]) == 0
     assert commands_at(tmp_path) == writer.commands
 
 

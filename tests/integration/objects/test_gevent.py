@@ -79,7 +79,7 @@ async def test_greenlets_share_blocking_clients(tmp_path, patch):
 async def test_a_second_node_on_a_directory_points_to_the_example_for_several_workers(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     async with node(tmp_path, address):
-        with pytest.raises(DirectoryLocked, match=r"locked by .*several workers.*`replog serve`") as caught:
+        with pytest.raises(DirectoryLocked, match=r"locked by .*several workers.*`replog serve MACHINE") as caught:
             await node(tmp_path, address).start()
 
     assert (ROOT / str(caught.value).split()[-1]).is_file()

@@ -80,7 +80,7 @@ def test_a_node_without_a_cluster_says_what_it_waits_for(tmp_path: Path) -> None
             process.send_signal(signal.SIGTERM)
             process.communicate(timeout=20)
 
-    assert "not a member of a cluster yet: add it with `replog member add-learner`" in said
+    assert "not a member of a cluster yet: add it with `replog member add-learner " in said
 
 
 @pytest.mark.parametrize(

@@ -138,7 +138,7 @@ async def wiped_proposer_releases_no_pledge():
     await cluster.start("n1", "n3")
     await asyncio.sleep(LONG_ENOUGH)
     founded_once(cluster)
-    await cluster.says("n2", "run `replog reset`")
+    await cluster.says("n2", "run `replog reset DATA_DIR --yes`")
 
     wipe(cluster, "n2")
     await cluster.start("n2")
@@ -239,7 +239,7 @@ async def late_seed_is_awaited():
         await cluster.start("n3")
         await asyncio.sleep(LONG_ENOUGH)
         founded_once(cluster)
-        await cluster.says("n1", "n3 knows no leader; if a majority has lost its data, see `replog recover`")
+        await cluster.says("n1", "n3 knows no leader; if a majority has lost its data, see `replog recover DATA_DIR`")
 
 
 async def wiped_sole_seed_hears_from_later_members():

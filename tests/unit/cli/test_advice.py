@@ -7,6 +7,7 @@ import asyncio
 import re
 import shlex
 import shutil
+import ssl
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache
@@ -16,43 +17,75 @@ import pytest
 
 from replog import ClusterConfig, Node, NodeConfig, ReplogError, wal
 from replog.cli.main import is_usage_error
+from replog.client import AdminClient
 from replog.config import CertificateFiles
 from replog.kv.commands import encode_put
 from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
+from replog.net.dial import explain_tls_error
 from replog.node.joining.profile import Profile
 from replog.node.joining.service import join_refusal
+from replog.security.authority import Authority
+from replog.security.identity import ClientRole
 from replog.server.local_files import free_ports
 from replog.types import Member, Membership
 from replog.wal.segment import reset_name
 from tests import ROOT
-from tests.integration.backup.support import COMPACTING, real_node
+from tests.certificates import EXPIRED
+from tests.integration.backup.support import COMPACTING, corrupt_snapshot, real_node
 from tests.integration.cluster_of_nodes import NodeCluster, settled, until
 from tests.unit.cli.conftest import flip, get_command, make_app
 
 _INLINE = re.compile(r"`replog ([a-z][^`]*)`")
-_IN_BLOCK = re.compile(r"(?m)^ *(?:\$ )?replog ([a-z].*)")
+_IN_BLOCK = re.compile(r"(?m)^ *(?:\$ |\S+/bin/)?replog ([a-z].*)")
+_IN_TABLE = re.compile(r"(?m)^\| `(member [a-z][^`]*)`")
+_UNQUOTED = re.compile(r"\((?:replog|member) [a-z][a-z -]*\)|\b(?:run|see|use) replog [a-z]")
+_STORED = "replog/replica/admission/table.py"
+"""Its messages are fence reasons, which are stored in the hard state and sent to peers."""
+
+
+def strings(node, is_message=True):
+    """Each string below `node`, and whether it is a message rather than a docstring or help text.
+
+    An interpolated value becomes a word that is valid as an id, a path and an address.
+    """
+    match node:
+        case ast.JoinedStr(values):
+            text = "".join(each.value if isinstance(each, ast.Constant) else "host:1" for each in values)
+            yield re.sub(r"(?<=[a-z])(?:host:1)+", "", text), is_message  # optional flags
+            return
+        case ast.Constant(str(text)):
+            yield text, is_message
+        case ast.Expr(ast.Constant()) | ast.keyword("help" | "epilog"):
+            is_message = False
+    for child in ast.iter_child_nodes(node):
+        yield from strings(child, is_message)
+
+
+@cache
+def strings_in_source():
+    sources = {path: path.read_text(encoding="utf-8") for path in sorted(ROOT.glob("replog/**/*.py"))}
+    return [
+        (path.relative_to(ROOT).as_posix(), *each)
+        for path, source in sources.items()
+        if "`replog" in source or _UNQUOTED.search(source)
+        for each in strings(ast.parse(source))
+    ]
 
 
 def advice_in_source():
-    """Each interpolated value becomes a word that is valid as an id, a path and an address."""
-    for path in sorted(ROOT.glob("replog/**/*.py")):
-        if "`replog" in (source := path.read_text(encoding="utf-8")):
-            for node in ast.walk(ast.parse(source)):
-                if isinstance(node, ast.JoinedStr):
-                    text = "".join(each.value if isinstance(each, ast.Constant) else "host:1" for each in node.values)
-                    text = re.sub(r"(?<=[a-z])(?:host:1)+", "", text)  # optional flags
-                else:
-                    text = node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else ""
-                yield from ((path.name, line, "host:1" in line) for line in _INLINE.findall(text))
+    """A message gives the complete command, with upper-case placeholders for unknown values."""
+    for path, text, is_message in strings_in_source():
+        yield from ((path, line, is_message and path != _STORED) for line in _INLINE.findall(text))
 
 
 def advice_in_manual():
     for path in sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("cluster/monitoring/*.yml")]):
         text = path.read_text(encoding="utf-8")
+        text = re.sub(r"(?m)^#+ `replog .*", "", text)  # the reference's headings
         blocks = "\n".join(text.split("```")[1::2]).replace("\\\n", " ")
-        yield from ((path.name, line, False) for line in _INLINE.findall(text))
+        yield from ((path.name, line, False) for line in _INLINE.findall(text) + _IN_TABLE.findall(text))
         yield from ((path.name, line, True) for line in _IN_BLOCK.findall(blocks) if "[OPTIONS]" not in line)
 
 
@@ -61,11 +94,16 @@ def root_command():
     return get_command(make_app())
 
 
-def usage_error(line, is_complete):
-    """What the parser says. Prose may name a command or an option without its arguments."""
+def words_of(line):
+    """The words of a shell command, up to a pipe, a redirection or a comment."""
     lexer = shlex.shlex(line, posix=True, punctuation_chars="|;&<>")
     lexer.whitespace_split = True
-    words = [word for word in takewhile(lambda word: not word.startswith((*"|;&<>",)), lexer) if word != "--help"]
+    return list(takewhile(lambda word: not word.startswith((*"|;&<>",)), lexer))
+
+
+def usage_error(line, is_complete):
+    """What the parser says. Prose may name a command or an option without its arguments."""
+    words = [word for word in words_of(line) if word != "--help"]
     command, context = root_command(), None
     try:
         while words and hasattr(command, "commands"):
@@ -88,6 +126,11 @@ def test_advised_commands_parse(find):
 
     assert len(advice) > 50
     assert {each: error for each in advice if (error := usage_error(*each[1:]))} == {}
+
+
+@pytest.mark.long
+def test_messages_quote_their_commands_so_that_they_are_checked():
+    assert [text for _, text, is_message in strings_in_source() if is_message and _UNQUOTED.search(text)] == []
 
 
 @pytest.mark.parametrize(
@@ -119,6 +162,11 @@ def follow(replog, tmp_path, monkeypatch):
             assert done.code == 0, (line, done)
 
     return call
+
+
+def fill(message, **values):
+    """Replace placeholders."""
+    return re.sub(rf"\b({'|'.join(values)})\b", lambda found: shlex.quote(str(values[found[0]])), message)
 
 
 async def write(directory):
@@ -230,14 +278,38 @@ async def test_the_advised_backup_replaces_an_export(checkpointed, follow_at, re
     assert replog("backup", "verify", "ann's copy").code == 0
 
 
+async def test_an_idle_node_with_a_corrupt_snapshot_is_backed_up_after_the_advice(directory, follow_at):
+    async with real_node(directory, KeyValueStore) as node:
+        await node.propose(encode_put(b"key", b"last"), timeout=60)
+        await node.take_snapshot()
+        corrupt_snapshot(directory)
+        with pytest.raises(ReplogError) as raised:
+            await node.create_backup("saved.rbk")
+        await follow_at(node, str(raised.value))
+        await node.create_backup("saved.rbk")
+
+
 @pytest.mark.long
-async def test_lost_state_files_are_restored_after_the_advice(checkpointed, follow, replog):
+async def test_the_other_node_votes_again_after_the_advice_of_a_recovery(tmp_path, replog, follow, follow_at):
+    cluster = NodeCluster(2, preallocate=False)
+    one, two = (replace(cluster.config(name), data_dir=tmp_path / name) for name in cluster.names)
+    async with Node(cluster.cluster, one, KeyValueStore()) as n1, Node(cluster.cluster, two, KeyValueStore()) as n2:
+        await settled(n1, n2)
+    message = fill(replog("recover", "n1", "--yes").out, DATA_DIR="n2", NODE="n2", ADDRESS=two.bind_address)
+    follow(message, "reset")
+    joining = replace(cluster.cluster, initial_members={})
+    async with Node(cluster.cluster, one, KeyValueStore()) as n1, Node(joining, two, KeyValueStore()) as n2:
+        await follow_at(n1, message, "member add-learner")
+        await until(lambda: "n2" in n2.status().membership.voters)
+
+
+@pytest.mark.long
+async def test_lost_state_files_are_restored_after_the_advice(checkpointed, follow):
     shutil.rmtree(checkpointed / "state_machine")
     with pytest.raises(ReplogError) as raised:
         await real_node(checkpointed, DiskKeyValueStore).start()
-    target = "--data-dir", checkpointed, "--node-id", "n1", "--initial-members", "n1=127.0.0.1:7000"
-    assert "--force" in replog("backup", "restore", "saved.rbk", *target).err
-    follow(str(raised.value), "backup restore", "saved.rbk", *target, "--force")
+    values = {"SOURCE": "saved.rbk", "DATA_DIR": checkpointed, "NODE": "n1", "ADDRESS": "127.0.0.1:7000"}
+    follow(fill(str(raised.value), CLUSTER="replog", **values), "backup restore")
     async with real_node(checkpointed, DiskKeyValueStore) as node:
         await node.read_barrier(timeout=60)
         assert node.state_machine.versions.live(b"key").version == 1
@@ -307,6 +379,15 @@ def test_a_log_is_rewritten_after_the_advised_repair(log_directory, follow, repl
     assert replog(*rewrite).code == 0
 
 
+@pytest.mark.parametrize(("tail", "verdict"), [(b"", "20 entries read"), (b"\x07torn", "interrupted by a crash")])
+def test_a_described_log_is_verified_by_the_advice(log_directory, replog, tail, verdict):
+    directory = log_directory.rename(log_directory.with_name("ann's log " + "x" * 100))
+    with max(directory.glob("*.wal")).open("ab") as segment:
+        segment.write(tail)
+    (line,) = _INLINE.findall(replog("wal", "describe", directory).out)
+    assert verdict in replog(*shlex.split(line)).out
+
+
 def test_no_repair_is_advised_for_a_reset_that_only_opening_finishes(log_directory, replog, tmp_path):
     wal.create(str(tmp_path / "empty"), wal.WalOptions(first_sequence=50, preallocate_bytes=0))
     min(tmp_path.glob("empty/*.wal")).rename(log_directory / reset_name(50))
@@ -356,6 +437,34 @@ def test_a_missing_certificate_is_issued_after_the_advice(follow, cert, root, ki
     cert("ca")
     follow(cert("show", f"{root}/certificates/new").err, f"cert {kind}")
     assert cert("show", f"{root}/certificates/new").code == 0
+
+
+@pytest.mark.parametrize("alert", ["BAD_CERTIFICATE", "CERTIFICATE_UNKNOWN"])
+def test_a_rejected_certificate_is_shown_on_a_machine_without_the_ca(follow, replog, alert):
+    replog("cert", "ca", "--dir", "elsewhere")
+    error = ssl.SSLError()
+    error.reason = f"SSLV3_ALERT_{alert}"
+    follow(fill(explain_tls_error(error), CERT_DIR="elsewhere/certificates/client"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("expired", ["node", "client"])
+async def test_an_expired_certificate_connects_after_the_advice(follow, expired):
+    authority = Authority.create("data/certificates/authority")
+    days = {"node": 1, "client": 1, expired: EXPIRED}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("replog.security.authority._CLOCK_DIFFERENCE", timedelta(days=1))
+        authority.certify_node("node", "n1", days=days["node"])
+        authority.certify_client("client", "ann", ClientRole.ADMIN, days=days["client"])
+
+    async def connect():
+        async with real_node("n1", certificates="node") as node, AdminClient(node.bound_address, tls="client") as admin:
+            await admin.status()
+
+    with pytest.raises(ReplogError) as raised:
+        await connect()
+    follow(fill(str(raised.value), CERT_DIR=expired))
+    await connect()
 
 
 @pytest.fixture

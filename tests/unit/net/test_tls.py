@@ -141,7 +141,7 @@ async def test_a_client_that_is_not_trusted_is_told_whose_certificate_is_wrong_a
         (authority.node("n1"), stranger, "is not signed by a trusted CA"),
         (authority.node("n1"), believer, "server does not trust the CA"),
         (authority.node("n1"), authority.client("bob", days=EXPIRED), "rejected our certificate as expired"),
-        (authority.node("old", days=EXPIRED), anna, "peer certificate has expired: renew it there"),
+        (authority.node("old", days=EXPIRED), anna, "peer certificate has expired: renew it where its CA is"),
         (authority.client("eve"), anna, "presented a client certificate"),
         (None, anna, "server uses plain text"),
     ):

@@ -144,7 +144,7 @@ class EtcdDatabase:
             raise BackupError(
                 f"{self._path}: etcd storage version {version[:20].decode(errors='replace')} is newer than "
                 f"{'.'.join(map(str, _STORAGE_VERSION_MAX))}, the newest that this release reads; "
-                "upgrade replog, or copy the running cluster with `replog etcd import`"
+                "upgrade replog, or copy the running cluster with `replog etcd import --from ETCD_URL`"
             )
 
     def _number(self, data: bytes) -> int:
