@@ -741,7 +741,7 @@ async def test_a_learner_keeps_a_write_that_its_sole_voter_has_lost():
     await asyncio.sleep(2 * LONG_ENOUGH)
     assert pairs(cluster, "n2") == {"old": "1", "lost": "1"}
     assert not cluster.leaders()
-    assert "`replog recover`" in cluster.nodes["n1"].not_ready_reason()
+    assert "`replog recover DATA_DIR`" in cluster.nodes["n1"].not_ready_reason()
 
     await cluster.stop()
     recover(cluster, "n2")

@@ -338,7 +338,7 @@ async def test_beside_a_learner_without_an_incarnation_it_names_a_remedy_that_wo
     assert not cluster.leaders()
     assert "waiting for n3; " in reason
     assert "has never joined" in reason
-    assert "`replog recover`" in reason
+    assert "`replog recover DATA_DIR`" in reason
 
     await cluster.stop()
     recover(cluster, "n1")

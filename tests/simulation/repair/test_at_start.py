@@ -111,7 +111,7 @@ def test_without_a_good_copy_the_cluster_names_the_entry_and_waits_for_one(numbe
             assert not cluster.leaders()
             assert cluster.nodes["n1"].status().corruption == (
                 f"cannot repair entry {index} of the log: no good copy on n2, n3; "
-                "to continue without what may be lost, see `replog recover`"
+                "to continue without what may be lost, see `replog recover DATA_DIR`"
             )
             with pytest.raises(Unavailable, match=f"entry {index} "):
                 await cluster.nodes["n1"].query(b"", "stale")
@@ -455,7 +455,7 @@ def test_a_follower_cannot_do_that_so_the_status_names_the_command():
 
             assert not scene.cluster.leaders()
             said = scene.cluster.nodes[leader].not_ready_reason()
-            assert re.fullmatch(r"cannot repair entry \d+ and any later ones .* see `replog recover`", said)
+            assert re.fullmatch(r"cannot repair entry \d+ and any later ones .* see `replog recover DATA_DIR`", said)
 
     run(main())
 
