@@ -172,7 +172,8 @@ def _replay(storage: Storage, application: Application, index: Index) -> None:
 
 def _without_peers(cause: str, found: Recovered, files: StateDirectory | None) -> str:
     remedy = (
-        "restore a backup with `replog backup restore`"
+        "restore a backup with `replog backup restore SOURCE --data-dir DATA_DIR --node-id NODE "
+        "--cluster-id CLUSTER --initial-members NODE=ADDRESS --force`"
         if files is not None
         else "start it as before, run `replog snapshot take`, and stop it before the next write"
     )

@@ -628,8 +628,8 @@ class Admission:
         if self._holders:
             return (
                 f"this data directory is empty, but {', '.join(sorted(self._holders))} of the same cluster has a log: "
-                "if it was wiped, a leader must readmit it; if a majority was wiped, see `replog recover`; "
-                "to found a new cluster, stop all nodes and run `replog reset` on each"
+                "if it was wiped, a leader must readmit it; if a majority was wiped, see `replog recover DATA_DIR`; "
+                "to found a new cluster, stop all nodes and run `replog reset DATA_DIR --yes` on each"
             )
         return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"
 
@@ -640,5 +640,5 @@ class Admission:
             return ""
         return (
             f"entry {entry.index} is committed, and this log lacks it: waiting for a member that has it; "
-            "only if all of those are lost, see `replog recover`"
+            "only if all of those are lost, see `replog recover DATA_DIR`"
         )

@@ -295,7 +295,7 @@ class Readmission:
             return ""
         return (
             f"this data directory is empty, and {', '.join(names)} know this node as a member, but disagree on the "
-            "others: start the current members, stop the other nodes, and run `replog reset` here"
+            "others: start the current members, stop the other nodes, and run `replog reset DATA_DIR --yes` here"
         )
 
     def _awaited(self) -> list[NodeId]:
@@ -316,5 +316,6 @@ class Readmission:
         action = "replace the lost hard state" if self._has_lost_hard_state else "rejoin"
         return awaited and (
             f"cannot {action} without a leader or every member: waiting for {awaited}; if one of them has never "
-            "joined, is gone for good or has lost its log, run `replog recover` on the node with the newest log"
+            "joined, is gone for good or has lost its log, run `replog recover DATA_DIR` on the node with"
+            " the newest log"
         )

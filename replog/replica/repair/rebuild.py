@@ -205,4 +205,4 @@ class Rebuild:
     def _remedy(self, first: Index) -> str:
         if not self.inquiry.is_refused_by(self.inquiry.peers, first) or self.inquiry.with_snapshot(first):
             return ""
-        return "; to continue without what may be lost, see `replog recover`"
+        return "; to continue without what may be lost, see `replog recover DATA_DIR`"

@@ -31,7 +31,7 @@ _SECONDS_PER_PART: Final = 2.0
 """Added to the timeout of a write for each of its parts."""
 _OUT_OF_STEPS: Final = "look for an endless recursion"
 """In the errors of both limits on steps, which have no code of their own."""
-_NOT_SQL: Final = "the cluster does not seem to run the SQL service (replog up sql)"
+_NOT_SQL: Final = "the cluster does not seem to run the SQL service (`replog up sql --dir NEW_DIR` starts one)"
 
 
 class CommitUnknown(sqlite3.DatabaseError):
