@@ -110,7 +110,7 @@ class Shipper:
         has_led = self._group.observations.has_led
         if not replica.applied_index or (not has_led and replica.core.leader is not None):
             return  # it has acknowledged nothing, and the leader uploads what it has applied
-        last = self._last_index_to_upload()
+        last = self._last_index_before_successor()
         with Worker() as worker:
             tenure = _Tenure(self._group, self._exporter.after_stop(), worker, self._target)
             try:
@@ -122,12 +122,12 @@ class Shipper:
                 logger.warning(
                     "%s: the backup may lack writes up to index %d: %s; the next leader uploads them",
                     self._group.config.node_id,
-                    last,
+                    replica.applied_index,
                     str(error) or f"the upload did not finish within {_FINAL_UPLOAD_SECONDS:g} s",
                 )
 
-    def _last_index_to_upload(self) -> Index:
-        """Leave a successor's entries to it: it may have new keys, and this node the old ones."""
+    def _last_index_before_successor(self) -> Index:
+        """The applied index if no successor is known. Compaction can make it too high."""
         replica = self._group.started().replica
         core, applied = replica.core, replica.applied_index
         if core.leader in (None, self._group.config.node_id):
@@ -248,6 +248,8 @@ class _Tenure:
         """As of the last upload."""
         self._needs_snapshot = False
         """The newest point needs a file that is corrupt, or was not written for these keys."""
+        self._found_other_keys = False
+        """As of `_resume`, an end of its newest chain was not written for these keys."""
         self._is_maintenance_due = asyncio.Event()
         self._defect = ""
         """The corruption that was reported last."""
@@ -298,10 +300,11 @@ class _Tenure:
                 index = export.manifest.last_index
 
     async def finish(self, last: Index, *, may_start: bool) -> None:
-        """Catch up to `last`. Without `may_start`, only continue a folder that exists."""
+        """Catch up to at least `last`. Without `may_start`, only continue a folder that exists."""
         if may_start or await self._resume():
             await self._find_end()
-            await self._catch_up(last)
+            # A successor may never upload its entries, so only a key change leaves them to it.
+            await self._catch_up(last if self._found_other_keys else INDEX_MAX)
 
     async def _attempt(self, activity: str, work: Callable[[], Awaitable[None]]) -> bool:
         node = self._config.node_id
@@ -376,7 +379,8 @@ class _Tenure:
                 await self._losses.watch(self._worker, folder, parts[0].last_index)
                 self._folder, self._snapshot, self.index = folder, parts[0].name, parts[-1].last_index
                 self._new_folder = ""
-                if defect or any(each.recipients != self._recipients.fingerprint for each in ends):
+                self._found_other_keys = any(each.recipients != self._recipients.fingerprint for each in ends)
+                if defect or self._found_other_keys:
                     self._request_snapshot()
                 await self._measure_age(parts[-1])
                 return True

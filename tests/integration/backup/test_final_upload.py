@@ -4,12 +4,13 @@ from pathlib import Path
 
 import pytest
 
+from replog import Node
 from replog.backup.folder import FolderStore
 from replog.errors import BackupStoreFailed
 from replog.node.backup import shipper
 from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, a_moment, commands_at, shipped
 from tests.integration.backup.test_encrypted import OTHER_PUBLIC
-from tests.integration.cluster_of_nodes import nodes, until
+from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 
 
 @pytest.fixture(autouse=True)
@@ -19,19 +20,25 @@ def _without_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shipper, "_FINAL_UPLOAD_SECONDS", 20)
 
 
+async def _successor_with(cluster: NodeCluster, **settings: object) -> Node:
+    """Restart the followers with `settings`, and make one of them the leader."""
+    former = await cluster.leader()
+    cluster.settings.update(settings)
+    for node in cluster.followers():
+        await node.stop()
+        await cluster.start(node.config.node_id)
+        await cluster.nodes[node.config.node_id].read_barrier()
+    await former.transfer_leadership()
+    return await cluster.leader(other_than=former.config.node_id)
+
+
 @pytest.mark.parametrize("old_keys", [[], [OTHER_PUBLIC]], ids=["turned on", "rotated"])
 async def test_a_former_leader_does_not_make_the_newest_point_need_its_old_key(
     old_keys: list[str], tmp_path: Path
 ) -> None:
     async with nodes(3, backup_to=tmp_path, backup_recipients=old_keys, **NEVER) as cluster:
         await shipped(former := await cluster.leader())
-        cluster.settings["backup_recipients"] = [PUBLIC]
-        for node in cluster.followers():
-            await node.stop()
-            await cluster.start(node.config.node_id)
-            await cluster.nodes[node.config.node_id].read_barrier()
-        await former.transfer_leadership()
-        await shipped(leader := await cluster.leader(other_than=former.config.node_id))
+        await shipped(leader := await _successor_with(cluster, backup_recipients=[PUBLIC]))
         await until(lambda: leader.status().backup.verified_age_seconds is not None)
         await (writer := Writer()).write(leader, 3)
         await former.read_barrier()
@@ -85,3 +92,16 @@ async def test_a_stop_replaces_a_log_file_that_was_just_lost(tmp_path: Path) -> 
         await writer.write(node)
 
     assert commands_at(tmp_path) == writer.commands
+
+
+@pytest.mark.parametrize("keys", [[], [PUBLIC]], ids=["plain", "encrypted"])
+async def test_a_former_leader_uploads_the_writes_of_a_successor_without_a_backup(
+    keys: list[str], tmp_path: Path
+) -> None:
+    async with nodes(3, backup_to=tmp_path, backup_recipients=keys, **NEVER) as cluster:
+        await shipped(former := await cluster.leader())
+        commands = await Writer().write(await _successor_with(cluster, backup_to="", backup_recipients=[]), 3)
+        await former.read_barrier()
+        await former.stop()
+
+    assert commands_at(tmp_path, identities=PRIVATE if keys else ()) == commands
