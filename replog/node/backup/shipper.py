@@ -46,7 +46,7 @@ from replog.node.backup.losses import Losses
 from replog.node.backup.verifier import Verifier
 from replog.node.group import Group
 from replog.text.loggers import named_logger
-from replog.types import INDEX_MAX, Index, Time
+from replog.types import INDEX_MAX, Index, Term, Time
 
 logger = named_logger("replog.backup")
 
@@ -250,6 +250,8 @@ class _Tenure:
         """The newest point needs a file that is corrupt, or was not written for these keys."""
         self._found_other_keys = False
         """As of `_resume`, an end of its newest chain was not written for these keys."""
+        self._found_term: Term = 0
+        """As of `_resume`, the term of the last entry in the store."""
         self._is_maintenance_due = asyncio.Event()
         self._defect = ""
         """The corruption that was reported last."""
@@ -300,9 +302,15 @@ class _Tenure:
                 index = export.manifest.last_index
 
     async def finish(self, last: Index, *, may_start: bool) -> None:
-        """Catch up to at least `last`. Without `may_start`, only continue a folder that exists."""
+        """Catch up once. The entries after `last` are a successor's.
+
+        Without `may_start`, only continue a folder that exists.
+        """
         if may_start or await self._resume():
             await self._find_end()
+            core = self._group.started().replica.core
+            if core.leader not in (None, self._config.node_id) and self._found_term >= core.term:
+                last = self.index  # the store has all earlier terms, which a compacted log cannot show
             # A successor may never upload its entries, so only a key change leaves them to it.
             await self._catch_up(last if self._found_other_keys else INDEX_MAX)
 
@@ -380,6 +388,7 @@ class _Tenure:
                 self._folder, self._snapshot, self.index = folder, parts[0].name, parts[-1].last_index
                 self._new_folder = ""
                 self._found_other_keys = any(each.recipients != self._recipients.fingerprint for each in ends)
+                self._found_term = ends[-1].manifest.last_mark.term
                 if defect or self._found_other_keys:
                     self._request_snapshot()
                 await self._measure_age(parts[-1])

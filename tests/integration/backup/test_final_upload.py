@@ -8,7 +8,7 @@ from replog import Node
 from replog.backup.folder import FolderStore
 from replog.errors import BackupStoreFailed
 from replog.node.backup import shipper
-from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, a_moment, commands_at, shipped
+from tests.integration.backup.support import COMPACTING, NEVER, PRIVATE, PUBLIC, Writer, a_moment, commands_at, shipped
 from tests.integration.backup.test_encrypted import OTHER_PUBLIC
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 
@@ -105,3 +105,20 @@ async def test_a_former_leader_uploads_the_writes_of_a_successor_without_a_backu
         await former.stop()
 
     assert commands_at(tmp_path, identities=PRIVATE if keys else ()) == commands
+
+
+async def test_a_former_leader_with_a_compacted_log_uploads_no_snapshot_with_its_old_key(tmp_path: Path) -> None:
+    async with nodes(3, backup_to=tmp_path, **NEVER, **COMPACTING) as cluster:
+        await shipped(former := await cluster.leader())
+        await shipped(leader := await _successor_with(cluster, backup_recipients=[PUBLIC]))
+        await until(lambda: leader.status().backup.verified_age_seconds is not None)
+        writer = Writer()
+        for _ in range(8):
+            await writer.write(leader, 2, bytes(1000))
+        await former.read_barrier()
+        await former.take_snapshot()
+        await until(lambda: former._group.started().replica.core.term_at(leader.status().backup.index + 1) is None)
+        await former.stop()
+
+        await shipped(leader)
+        assert commands_at(tmp_path, identities=PRIVATE) == writer.commands
