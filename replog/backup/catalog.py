@@ -28,6 +28,8 @@ from replog.types import Entry, EntryKind, Index
 
 _DISORDER_MS_MAX: Final = 1000
 """Nodes date the same entry this differently without a fault of their clocks."""
+_SKEW_MS_MAX: Final = 60_000
+"""A later leader whose clock is further behind cannot tell how long there was no leader."""
 
 
 class RestoreRange(NamedTuple):
@@ -344,7 +346,8 @@ class Catalog:
         # Entry `index` as it is dated, and the latest that it may be; the reverse for the next one.
         last, latest = -math.inf, max((part.unix_ms for part in before), default=-math.inf)
         following, earliest = math.inf, min((part.unix_ms for part in after), default=math.inf)
-        offset_max, following_time = -math.inf, math.inf
+        offset_max, offset_term, following_time = -math.inf, 0, math.inf
+        is_undated = False
         # The neighbours show a short fault, and the files with the extreme times a longer one.
         by_time = attrgetter("unix_ms")
         extremes = (*sorted(before, key=by_time)[-1:], *sorted(after, key=by_time)[:1])
@@ -352,13 +355,15 @@ class Catalog:
             with suppress(BackupCorrupt, BackupKeyMismatch):  # it must not hide the points that do not need it
                 for entry, appended in _timed_entries(part.open(self._store, self._identities)):
                     if entry.index <= index:
-                        offset_max = max(offset_max, appended - entry.time)
+                        offset_max, offset_term = max((offset_max, offset_term), (appended - entry.time, entry.term))
+                        is_undated = entry.term > offset_term and appended < entry.time + offset_max - _SKEW_MS_MAX
                         last, latest = appended, max(latest, entry.time + offset_max)
                     else:
                         if entry.time < following_time:
                             following, following_time = appended, entry.time
                         earliest = min(earliest, following_time + appended - entry.time)
-        if latest > max(unix_ms, last + _DISORDER_MS_MAX) or earliest <= min(unix_ms, following - _DISORDER_MS_MAX):
+        may_be_later = is_undated or latest > max(unix_ms, last + _DISORDER_MS_MAX)
+        if may_be_later or earliest <= min(unix_ms, following - _DISORDER_MS_MAX):
             source = quote(self._location) + (f" --backup {quote(backup.name)}" if backup.name else "")
             raise BackupNotFound(
                 f"{backup.path}: {format_time(time)} is ambiguous: the backup's times are out of order, as after a "

@@ -2,7 +2,8 @@
 
 import shlex
 import time
-from datetime import UTC, datetime
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -166,3 +167,31 @@ async def test_a_boot_with_the_clock_at_1970_leaves_a_readable_backup(kind: str,
 
         assert commands_at(store) == writer.commands
         assert not Catalog(store).verify().defects
+
+
+@pytest.mark.parametrize("is_corrected", [False, True])
+@pytest.mark.parametrize("downtime", [0, 5 * HOUR])
+@pytest.mark.parametrize("error", ["1970", -DAY])
+async def test_a_boot_with_the_clock_behind_never_selects_a_wrong_point(error, downtime, is_corrected, tmp_path, clock):
+    store, writer, points = tmp_path / "store", Writer(), []
+
+    async def run(*errors, **settings):
+        clock.error = errors[0]
+        async with real_node(tmp_path / "n1", snapshot_entries=0, snapshot_bytes=0, **settings) as node:
+            for clock.error in errors:
+                await (shipped(node) if settings else node.read_barrier())
+                clock.wait(node, HOUR / 2)
+                commands = await writer.write(node)
+                await (shipped(node) if settings else a_moment())
+                points.append((clock.now() + timedelta(seconds=60), commands))
+        clock.passed += downtime
+
+    wrong = 60 - clock.time() - 2 * (HOUR + downtime) if error == "1970" else error
+    await run(0, 0, backup_to=store, **NEVER)
+    await run(0, 0)  # these writes are first dated by the wrong clock
+    await run(wrong, wrong, 0 if is_corrected else wrong, backup_to=store, **NEVER)
+
+    for moment, commands in points:
+        with suppress(BackupNotFound):
+            assert commands_at(store, time=moment) == commands
+    assert commands_at(store, time=points[-1][0] if is_corrected else None) == writer.commands
