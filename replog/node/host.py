@@ -42,7 +42,7 @@ class Host:
         files = config.certificate_files
         self.certificates = Certificates(files, node=config.node_id) if files is not None else None
         self.audit = AuditLog(config.node_id, clock)
-        self.workers = ThreadPoolExecutor(max_workers=2, thread_name_prefix=f"replog-{config.node_id}")
+        self.workers = ThreadPoolExecutor(max_workers=3, thread_name_prefix=f"replog-{config.node_id}")
         """For slow disk work. The default executor's threads may all be waiting for this node."""
         self.writer = OneThread("replog-persist", asyncio.get_running_loop())
         self.listeners: list[Listener] = []

@@ -128,11 +128,15 @@ class Flush(Struct, frozen=True):
 
 
 class ReadAndSend(Struct, frozen=True):
-    """Call `read` in another thread, pass its result to `done`, and send what that returns."""
+    """Call `read` in another thread, and pass its result to `done`."""
 
     read: Callable[[], Sequence[Message]]
-    done: Callable[[Sequence[Message]], Sequence[Message]]
+    done: Callable[[Sequence[Message]], AfterRead]
     """It may run while a turn waits."""
+
+
+AfterRead = tuple[Sequence[Message], Sequence[ReadAndSend]]
+"""The messages to send, and the reads to start."""
 
 
 class Reply(Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 All implementations pass the same test suite. Calls are synchronous and not concurrent: while
 `persist`, `compact` or `receive_chunk` runs in a thread, the node reads only the properties and,
-for a backup, a snapshot.
+for a backup, a snapshot. A `DiskStorage` also has its snapshots read for peers in a thread.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from concurrent.futures import Executor
 from replog.errors import LocalFailure, ReplogError, SnapshotCorrupt, StateCorrupt, StateMachineFailed
 from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import Inbox
-from replog.replica.effects import Flush, KeepState, ReadAndSend, TakeSnapshot
+from replog.replica.effects import AfterRead, Flush, KeepState, ReadAndSend, TakeSnapshot
 from replog.replica.replica import Replica
 from replog.storage.corruption.scrub import CorruptSnapshot
 from replog.storage.data_directory import data_directory_of
@@ -28,6 +28,8 @@ class SnapshotThreads:
         self._threads = threads
         self._name = replica.config.node.node_id
         self._snapshots = Tasks()
+        self._reading = asyncio.Lock()
+        """Transfers take one thread at most, so that they never delay a flush or a restore."""
         self.local_failure: LocalFailure | None = None
         """A flush has raised it, so no other may follow."""
 
@@ -37,18 +39,25 @@ class SnapshotThreads:
 
     def read_and_send(self, effect: ReadAndSend, transport: PeerSender) -> None:
         if data_directory_of(self._replica.storage) is None:  # it need not be thread-safe
-            transport.send(effect.done(effect.read()))
+            self._send(effect.done(effect.read()), transport)
         else:
             self._snapshots.start(self._read_and_send(effect, transport))
 
     async def _read_and_send(self, effect: ReadAndSend, transport: PeerSender) -> None:
         try:
-            chunks = await asyncio.get_running_loop().run_in_executor(self._threads, effect.read)
+            async with self._reading:
+                chunks = await asyncio.get_running_loop().run_in_executor(self._threads, effect.read)
         except Exception as error:  # noqa: BLE001 - not fatal: the transfer starts again
             logger.warning("%s: a snapshot could not be read for a peer: %r", self._name, error)
             chunks = ()
-        if messages := effect.done(chunks):
+        self._send(effect.done(chunks), transport)
+
+    def _send(self, outcome: AfterRead, transport: PeerSender) -> None:
+        messages, reads = outcome
+        if messages:
             transport.send(messages)
+        for effect in reads:
+            self.read_and_send(effect, transport)
 
     async def keep(self, effect: KeepState) -> None:
         """Raises `LocalFailure`, except for corrupt files, which are about to be replaced."""

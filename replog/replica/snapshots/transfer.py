@@ -22,13 +22,16 @@ from functools import partial
 from typing import BinaryIO, Final, Literal
 
 from replog.config import KIB, NodeConfig
-from replog.errors import DiskFull, MalformedMessage, StorageError
+from replog.errors import DiskFull, MalformedMessage, ReplogError, StorageError
 from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
-from replog.replica.effects import ReadAndSend
+from replog.replica.effects import AfterRead, ReadAndSend
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.storage.interface import Storage
+from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
+
+logger = named_logger("replog")
 
 _RESEND_TICKS: Final = 50
 """The retransmission timeout."""
@@ -171,14 +174,16 @@ class SnapshotStreams:
         reads: list[ReadAndSend] = []
         for target in sorted(self._sending):
             sending = self._sending[target]
-            if sending.is_reading and sending.install.term == self._core.term:
-                continue
-            asked_tick = sending.asked_tick
-            is_wanted = self._core.is_leader if asked_tick is None else self.now_ticks - asked_tick < _REQUEST_TICKS
-            if sending.install.term != self._core.term or not is_wanted:
+            if sending.is_reading and sending.install.term >= self._core.term:
+                if self.now_ticks - sending.answered_tick < _GIVE_UP_TICKS:
+                    continue
+                if self.now_ticks - sending.resent_tick >= _GIVE_UP_TICKS // 2:
+                    self._hand_over(target)
+            if sending.install.term != self._core.term or not self._is_wanted(sending):
                 self._end(target)
                 continue
-            if sending.next_offset == sending.acknowledged and not (sending.done_sent or sending.is_unreadable):
+            is_pending = sending.done_sent or sending.is_unreadable or sending.is_reading
+            if sending.next_offset == sending.acknowledged and not is_pending:
                 sending.answered_tick = self.now_ticks  # the delay is the throttle's, not the receiver's
             elif sending.is_unreadable or self.now_ticks - sending.answered_tick >= _GIVE_UP_TICKS:
                 self._end(target)
@@ -188,6 +193,16 @@ class SnapshotStreams:
                 sending.resend_from(sending.acknowledged, self.now_ticks)
             reads += self._fill(sending)
         return reads
+
+    def _is_wanted(self, sending: _Sending) -> bool:
+        asked_tick = sending.asked_tick
+        return self._core.is_leader if asked_tick is None else self.now_ticks - asked_tick < _REQUEST_TICKS
+
+    def _hand_over(self, target: NodeId) -> None:
+        """Under a leader that cannot read its snapshot, `target` would never catch up."""
+        logger.warning("%s: reading the snapshot for %s has stalled; check the disk", self._config.node_id, target)
+        with suppress(ReplogError):  # not the leader, or no successor
+            self._core.transfer_leadership(None)
 
     def peer_lost(self, peer: NodeId) -> None:
         """Retransmit the unacknowledged chunks after a disconnect."""
@@ -206,10 +221,12 @@ class SnapshotStreams:
 
     def _fill(self, sending: _Sending) -> list[ReadAndSend]:
         """Read as many chunks as the window and the throttle allow, unless a read is in flight."""
+        if sending.is_reading or sending.is_unreadable or not self._is_wanted(sending):
+            return []
         chunk_bytes, size_bytes = self._config.snapshot_chunk_bytes, sending.meta.size_bytes
         window_end = sending.acknowledged + self._config.snapshot_chunks_in_flight * chunk_bytes
         start = end = sending.next_offset
-        while not (sending.done_sent or sending.is_reading) and end < window_end and self._allowed(chunk_bytes):
+        while not sending.done_sent and end < window_end and self._allowed(chunk_bytes):
             end += chunk_bytes
             sending.next_offset, sending.done_sent = min(end, size_bytes), end >= size_bytes
         if not (offsets := range(start, end, chunk_bytes)):
@@ -227,16 +244,16 @@ class SnapshotStreams:
         )
         return [ReadAndSend(partial(sending.read, offsets, make_chunk), partial(self._on_read, sending, len(offsets)))]
 
-    def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> Sequence[Message]:
+    def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> AfterRead:
         sending.is_reading, sending.resent_tick = False, self.now_ticks
         if self._sending.get(sending.install.target) is not sending:
             sending.body.close()
-            return ()
+            return (), ()
         if len(chunks) < count:
             sending.is_unreadable = True
             self.on_suspect()
         self.chunks_sent += len(chunks)
-        return chunks
+        return chunks, self._fill(sending)
 
     def _allowed(self, size_bytes: int) -> bool:
         """Take `size_bytes` from the rate limiter, a token bucket with a one-second burst."""

@@ -12,7 +12,7 @@ from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.tasks import VirtualExecutors
-from tests.simulation.disks.support import cluster_of, virtual, whole
+from tests.simulation.disks.support import cluster_of, until, virtual, whole
 
 COMPACTING = {"trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
 SETTINGS = {"cache_bytes": 1 << 20, "segment_bytes_max": 8 << 20, **COMPACTING}
@@ -89,3 +89,18 @@ async def test_writes_continue_during_a_catch_up(source):
 def test_the_check_finds_a_mutant(source, mutant):
     with edited(mutant), pytest.raises(AssertionError, match="disturbed"):
         virtual(catch_up)(source)
+
+
+@virtual
+async def test_a_leader_whose_snapshot_read_hangs_hands_over(caplog):
+    async with cluster_of(segment_bytes_max=1 << 16, **COMPACTING) as cluster:
+        name, late, other = await whole(cluster)
+        cluster.kill(late)
+        for _ in range(4):
+            await cluster.nodes[name].propose(b"a=" + b"x" * 60_000)
+        await cluster.nodes[name].take_snapshot()
+        with slow_reads(name, 850):
+            await cluster.start(late)
+            await until(lambda: cluster.leaders() == [other], seconds=65)
+        await whole(cluster)
+    assert "check the disk" in caplog.text

@@ -103,7 +103,7 @@ class LocalNode:
                     case Send(messages):
                         sent += messages
                     case ReadAndSend(read, done):
-                        sent += done(read())
+                        sent += done(read())[0]
                     case Persist(write):
                         persist_change(self.storage, write)
                     case DiskWork(work):

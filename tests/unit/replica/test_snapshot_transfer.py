@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
+
 from replog.config import ClusterConfig, NodeConfig
 from replog.raft.messages import InstallSnapshot
-from replog.replica.messages import SnapshotChunk, SnapshotRequest
+from replog.replica.messages import SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.statemachine import BytesSnapshot
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
@@ -14,13 +16,13 @@ from replog.types import Membership, SnapshotMeta
 from tests.unit.replica.harness import LocalCluster
 
 
-def throttled(limit: int, *, leads: bool = True) -> tuple[SnapshotStreams, SnapshotMeta]:
-    """A sender of 64,000 bytes in chunks of 1,000, with a window that is no limit."""
+def throttled(limit: int, *, leads: bool = True, window: int = 1000) -> tuple[SnapshotStreams, SnapshotMeta]:
+    """A sender of 64,000 bytes in chunks of 1,000."""
     config = NodeConfig(
         node_id="n1",
         data_dir="memory",
         snapshot_chunk_bytes=1000,
-        snapshot_chunks_in_flight=1000,
+        snapshot_chunks_in_flight=window,
         snapshot_bytes_per_second=limit,
     )
     storage = MemoryStorage.open(MemoryDisk(), ClusterConfig(initial_members={"n1": "h:1"}), config)
@@ -30,7 +32,11 @@ def throttled(limit: int, *, leads: bool = True) -> tuple[SnapshotStreams, Snaps
 
 
 def sent(reads):
-    return [chunk for each in reads for chunk in each.done(each.read())]
+    chunks = []
+    for each in reads:
+        found, following = each.done(each.read())
+        chunks += [*found, *sent(following)]
+    return chunks
 
 
 def sent_in(streams: SnapshotStreams, meta: SnapshotMeta, ticks: int) -> list[int]:
@@ -101,6 +107,19 @@ def test_a_slow_read_is_not_repeated_and_does_not_count_towards_the_retransmissi
     assert not streams.tick()
     streams.now_ticks = 250
     assert len(sent(streams.tick())) == 64
+
+
+@pytest.mark.parametrize(("now_ticks", "offsets"), [(1, [2000, 3000]), (200, [2000])])
+def test_a_reply_during_a_read_starts_the_next_one_while_the_requests_continue(now_ticks, offsets):
+    streams, _ = throttled(0, window=2)
+    reply = {"source": "n2", "target": "n1", "term": 1, "snapshot_index": 5, "snapshot_term": 1}
+    ask(streams, 5)
+    reads = streams.on_reply(SnapshotChunkReply(next_offset=1000, **reply))
+    assert not streams.on_reply(SnapshotChunkReply(next_offset=2000, **reply))
+
+    streams.now_ticks = now_ticks
+
+    assert [chunk.offset for chunk in sent(reads)] == offsets
 
 
 def test_a_transfer_that_ends_during_a_read_sends_nothing_and_closes_its_file_afterwards():
