@@ -65,6 +65,8 @@ class DatabaseFile:
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
         self.cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
+        self._fitted_kib = self.cache_kib
+        """The current size of the cache, which is less while memory is short."""
         self._growth_bytes_max = max(memory_bytes / _CACHE_SHARE, _CACHE_KIB_MIN << 10)
         self._heap_bytes_min = math.inf
         """SQLite's least memory since the compiled statements were last dropped."""
@@ -138,7 +140,7 @@ class DatabaseFile:
             self._run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
             self._run(f"PRAGMA {setting}")
-        for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{self.cache_kib}"):
+        for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{self._fitted_kib}"):
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
         self._database._probe.attach()
@@ -227,6 +229,15 @@ class DatabaseFile:
             self._control("SAVEPOINT flush")
         self._control("RELEASE command")
         return result
+
+    def fit_cache(self, available_bytes: float) -> None:
+        """The cache and one sort must fit a dry run, or a short node could not delete rows."""
+        kib = self.cache_kib
+        while kib > _CACHE_KIB_MIN and 3 * (kib << 10) > available_bytes:
+            kib = max(kib // 2, _CACHE_KIB_MIN)
+        if kib != self._fitted_kib:
+            self._fitted_kib = kib
+            self._control(f"PRAGMA cache_size = -{kib}")
 
     def trim_statements(self) -> None:
         """Drop the compiled statements if they may be large, since `sqlite3` only counts them.

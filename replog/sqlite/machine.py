@@ -229,13 +229,14 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf
     ) -> _T:
         """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
+        self._file.fit_cache(self._replog_memory.measured().available_bytes)
         self._deadline = clock.monotonic() + seconds
         db = self._file._database
         db._query_bytes_max = self.query_bytes_max
         try:
             with (
                 self._replog_memory.share() as share,
-                HEAP.limited(min(share.heap_bytes(writes=bool(budget)), bytes_max)),
+                HEAP.limited(min(share.heap_bytes(writes=bool(budget)), bytes_max), spills=not budget),
             ):
                 db._memory_bytes = share.size_bytes
                 return self._file.call("command" if budget else "query", work, budget)

@@ -89,32 +89,40 @@ class _Heap:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._limits: list[int] = []
+        self._limits: list[tuple[int, int]] = []
+        """The hard and the soft limit of each request."""
         self._hard = self._soft = 0
         """The application's own limits."""
 
     @contextmanager
-    def limited(self, added_bytes: float) -> Iterator[None]:
-        """SQLite raises `MemoryError` before it grows by more."""
+    def limited(self, added_bytes: float, *, spills: bool = True) -> Iterator[None]:
+        """SQLite raises `MemoryError` before it grows by more.
+
+        With `spills`, temporary tables move to disk first. A dry run must not do that, since its
+        command would keep them in memory.
+        """
         if added_bytes == math.inf or (functions := heap_functions()) is None:
             yield
             return
         used, hard, soft = functions
+
+        def set_highest() -> None:
+            hard_bytes, soft_bytes = max(self._limits, default=(self._hard, self._soft))
+            hard(hard_bytes)
+            soft(min(soft_bytes, self._soft or soft_bytes))
+
         with self._lock:
             if not self._limits:
                 self._hard, self._soft = hard(-1), soft(-1)
-            limit = used() + int(added_bytes)
-            self._limits.append(limit := min(limit, self._hard or limit))
-            hard(highest := max(self._limits))
-            # Beyond this, the page cache reuses its pages instead of taking the statement's memory.
-            soft(min(highest - int(min(added_bytes, limit) / 4), self._soft or highest))
+            limit = int(min(used() + added_bytes, self._hard or math.inf))
+            self._limits.append(both := (limit, limit - int(min(added_bytes, limit) / 4) if spills else limit))
+            set_highest()
         try:
             yield
         finally:
             with self._lock:
-                self._limits.remove(limit)
-                hard(max(self._limits, default=self._hard))
-                soft(self._soft)
+                self._limits.remove(both)
+                set_highest()
 
 
 HEAP: Final = _Heap()

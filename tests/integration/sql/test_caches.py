@@ -64,3 +64,10 @@ def test_the_page_cache_does_not_keep_a_short_node_from_deleting(statements, tmp
         db.commit()
         available[0] = 400 * MIB
         assert column(db, "SELECT count(*) FROM t") == [0]
+
+
+def test_a_dry_run_does_not_spill_temporary_tables_that_its_command_would_keep_in_memory(auto):
+    auto.executemany("INSERT INTO other VALUES (?)", zip(range(1500)))
+    counts = " + ".join(f"count(DISTINCT v || hex(zeroblob(450)) || {each})" for each in range(12))
+    with pytest.raises(sqlite3.OperationalError, match="out of memory"):
+        auto.execute(f"INSERT INTO t (v) SELECT {counts} FROM other")
