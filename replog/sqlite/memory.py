@@ -17,7 +17,7 @@ from functools import cache
 from threading import Lock
 from typing import Any, Final, NamedTuple
 
-from replog.system.memory import MemoryMeter, resident_bytes
+from replog.system.memory import MemoryMeter, resident_bytes, trim_heap
 
 OUT_OF_MEMORY: Final = "out of memory: the statement needs more than the node can spare; use fewer or smaller values"
 _SHARE_BYTES_MIN: Final = 32 << 20
@@ -25,6 +25,10 @@ _HEAP_BYTES_MIN: Final = 80 << 20
 """The page cache and one sort must fit, or a node that is short could not delete rows."""
 _AVAILABLE_BYTES_MIN: Final = 8 << 20
 """Assumed at least, so that small statements always run."""
+_SHORT_BYTES: Final = 180 << 20
+"""With less available, a query may not get `_HEAP_BYTES_MIN`."""
+_TRIMMED_BYTES_MAX: Final = 512 << 20
+"""Trimming a larger process may take long."""
 _MEASURE_SECONDS: Final = 0.1
 
 
@@ -65,7 +69,11 @@ class SpareMemory:
 
     def measured(self, age_seconds: float = _MEASURE_SECONDS) -> Measurement:
         if self.meter is not None and (now := time.monotonic()) >= self._measured_at + age_seconds:
-            available = self.meter.available_bytes() + sum(map(resident_bytes, self.evictable.copy()))
+            available = self.meter.available_bytes()
+            if available < _SHORT_BYTES and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
+                trim_heap()  # what earlier statements have freed would count as used
+                available = self.meter.available_bytes()
+            available += sum(map(resident_bytes, self.evictable.copy()))
             free = min(available, self.meter.allowed_bytes())
             self._measured, self._measured_at = Measurement(free, max(available, _AVAILABLE_BYTES_MIN)), now
         return self._measured

@@ -72,17 +72,25 @@ class MemoryMeter:
             return None
         if collects:
             gc.collect()
-        with suppress(ImportError, OSError, AttributeError):  # only glibc has it, and needs it
+        trim_heap()
+        with suppress(ImportError, OSError, AttributeError):
             import ctypes
 
             libc = ctypes.CDLL(None)
-            libc.malloc_trim(ctypes.c_size_t(0))
             # Otherwise each thread keeps up to 64 MiB of freed buffers, which no trim returns.
             libc.mallopt(_M_MMAP_THRESHOLD, 4 << 20)
             libc.mallopt(_M_TRIM_THRESHOLD, 8 << 20)
         blocks = sys.getallocatedblocks()
         self._rests_until = began + _REST_FACTOR * (monotonic() - began)
         return blocks
+
+
+def trim_heap() -> None:
+    """Return freed memory to the kernel."""
+    with suppress(ImportError, OSError, AttributeError):  # only glibc has it, and needs it
+        import ctypes
+
+        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
 
 
 @contextmanager

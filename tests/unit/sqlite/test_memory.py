@@ -121,3 +121,21 @@ assert outcomes == {0, 2}, outcomes
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a memory limit")
 def test_a_page_that_cannot_be_encoded_does_not_crash_its_process():
     subprocess.run([sys.executable, "-c", ENCODE_AT_THE_LIMIT], check=True, timeout=60)
+
+
+MEASURE_AFTER_A_STATEMENT = """
+from replog.sqlite.memory import SpareMemory
+from replog.system.memory import MemoryMeter, resident_bytes
+
+meter, limit = MemoryMeter(0, reads_cgroups=False), resident_bytes() + 120e6
+meter.available_bytes = lambda: limit - resident_bytes()
+values = [b"v" * 100_000 for _ in range(500)]
+del values[:-1]  # the last one keeps the heap from shrinking
+with SpareMemory(meter).share() as share:
+    assert share.heap_bytes(writes=True) > 80e6, share
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the size of a process")
+def test_memory_that_an_earlier_statement_has_freed_is_available():
+    subprocess.run([sys.executable, "-c", MEASURE_AFTER_A_STATEMENT], check=True, timeout=60)
