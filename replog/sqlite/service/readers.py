@@ -24,7 +24,7 @@ from typing import IO, Final, cast
 from replog.sqlite.memory import Share, SpareMemory
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, Margin, send
-from replog.sqlite.service.reads import SlowRead, Spools, read
+from replog.sqlite.service.reads import ROW_COPIES, SlowRead, Spools, read
 from replog.text.loggers import named_logger
 
 _ALLOCATOR: Final = {"MALLOC_MMAP_THRESHOLD_": "1048576", "MALLOC_ARENA_MAX": "1"}
@@ -179,7 +179,7 @@ class IsolatedRead(SlowRead):
     def _read_within(self, share: Share) -> SQLReply | None:
         if self.is_cancelled or (child := self._pool.take()) is None:
             return super()._read()
-        spools, memory, names = self._pool.spools, self._pool.memory, set()
+        spools, memory, names, row_bytes = self._pool.spools, self._pool.memory, set(), 0
         memory.evictable.add(child.process.pid)
         try:
             size_bytes, running = share.size_bytes, len(memory.evictable)
@@ -193,6 +193,8 @@ class IsolatedRead(SlowRead):
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     if message[0] is Spools.create:
                         names.add(message[1])
+                    elif message[0] is Spools.check_memory:
+                        row_bytes = max(row_bytes, message[1])
                     message[0](spools, *message[1:])
                     del message  # before the next page arrives
             if isinstance(reply := message[0], Exception):
@@ -208,7 +210,9 @@ class IsolatedRead(SlowRead):
             raise
         finally:
             memory.evictable.discard(child.process.pid)
-        if self._cause:  # it may be dying
+        # The check of a row has counted the child's memory as free, but an idle child keeps it.
+        is_short = row_bytes and memory.meter and memory.meter.available_bytes() < ROW_COPIES * row_bytes
+        if is_short or self._cause:  # a cancelled one may be dying
             child.close()
         else:
             self._pool.put(child)

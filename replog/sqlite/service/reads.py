@@ -60,7 +60,7 @@ _NARROW_COLUMNS: Final = 32
 _INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
-_ROW_COPIES: Final = 5
+ROW_COPIES: Final = 5
 """The most that a row needs on its way to the client."""
 _encode_into: Final = msgpack.Encoder().encode_into
 """It raises `MemoryError` where `encode` would crash the process."""
@@ -121,7 +121,7 @@ class Spools:
 
     def check_memory(self, size_bytes: int) -> None:
         """Raise `MemoryError` unless the node can pass on a value of this size."""
-        if _ROW_COPIES * size_bytes > self._available_bytes():
+        if ROW_COPIES * size_bytes > self._available_bytes():
             raise MemoryError
 
     def _append_page(self, name: bytes, page: SQLReply) -> None:

@@ -98,6 +98,22 @@ def test_reads_that_lacked_memory_do_not_wait_for_the_one_with_priority(leave, n
         assert [each.result(60) for each in waiting] == [[50_000]] * 6
 
 
+def test_a_read_is_capped_beside_others_and_runs_again_with_its_whole_share(leave, node, auto, monkeypatch):
+    limits, send = [], readers.send
+    monkeypatch.setattr(readers, "send", lambda *message: limits.append(message[-1]) or send(*message))
+    node.state_machine._children.memory.evictable.update(range(19))  # their memory is hidden
+    assert column(auto, "SELECT length(hex(zeroblob(15e6)))") == [30_000_000]
+    assert limits == [(600 << 20) / 21, 300 << 20]
+
+
+@pytest.mark.parametrize(("mib", "stays"), [(600, True), (60, False)])
+def test_a_child_ends_if_the_node_needs_its_memory_to_send_the_row(mib, stays, leave, auto, children, monkeypatch):
+    monkeypatch.setattr(readers.SpareMemory, "measured", lambda *_: Measurement(200e6, 80e6))  # with the child's
+    leave(mib)
+    assert column(auto, "SELECT zeroblob(14e6)") == [bytes(14_000_000)]
+    assert (children().process.poll() is None) == stays
+
+
 def test_a_delivered_result_is_freed_without_the_garbage_collector(auto, monkeypatch):
     freed, deliver = threading.Event(), machine._Job.deliver
 
