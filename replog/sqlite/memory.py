@@ -25,7 +25,7 @@ _HEAP_BYTES_MIN: Final = 80 << 20
 """The page cache and one sort must fit, or a node that is short could not delete rows."""
 _AVAILABLE_BYTES_MIN: Final = 8 << 20
 """Assumed at least, so that small statements always run."""
-_SHORT_BYTES: Final = 180 << 20
+SHORT_BYTES: Final = 180 << 20
 """With less available, a query may not get `_HEAP_BYTES_MIN`."""
 _TRIMMED_BYTES_MAX: Final = 512 << 20
 """Trimming a larger process may take long."""
@@ -52,8 +52,14 @@ class Share:
     def heap_bytes(self, *, writes: bool) -> float:
         """Python copies the rows of a query, so SQLite gets less for one."""
         if writes:
-            return max(self.size_bytes, min(_HEAP_BYTES_MIN, self.available_bytes * 0.75))
-        return max(self.size_bytes / 2, min(_HEAP_BYTES_MIN, self.available_bytes * 0.45))
+            return max(self.size_bytes, heap_bytes_min(self.available_bytes, 0))
+        return max(self.size_bytes / 2, heap_bytes_min(self.available_bytes, math.inf))
+
+
+def heap_bytes_min(available_bytes: float, row_bytes: float) -> float:
+    """What SQLite gets with any share, if Python may copy a row of this size out of it."""
+    copied = min(row_bytes, 0.45 * available_bytes, _HEAP_BYTES_MIN)
+    return min(_HEAP_BYTES_MIN, 0.75 * available_bytes, 0.9 * available_bytes - copied)
 
 
 class SpareMemory:
@@ -70,7 +76,7 @@ class SpareMemory:
     def measured(self, age_seconds: float = _MEASURE_SECONDS) -> Measurement:
         if self.meter is not None and (now := time.monotonic()) >= self._measured_at + age_seconds:
             available = self.meter.available_bytes()
-            if available < _SHORT_BYTES and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
+            if available < SHORT_BYTES and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
                 trim_heap()  # what earlier statements have freed would count as used
                 available = self.meter.available_bytes()
             available += sum(map(resident_bytes, self.evictable.copy()))
@@ -98,7 +104,7 @@ class _Heap:
     def __init__(self) -> None:
         self._lock = Lock()
         self._limits: list[tuple[int, int]] = []
-        """The hard and the soft limit of each request."""
+        """The hard and the soft limit of each request. Of the soft ones, the lowest holds."""
         self._hard = self._soft = 0
         """The application's own limits."""
 
@@ -114,23 +120,22 @@ class _Heap:
             return
         used, hard, soft = functions
 
-        def set_highest() -> None:
-            hard_bytes, soft_bytes = max(self._limits, default=(self._hard, self._soft))
-            hard(hard_bytes)
-            soft(min(soft_bytes, self._soft or soft_bytes))
+        def set_limits() -> None:
+            hard(max([each for each, _ in self._limits], default=self._hard))
+            soft(min([min(each, self._soft or each) for _, each in self._limits], default=self._soft))
 
         with self._lock:
             if not self._limits:
                 self._hard, self._soft = hard(-1), soft(-1)
             limit = int(min(used() + added_bytes, self._hard or math.inf))
             self._limits.append(both := (limit, limit - int(min(added_bytes, limit) / 4) if spills else limit))
-            set_highest()
+            set_limits()
         try:
             yield
         finally:
             with self._lock:
                 self._limits.remove(both)
-                set_highest()
+                set_limits()
 
 
 HEAP: Final = _Heap()

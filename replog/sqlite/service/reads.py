@@ -16,7 +16,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -32,6 +32,7 @@ from replog.sqlite.catalog import compiled
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
+from replog.sqlite.memory import HEAP, SHORT_BYTES, heap_bytes, heap_bytes_min
 from replog.sqlite.protocol import (
     OWN_TABLES,
     PART_BYTES,
@@ -172,19 +173,33 @@ class Spools:
         return [name for name, spool in self._spools.copy().items() if time.monotonic() - spool.used_at >= seconds]
 
 
-def select(spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_BYTES_MAX) -> SQLReply:
+def select(
+    spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_BYTES_MAX, available_bytes: float = math.inf
+) -> SQLReply:
     """Run a step on a read-only `db`, without holding all of its rows."""
     statement, reply = step.statement, SQLReply()
     assert statement is not None
+    before = heap_bytes() if available_bytes < SHORT_BYTES else None
+
+    def heap_for(columns: int) -> AbstractContextManager[None]:
+        """Raise the caller's heap limit, which has to assume that one row holds all of the heap."""
+        if before is None:
+            return nullcontext()
+        if (left_bytes := before + heap_bytes_min(available_bytes, columns * bytes_max) - heap_bytes()) < 0:
+            raise MemoryError
+        return HEAP.limited(left_bytes)
 
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
         nonlocal reply
-        cursor.execute(sql, bindings)
-        if (allowed := _value_bytes_max(db, len(cursor.description or ()), sql, bindings, bytes_max)) < bytes_max:
+        with heap_for(0):  # Python copies no row until it is fetched
+            cursor.execute(sql, bindings)
+        columns = len(cursor.description or ())
+        if (allowed := _value_bytes_max(db, columns, sql, bindings, bytes_max)) < bytes_max:
             db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
             db.set_seed(statement.seed)
             cursor.execute(sql, bindings)
-        reply = spools.collect(cursor, keeps=not step.digest)
+        with heap_for(columns):
+            reply = spools.collect(cursor, keeps=not step.digest)
         return Rows()
 
     prepare(db, statement)

@@ -131,7 +131,8 @@ class Speculation:
             raise MemoryError  # each step has fit, but together they hold most of the memory
         match step.kind:
             case StepKind.READ:
-                return cast("SQLReply", self._call(partial(select, self._spools, step), self._read_seconds))
+                work = partial(select, self._spools, step, available_bytes=self._memory.measured().available_bytes)
+                return cast("SQLReply", self._call(work, self._read_seconds))
             case StepKind.WRITE:
                 return self._write(step)
             case StepKind.ROLLBACK_TO:

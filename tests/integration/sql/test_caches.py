@@ -71,3 +71,15 @@ def test_a_dry_run_does_not_spill_temporary_tables_that_its_command_would_keep_i
     counts = " + ".join(f"count(DISTINCT v || hex(zeroblob(450)) || {each})" for each in range(12))
     with pytest.raises(sqlite3.OperationalError, match="out of memory"):
         auto.execute(f"INSERT INTO t (v) SELECT {counts} FROM other")
+
+
+def test_a_read_under_the_lock_reserves_only_what_its_row_can_take(auto, monkeypatch):
+    monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", lambda *_: Measurement(138 * MIB, 138 * MIB))
+    values = ", ".join(["hex(zeroblob(5e5 + random() % 1))"] * 80)
+    auto.execute("BEGIN IMMEDIATE")
+    auto.execute("INSERT INTO other VALUES (1), (2)")
+    assert column(auto, f"SELECT length(max({values})) FROM other") == [1_000_000] * 2
+    large = ", ".join(f"printf('%.*c', {each} + iif(v = :v, 3e6, 1), 'a')" for each in range(24))
+    for row in (1, 2):
+        with pytest.raises(sqlite3.OperationalError, match="out of memory"):
+            auto.execute(f"SELECT {large} FROM other", {"v": row})
