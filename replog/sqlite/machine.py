@@ -294,7 +294,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._batch = self._failure = self.__stall = None
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
-        self._replog_memory = SpareMemory(self._replog_meter)
+        self._replog_memory: SpareMemory = SpareMemory(self._replog_meter)
         self._file = DatabaseFile(
             directory,
             self.schema,
