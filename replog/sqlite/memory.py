@@ -71,14 +71,15 @@ class SpareMemory:
         self.evictable: set[int] = set()
         """The processes that exit when memory is short, so that theirs counts as free."""
         self._measured, self._measured_at = Measurement(), -math.inf
+        self._trims_at = -math.inf
         self._lock = Lock()
 
     def measured(self, age_seconds: float = _MEASURE_SECONDS) -> Measurement:
         if self.meter is not None and (now := time.monotonic()) >= self._measured_at + age_seconds:
             available = self.meter.available_bytes()
-            if available < SHORT_BYTES and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
+            if available < SHORT_BYTES and now >= self._trims_at and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
                 trim_heap()  # what earlier statements have freed would count as used
-                available = self.meter.available_bytes()
+                available, self._trims_at = self.meter.available_bytes(), now + _MEASURE_SECONDS
             available += sum(map(resident_bytes, self.evictable.copy()))
             free = min(available, self.meter.allowed_bytes())
             self._measured, self._measured_at = Measurement(free, max(available, _AVAILABLE_BYTES_MIN)), now
