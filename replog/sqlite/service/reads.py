@@ -57,7 +57,9 @@ _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
 """At the limit of a value's length it returns NULL, and not an error."""
 _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
 _NARROW_COLUMNS: Final = 32
-"""Only a wider result is worth compiling its statement again."""
+"""A result up to this width is checked only if it could exhaust the available memory."""
+_SHARES_COLUMNS: Final = sqlite3.sqlite_version_info >= (3, 43)
+"""Earlier versions copy a stored value for each use, which their heap limit bounds."""
 _INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
@@ -124,6 +126,22 @@ class Spools:
         """Raise `MemoryError` unless the node can pass on a value of this size."""
         if ROW_COPIES * size_bytes > self._available_bytes():
             raise MemoryError
+
+    def text_decoder(self) -> Callable[[bytes], str]:
+        """A text factory that checks first, since Python may need four bytes per character."""
+        unchecked_bytes = 0
+
+        def decode(text: bytes) -> str:
+            nonlocal unchecked_bytes
+            if (unchecked_bytes := unchecked_bytes + len(text)) > 2 * PART_BYTES:
+                self.check_memory(max(len(text), 2 * PART_BYTES))
+                unchecked_bytes = 0
+            try:
+                return text.decode()
+            except UnicodeDecodeError:
+                raise sqlite3.OperationalError(f"Could not decode to UTF-8 the text {text[:100]!r}") from None
+
+        return decode
 
     def _append_page(self, name: bytes, page: SQLReply) -> None:
         _encode_into(page, encoded := bytearray())
@@ -194,10 +212,12 @@ def select(
         with heap_for(0):  # Python copies no row until it is fetched
             cursor.execute(sql, bindings)
         columns = len(cursor.description or ())
-        if (allowed := _value_bytes_max(db, columns, sql, bindings, bytes_max)) < bytes_max:
+        if (allowed := _value_bytes_max(db, columns, sql, bindings, bytes_max, available_bytes)) < bytes_max:
             db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
             db.set_seed(statement.seed)
             cursor.execute(sql, bindings)
+        if ROW_COPIES * columns * bytes_max > available_bytes:
+            db._connection.text_factory = spools.text_decoder()
         with heap_for(columns):
             reply = spools.collect(cursor, keeps=not step.digest)
         return Rows()
@@ -216,21 +236,30 @@ def select(
         return SQLReply(error=describe(error))
     finally:
         db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+        db._connection.text_factory = str
     reply.columns = columns
     return reply
 
 
-def _value_bytes_max(db: Database, columns: int, sql: str, bindings: Bindings, bytes_max: int) -> int:
+def _value_bytes_max(
+    db: Database, columns: int, sql: str, bindings: Bindings, bytes_max: int, available_bytes: float
+) -> int:
     """Python copies a value for each column that repeats it, which SQLite's heap does not show."""
-    if columns <= _NARROW_COLUMNS or columns * bytes_max <= db._memory_bytes:
+    memory_bytes = db._memory_bytes if columns > _NARROW_COLUMNS else available_bytes / 2
+    if columns == 1 or columns * bytes_max <= memory_bytes:
+        return bytes_max
+    constant_bytes = max(len(sql), largest_parameter(sql, bindings))
+    if not _SHARES_COLUMNS and columns * constant_bytes <= memory_bytes:
         return bytes_max
     program = compiled(db._connection, sql, bindings, _INSTRUCTIONS_MAX)
     results = {at for each in program if each.opcode == "ResultRow" for at in range(each.p1, each.p1 + each.p2)}
     sources = Counter(each[1:3] for each in {*program} if each.opcode == "Column" and each.p3 in results)
-    constants = {each.p2 for each in program if each.opcode in ("Variable", "String8", "Blob")} & results
-    if len(constants) * max(len(sql), largest_parameter(sql, bindings)) > db._memory_bytes:
+    literals = {each.p2 for each in program if each.opcode in ("String8", "Blob")} & results
+    variables = Counter(each.p1 for each in {*program} if each.opcode == "Variable" and each.p2 in results)
+    if len(literals) * len(sql) + (variables.total() - len(variables)) * constant_bytes > memory_bytes:
         raise MemoryError
-    return int(db._memory_bytes) // max(sources.values(), default=1)
+    repeats = max(sources.values(), default=1)
+    return int(memory_bytes) // repeats if repeats > 1 else bytes_max
 
 
 def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], SQLReply]) -> SQLReply:

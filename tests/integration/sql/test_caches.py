@@ -1,6 +1,7 @@
 """SQLite's caches of compiled statements and of pages give way when memory is short."""
 
 import sqlite3
+import tracemalloc
 from contextlib import closing
 
 import pytest
@@ -83,3 +84,42 @@ def test_a_read_under_the_lock_reserves_only_what_its_row_can_take(auto, monkeyp
     for row in (1, 2):
         with pytest.raises(sqlite3.OperationalError, match="out of memory"):
             auto.execute(f"SELECT {large} FROM other", {"v": row})
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        ["v FROM t WHERE id = 1"],
+        ["v"] * 23 + ["v FROM t WHERE id = 2"],
+        [":large"] * 32,
+        ["v"] * 31 + ["v FROM other"],
+    ],
+    ids=["wide text", "many wide texts", "repeated parameter", "repeated column"],
+)
+def test_a_row_under_the_lock_is_refused_before_python_multiplies_it(columns, auto, monkeypatch):
+    def measured(*_):
+        return Measurement(*[max(8 * MIB, 64 * MIB - tracemalloc.get_traced_memory()[0])] * 2)
+
+    monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", lambda *_: Measurement())
+    wide = "printf('%.*c', ?, 'a') || char(128512)"
+    auto.executemany(f"INSERT INTO t (id, v) VALUES (?, {wide})", [(1, 14_000_000), (2, 700_000)])
+    monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", measured)
+    auto.execute("BEGIN IMMEDIATE")
+    auto.execute("INSERT INTO other VALUES (zeroblob(3e6))")
+    assert auto.execute("SELECT v, v, char(128512) FROM other").fetchall() == [(*[bytes(3_000_000)] * 2, chr(128512))]
+    parameters = {"large": bytes(3_000_000)} if ":large" in columns else {}
+    tracemalloc.start()
+    try:
+        with pytest.raises(sqlite3.OperationalError, match="out of memory"):
+            auto.execute(f"SELECT {', '.join(columns)}", parameters)
+        assert tracemalloc.get_traced_memory()[1] < 64 * MIB
+    finally:
+        tracemalloc.stop()
+
+
+def test_invalid_text_under_the_lock_fails_only_its_read(auto):
+    auto.execute("BEGIN IMMEDIATE")
+    auto.execute("INSERT INTO other VALUES (CAST(x'ff' AS TEXT))")
+    with pytest.raises(sqlite3.OperationalError, match="Could not decode to UTF-8"):
+        auto.execute("SELECT v FROM other")
+    assert column(auto, "SELECT count(*) FROM other") == [1]
