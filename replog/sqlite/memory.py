@@ -43,7 +43,7 @@ class Measurement(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Share:
+class MemoryShare:
     """Both sizes are infinite if the free memory is unknown."""
 
     size_bytes: float
@@ -67,7 +67,7 @@ class SpareMemory:
 
     def __init__(self, meter: MemoryMeter | None) -> None:
         self.meter = meter
-        self.shares: set[Share] = set()
+        self.shares: set[MemoryShare] = set()
         self.evictable: set[int] = set()
         """The processes that exit when memory is short, so that theirs counts as free."""
         self._measured, self._measured_at = Measurement(), -math.inf
@@ -86,12 +86,14 @@ class SpareMemory:
         return self._measured
 
     @contextmanager
-    def share(self, bytes_min: float = 0) -> Iterator[Share]:
+    def share(self, bytes_min: float = 0) -> Iterator[MemoryShare]:
         """Reserve memory for one request."""
         with self._lock:
             reserved = sum([each.size_bytes for each in self.shares if each.size_bytes != math.inf])
             measured = self.measured()
-            self.shares.add(share := Share(max(bytes_min, measured.share_bytes(reserved)), measured.available_bytes))
+            self.shares.add(
+                share := MemoryShare(max(bytes_min, measured.share_bytes(reserved)), measured.available_bytes)
+            )
         try:
             yield share
         finally:

@@ -61,7 +61,7 @@ def shape_of(sql: str) -> str:
     return _JSON_EDITS.sub("coalesce", _APPENDS.sub("+", shape))
 
 
-class Scan(IntEnum):
+class RowLoop(IntEnum):
     """A loop over stored rows."""
 
     KEY = 0
@@ -84,7 +84,7 @@ class Allowance(NamedTuple):
 
     total_bytes: int = -1
     """Of the values in all of its runs."""
-    scans: tuple[Scan, ...] = ()
+    scans: tuple[RowLoop, ...] = ()
     keys: int = 0
     """How many keys of existing rows one run names."""
     stores: bool = False
@@ -94,7 +94,7 @@ class Allowance(NamedTuple):
         size, runs = sum(map(len, bindings)) + max(0, literal_bytes) * len(bindings), len(bindings)
         if size > self.total_bytes:
             return False
-        is_wide = max(self.scans, default=Scan.KEY) > Scan.KEY
+        is_wide = max(self.scans, default=RowLoop.KEY) > RowLoop.KEY
         may_grow = self.stores and bool(self.scans) and (is_wide or size > runs * _CONSTANT_BYTES_MAX)
         if not (is_wide or may_grow or self.keys * runs > _FEW_KEYS or (self.scans and self.returns)):
             return True
@@ -105,12 +105,12 @@ class Allowance(NamedTuple):
             and (_RESULT_FACTOR * used + copied if self.returns else 2 * used) < memory  # its rows, or a rollback
             and 2 * (used + may_grow * copied) < disk
             and (not is_wide or used * (runs - 1) < _SCANNED_BYTES_MAX)
-            and (Scan.FULL not in self.scans or len(self.scans) == 1 or used * runs < _TINY_BYTES)
+            and (RowLoop.FULL not in self.scans or len(self.scans) == 1 or used * runs < _TINY_BYTES)
         )
 
 
-def _scans(program: list[Instruction]) -> Iterator[Scan]:
-    stored: dict[int, Scan] = {}
+def _scans(program: list[Instruction]) -> Iterator[RowLoop]:
+    stored: dict[int, RowLoop] = {}
     start = skipped_to = 0
     for at, each in enumerate(program):
         if each.opcode == "Init":  # each trigger has its own addresses and cursors
@@ -120,13 +120,13 @@ def _scans(program: list[Instruction]) -> Iterator[Scan]:
         elif each.opcode == "FkIfZero":  # it runs only while a foreign key is violated
             skipped_to = start + each.p2
         elif each.opcode in ("OpenRead", "OpenWrite", "ReopenIdx", "VOpen"):
-            stored[each.p1] = Scan.RANGE
+            stored[each.p1] = RowLoop.RANGE
         elif each.opcode == "IdxGT" and each.p1 in stored and program[at - 1][::3] == ("SeekGE", each.p3):
-            stored[each.p1] = Scan.KEY if program[at - 1].p4 == each.p4 else Scan.RANGE
+            stored[each.p1] = RowLoop.KEY if program[at - 1].p4 == each.p4 else RowLoop.RANGE
         elif each.opcode in ("Rewind", "Last") and each.p1 in stored:
-            stored[each.p1] = Scan.FULL
+            stored[each.p1] = RowLoop.FULL
         elif each.opcode == "Clear" or (each.opcode in _LOOPS and each.p1 in stored and at >= skipped_to):
-            yield Scan.RANGE if each.opcode == "Clear" else stored[each.p1]
+            yield RowLoop.RANGE if each.opcode == "Clear" else stored[each.p1]
 
 
 def allowance(shape: str, program: list[Instruction]) -> Allowance:
@@ -151,7 +151,7 @@ def allowance(shape: str, program: list[Instruction]) -> Allowance:
     if (
         not program
         or ((scans or counts["Rewind"]) and any(map(_READS_TABLE.search, texts)))  # a join
-        or (has_triggers and (len(scans) > 1 or Scan.FULL in scans))  # it may scan for each row
+        or (has_triggers and (len(scans) > 1 or RowLoop.FULL in scans))  # it may scan for each row
         or (doublings and any(map(_MAY_READ.search, texts)))  # stored values may have any size
         or max(sources.values(), default=0) > _REPETITIONS_MAX
         or (has_triggers and counts["Program"] > _REPETITIONS_MAX)

@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import IO, Final, cast
 
-from replog.sqlite.memory import Share, SpareMemory
+from replog.sqlite.memory import MemoryShare, SpareMemory
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, Margin, send
 from replog.sqlite.service.reads import ROW_COPIES, SlowRead, Spools, read
@@ -125,7 +125,7 @@ class IsolatedRead(SlowRead):
         self._steps, self._pool = steps, pool
         self._whole_bytes = 0.0
         """The largest share that it would have had alone."""
-        self._rivals: set[Share] = set()
+        self._rivals: set[MemoryShare] = set()
         """The requests that had memory when its first run failed."""
         self._failed_at = self._retry_at = self._gives_up_at = math.inf
         self._has_priority = self._was_cut = False
@@ -176,7 +176,7 @@ class IsolatedRead(SlowRead):
         is_guarded = measured.free_bytes == measured.available_bytes
         return self._whole_bytes if self._has_priority or (is_retry and is_guarded) else 0
 
-    def _read_within(self, share: Share) -> SQLReply | None:
+    def _read_within(self, share: MemoryShare) -> SQLReply | None:
         if self.is_cancelled or (child := self._pool.take()) is None:
             return super()._read()
         spools, memory, names, row_bytes = self._pool.spools, self._pool.memory, set(), 0
