@@ -280,6 +280,7 @@ async def test_the_advised_backup_replaces_an_export(checkpointed, follow_at, re
 
 async def test_an_idle_node_with_a_corrupt_snapshot_is_backed_up_after_the_advice(directory, follow_at):
     async with real_node(directory, KeyValueStore) as node:
+        await settled(node)  # after any further entry, the backup takes a new snapshot by itself
         await node.propose(encode_put(b"key", b"last"), timeout=60)
         await node.take_snapshot()
         corrupt_snapshot(directory)
