@@ -106,8 +106,9 @@ class _Heap:
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._limits: list[tuple[int, int]] = []
-        """The hard and the soft limit of each request. Of the soft ones, the lowest holds."""
+        self._limits: list[int] = []
+        self._soft_limits: list[int] = []
+        """Of these, the lowest holds."""
         self._hard = self._soft = 0
         """The application's own limits."""
 
@@ -122,23 +123,23 @@ class _Heap:
             yield
             return
         used, hard, soft = functions
-
-        def set_limits() -> None:
-            hard(max([each for each, _ in self._limits], default=self._hard))
-            soft(min([min(each, self._soft or each) for _, each in self._limits], default=self._soft))
-
         with self._lock:
             if not self._limits:
                 self._hard, self._soft = hard(-1), soft(-1)
             limit = int(min(used() + added_bytes, self._hard or math.inf))
-            self._limits.append(both := (limit, limit - int(min(added_bytes, limit) / 4) if spills else limit))
-            set_limits()
+            soft_limit = min(limit - int(min(added_bytes, limit) / 4) if spills else limit, self._soft or limit)
+            self._limits.append(limit)
+            self._soft_limits.append(soft_limit)
+            hard(max(self._limits))
+            soft(min(self._soft_limits))
         try:
             yield
         finally:
             with self._lock:
-                self._limits.remove(both)
-                set_limits()
+                self._limits.remove(limit)
+                self._soft_limits.remove(soft_limit)
+                hard(max(self._limits) if self._limits else self._hard)
+                soft(min(self._soft_limits) if self._limits else self._soft)
 
 
 HEAP: Final = _Heap()
