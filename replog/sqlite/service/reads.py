@@ -20,6 +20,7 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
+from itertools import islice
 from operator import length_hint
 from pathlib import Path
 from shutil import disk_usage
@@ -58,8 +59,6 @@ _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
 _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
 _NARROW_COLUMNS: Final = 32
 """A result up to this width is checked only if it could exhaust the available memory."""
-_SHARES_COLUMNS: Final = sqlite3.sqlite_version_info >= (3, 43)
-"""Earlier versions copy a stored value for each use, which their heap limit bounds."""
 _INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
@@ -133,7 +132,7 @@ class Spools:
 
         def decode(text: bytes) -> str:
             nonlocal unchecked_bytes
-            if (unchecked_bytes := unchecked_bytes + len(text)) > 2 * PART_BYTES:
+            if not text.isascii() and (unchecked_bytes := unchecked_bytes + len(text)) > 2 * PART_BYTES:
                 self.check_memory(max(len(text), 2 * PART_BYTES))
                 unchecked_bytes = 0
             try:
@@ -197,29 +196,46 @@ def select(
     """Run a step on a read-only `db`, without holding all of its rows."""
     statement, reply = step.statement, SQLReply()
     assert statement is not None
-    before = heap_bytes() if available_bytes < SHORT_BYTES else None
+    before = heap_bytes() if available_bytes < math.inf else 0
 
     def heap_for(columns: int) -> AbstractContextManager[None]:
         """Raise the caller's heap limit, which has to assume that one row holds all of the heap."""
-        if before is None:
+        if available_bytes >= SHORT_BYTES:
             return nullcontext()
         if (left_bytes := before + heap_bytes_min(available_bytes, columns * bytes_max) - heap_bytes()) < 0:
             raise MemoryError
         return HEAP.limited(left_bytes)
+
+    def rows_of(cursor: sqlite3.Cursor, columns: int, sql: str, bindings: Bindings) -> Iterator[tuple[Any, ...]]:
+        """Python may multiply a row, so check each one from the first that may be large."""
+        count = 0
+        if columns <= _NARROW_COLUMNS:
+            small_bytes = available_bytes / (ROW_COPIES * columns) - max(len(sql), largest_parameter(sql, bindings))
+            while heap_bytes() - before <= small_bytes:  # SQLite holds the next row already
+                if (row := cursor.fetchone()) is None:
+                    return
+                count += 1
+                yield row
+        memory_bytes = db._memory_bytes if columns > _NARROW_COLUMNS else available_bytes / 2
+        skipped = 0
+        if (allowed := _value_bytes_max(db, columns, sql, bindings, bytes_max, memory_bytes)) < bytes_max:
+            db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
+            db.set_seed(statement.seed)
+            cursor.execute(sql, bindings)
+            skipped = count
+        if ROW_COPIES * columns * bytes_max > available_bytes:
+            db._connection.text_factory = spools.text_decoder()
+        yield from islice(cursor, skipped, None)
 
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
         nonlocal reply
         with heap_for(0):  # Python copies no row until it is fetched
             cursor.execute(sql, bindings)
         columns = len(cursor.description or ())
-        if (allowed := _value_bytes_max(db, columns, sql, bindings, bytes_max, available_bytes)) < bytes_max:
-            db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
-            db.set_seed(statement.seed)
-            cursor.execute(sql, bindings)
-        if ROW_COPIES * columns * bytes_max > available_bytes:
-            db._connection.text_factory = spools.text_decoder()
+        always_fits = columns <= _NARROW_COLUMNS and ROW_COPIES * columns * bytes_max <= available_bytes
+        rows = cursor if always_fits else rows_of(cursor, columns, sql, bindings)
         with heap_for(columns):
-            reply = spools.collect(cursor, keeps=not step.digest)
+            reply = spools.collect(rows, keeps=not step.digest)
         return Rows()
 
     prepare(db, statement)
@@ -242,21 +258,22 @@ def select(
 
 
 def _value_bytes_max(
-    db: Database, columns: int, sql: str, bindings: Bindings, bytes_max: int, available_bytes: float
+    db: Database, columns: int, sql: str, bindings: Bindings, bytes_max: int, memory_bytes: float
 ) -> int:
     """Python copies a value for each column that repeats it, which SQLite's heap does not show."""
-    memory_bytes = db._memory_bytes if columns > _NARROW_COLUMNS else available_bytes / 2
     if columns == 1 or columns * bytes_max <= memory_bytes:
         return bytes_max
-    constant_bytes = max(len(sql), largest_parameter(sql, bindings))
-    if not _SHARES_COLUMNS and columns * constant_bytes <= memory_bytes:
-        return bytes_max
-    program = compiled(db._connection, sql, bindings, _INSTRUCTIONS_MAX)
+    nulls = dict.fromkeys(bindings) if isinstance(bindings, dict) else [None] * len(bindings)
+    program = compiled(db._connection, sql, nulls, _INSTRUCTIONS_MAX)  # the cache keeps its parameters
     results = {at for each in program if each.opcode == "ResultRow" for at in range(each.p1, each.p1 + each.p2)}
     sources = Counter(each[1:3] for each in {*program} if each.opcode == "Column" and each.p3 in results)
-    literals = {each.p2 for each in program if each.opcode in ("String8", "Blob")} & results
-    variables = Counter(each.p1 for each in {*program} if each.opcode == "Variable" and each.p2 in results)
-    if len(literals) * len(sql) + (variables.total() - len(variables)) * constant_bytes > memory_bytes:
+    constants = {each for each in program if each.p2 in results}
+    literals: Counter[int] = Counter()
+    for each in constants:
+        if each.opcode in ("String8", "Blob"):
+            literals[each.p2] = max(literals[each.p2], each.p1, len(each.p4))
+    variables = Counter(each.p1 for each in constants if each.opcode == "Variable")
+    if literals.total() + (variables.total() - len(variables)) * largest_parameter(sql, bindings) > memory_bytes:
         raise MemoryError
     repeats = max(sources.values(), default=1)
     return int(memory_bytes) // repeats if repeats > 1 else bytes_max

@@ -105,8 +105,7 @@ def test_a_row_under_the_lock_is_refused_before_python_multiplies_it(columns, au
     auto.executemany(f"INSERT INTO t (id, v) VALUES (?, {wide})", [(1, 14_000_000), (2, 700_000)])
     monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", measured)
     auto.execute("BEGIN IMMEDIATE")
-    auto.execute("INSERT INTO other VALUES (zeroblob(3e6))")
-    assert auto.execute("SELECT v, v, char(128512) FROM other").fetchall() == [(*[bytes(3_000_000)] * 2, chr(128512))]
+    auto.execute("INSERT INTO other VALUES (1), (zeroblob(3e6))")
     parameters = {"large": bytes(3_000_000)} if ":large" in columns else {}
     tracemalloc.start()
     try:
@@ -117,9 +116,26 @@ def test_a_row_under_the_lock_is_refused_before_python_multiplies_it(columns, au
         tracemalloc.stop()
 
 
-def test_invalid_text_under_the_lock_fails_only_its_read(auto):
+@pytest.mark.parametrize(("padding", "text"), [(0, "UTF-8 column 'v'"), (1_500_000, "UTF-8")])
+def test_invalid_text_under_the_lock_fails_only_its_read(padding, text, auto):
     auto.execute("BEGIN IMMEDIATE")
     auto.execute("INSERT INTO other VALUES (CAST(x'ff' AS TEXT))")
-    with pytest.raises(sqlite3.OperationalError, match="Could not decode to UTF-8"):
-        auto.execute("SELECT v FROM other")
+    with pytest.raises(sqlite3.OperationalError, match=f"Could not decode to {text}"):
+        auto.execute("SELECT v, length(?) FROM other", [bytes(padding)])
     assert column(auto, "SELECT count(*) FROM other") == [1]
+
+
+def test_small_reads_under_the_lock_are_not_compiled_again(auto, monkeypatch):
+    monkeypatch.setattr("replog.sqlite.service.reads.compiled", None)
+    auto.execute("BEGIN IMMEDIATE")
+    auto.executemany("INSERT INTO other VALUES (?)", zip(range(300)))
+    assert len(auto.execute("SELECT v, printf('%.*c', 1e4, 'a') FROM other").fetchall()) == 300
+
+
+def test_rows_under_the_lock_that_fit_are_returned(auto, monkeypatch):
+    monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", lambda *_: Measurement(64 * MIB, 64 * MIB))
+    row, values = ("a" * 2_000_000, *"b" * 19), [b"1", b"2", bytes(2_000_000), b"3"]
+    auto.execute("BEGIN IMMEDIATE")
+    auto.executemany("INSERT INTO other VALUES (?)", zip(values))
+    assert auto.execute(f"VALUES {row}").fetchall() == [row]
+    assert [each[1] for each in auto.execute(f"SELECT v, v {', 1' * 20} FROM other")] == values
