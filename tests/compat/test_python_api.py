@@ -23,11 +23,11 @@ ACCEPTED = {
 
 @pytest.fixture(scope="module")
 def broken_since(tmp_path_factory):
-    trees = {commit: extract(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASES}
-    released, present = {commit: load(tree) for commit, tree in trees.items()}, load(ROOT)
+    present = load(ROOT)
 
     def compare(commit):
-        found = breakages(released[commit], trees[commit], present)
+        tree = extract(commit, tmp_path_factory.mktemp(commit))
+        found = breakages(load(tree), tree, present)
         return {path: why for path, why in found.items() if not path.startswith(tuple(ACCEPTED))}
 
     return compare
