@@ -40,6 +40,7 @@ def test_the_target_holds_for_good_frames_and_for_rubbish() -> None:
 @pytest.mark.skipif(importlib.util.find_spec("atheris") is None, reason="atheris is not installed")
 def test_atheris_finds_nothing(tmp_path: Path) -> None:
     program = [
+        *("sh", "-c", '"$@"; exit $?', "sh"),  # a direct child inherits this process's peak RSS
         sys.executable,
         str(Path(__file__).with_name("wal_target.py")),
         "-max_total_time=20",
