@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from tests.model.spin import RULES, search
+from tests.sweeps import sweep
 
 pytestmark = [
     pytest.mark.long,
@@ -74,7 +75,7 @@ def test_every_property_holds_in_every_state(tmp_path, bounds):
     assert result.is_complete, f"{result.steps}\n{result.report}"
 
 
-@pytest.mark.parametrize("rule", sorted(RULES))
+@pytest.mark.parametrize("rule", sweep(sorted(RULES), in_ci=3))
 def test_a_property_fails_without_the_rule(tmp_path, rule):
     expected, bounds = REMOVALS[rule]
     assert bounds in BOUNDS
