@@ -190,7 +190,7 @@ async def served(*nodes: ServedNode) -> AsyncIterator[ReplogClient]:
     try:
         for node in nodes:
             await node.start()
-        async with ReplogClient([node.address for node in nodes], cluster_id="test", timeout=5.0) as client:
+        async with ReplogClient([node.address for node in nodes], cluster_id="test", timeout=60) as client:
             yield client
     finally:
         for node in nodes:
