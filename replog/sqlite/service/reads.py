@@ -20,7 +20,6 @@ from contextlib import AbstractContextManager, closing, contextmanager, nullcont
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
-from itertools import islice
 from operator import length_hint
 from pathlib import Path
 from shutil import disk_usage
@@ -59,6 +58,8 @@ _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
 _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
 _NARROW_COLUMNS: Final = 32
 """A result up to this width is checked only if it could exhaust the available memory."""
+_SHARES_COLUMNS: Final = sqlite3.sqlite_version_info >= (3, 43)
+"""Earlier versions copy a stored value for each use, which their heap limit bounds."""
 _INSTRUCTIONS_MAX: Final = 100_000
 _ROW_BYTES: Final = 64
 """Roughly what a row takes in memory, beyond its contents."""
@@ -206,34 +207,38 @@ def select(
             raise MemoryError
         return HEAP.limited(left_bytes)
 
-    def rows_of(cursor: sqlite3.Cursor, columns: int, sql: str, bindings: Bindings) -> Iterator[tuple[Any, ...]]:
-        """Python may multiply a row, so check each one from the first that may be large."""
-        count = 0
-        if columns <= _NARROW_COLUMNS:
-            small_bytes = available_bytes / (ROW_COPIES * columns) - max(len(sql), largest_parameter(sql, bindings))
-            while heap_bytes() - before <= small_bytes:  # SQLite holds the next row already
-                if (row := cursor.fetchone()) is None:
-                    return
-                count += 1
-                yield row
-        memory_bytes = db._memory_bytes if columns > _NARROW_COLUMNS else available_bytes / 2
-        skipped = 0
-        if (allowed := _value_bytes_max(db, columns, sql, bindings, bytes_max, memory_bytes)) < bytes_max:
-            db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
-            db.set_seed(statement.seed)
-            cursor.execute(sql, bindings)
-            skipped = count
-        if ROW_COPIES * columns * bytes_max > available_bytes:
-            db._connection.text_factory = spools.text_decoder()
-        yield from islice(cursor, skipped, None)
+    def narrow_rows(cursor: sqlite3.Cursor, columns: int, sql: str, bindings: Bindings) -> Iterator[tuple[Any, ...]]:
+        """Check each row that may be large. SQLite holds it before Python multiplies it."""
+        small_bytes = available_bytes / (ROW_COPIES * columns) - max(len(sql), largest_parameter(sql, bindings))
+        repeats = 0
+        while True:
+            if (held_bytes := heap_bytes() - before) > small_bytes:
+                if not repeats:
+                    repeats = _count_repeats(db, sql, bindings, available_bytes / 2) if columns > 1 else 1
+                    db._connection.text_factory = spools.text_decoder()
+                if _SHARES_COLUMNS and repeats > 1 and (repeats + 1) * min(held_bytes, bytes_max) > available_bytes:
+                    raise MemoryError
+            if (row := cursor.fetchone()) is None:
+                return
+            yield row
 
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
         nonlocal reply
         with heap_for(0):  # Python copies no row until it is fetched
             cursor.execute(sql, bindings)
         columns = len(cursor.description or ())
-        always_fits = columns <= _NARROW_COLUMNS and ROW_COPIES * columns * bytes_max <= available_bytes
-        rows = cursor if always_fits else rows_of(cursor, columns, sql, bindings)
+        rows: Iterable[tuple[Any, ...]] = cursor
+        if columns > _NARROW_COLUMNS and columns * bytes_max > db._memory_bytes:
+            repeats = _count_repeats(db, sql, bindings, db._memory_bytes)
+            if repeats > 1 and (allowed := int(db._memory_bytes) // repeats) < bytes_max:
+                db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
+                db.set_seed(statement.seed)
+                cursor.execute(sql, bindings)
+        if ROW_COPIES * columns * bytes_max > available_bytes:
+            if columns > _NARROW_COLUMNS:
+                db._connection.text_factory = spools.text_decoder()
+            else:
+                rows = narrow_rows(cursor, columns, sql, bindings)
         with heap_for(columns):
             reply = spools.collect(rows, keeps=not step.digest)
         return Rows()
@@ -257,12 +262,11 @@ def select(
     return reply
 
 
-def _value_bytes_max(
-    db: Database, columns: int, sql: str, bindings: Bindings, bytes_max: int, memory_bytes: float
-) -> int:
-    """Python copies a value for each column that repeats it, which SQLite's heap does not show."""
-    if columns == 1 or columns * bytes_max <= memory_bytes:
-        return bytes_max
+def _count_repeats(db: Database, sql: str, bindings: Bindings, memory_bytes: float) -> int:
+    """How often a row repeats one stored value. Python copies it for each column.
+
+    Raises `MemoryError` if the row's constants alone exceed `memory_bytes`.
+    """
     nulls = dict.fromkeys(bindings) if isinstance(bindings, dict) else [None] * len(bindings)
     program = compiled(db._connection, sql, nulls, _INSTRUCTIONS_MAX)  # the cache keeps its parameters
     results = {at for each in program if each.opcode == "ResultRow" for at in range(each.p1, each.p1 + each.p2)}
@@ -275,8 +279,7 @@ def _value_bytes_max(
     variables = Counter(each.p1 for each in constants if each.opcode == "Variable")
     if literals.total() + (variables.total() - len(variables)) * largest_parameter(sql, bindings) > memory_bytes:
         raise MemoryError
-    repeats = max(sources.values(), default=1)
-    return int(memory_bytes) // repeats if repeats > 1 else bytes_max
+    return max(sources.values(), default=1)
 
 
 def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], SQLReply]) -> SQLReply:

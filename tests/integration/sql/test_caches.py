@@ -139,3 +139,11 @@ def test_rows_under_the_lock_that_fit_are_returned(auto, monkeypatch):
     auto.executemany("INSERT INTO other VALUES (?)", zip(values))
     assert auto.execute(f"VALUES {row}").fetchall() == [row]
     assert [each[1] for each in auto.execute(f"SELECT v, v {', 1' * 20} FROM other")] == values
+
+
+def test_a_repeated_column_does_not_make_printf_return_null(auto, monkeypatch):
+    monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", lambda *_: Measurement(64 * MIB, 64 * MIB))
+    auto.execute("BEGIN IMMEDIATE")
+    auto.execute("INSERT INTO other VALUES (3500000)")
+    sql = f"SELECT length(printf('%.*c', v, 'a')) {', v' * 10} FROM other"
+    assert column(auto, sql) == [3_500_000]
