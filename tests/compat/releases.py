@@ -19,14 +19,20 @@ RELEASES = (
     "cf57bcdf",
     "d258a01a",
     "9665d1af",
+    "eaf9726b",
 )
 """Add each new release here."""
 
 
-def extract(commit, directory):
-    """Write the package, examples and documentation of `commit` into `directory`, and return it."""
+def release_id(commit):
+    """Return the pytest id of a release. The merge gate selects cases by the id "latest"."""
+    return "latest" if commit == RELEASES[-1] else commit
+
+
+def extract(commit, directory, paths=("replog", "examples", "docs", "README.md")):
+    """Write `paths` as they were at `commit` into `directory`, and return the directory."""
     directory.mkdir(parents=True, exist_ok=True)
-    command = ["git", "archive", commit, "replog", "examples", "docs", "README.md"]
+    command = ["git", "archive", commit, *paths]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     assert archive.returncode == 0, f"this test needs a clone with the full history: {archive.stderr.decode()}"
     subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)

@@ -6,7 +6,7 @@ import replog
 from replog.deprecated import imports
 from tests import ROOT
 from tests.compat.python_api import breakages, load
-from tests.compat.releases import RELEASES, extract
+from tests.compat.releases import RELEASES, extract, release_id
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("python_api")]
 
@@ -33,7 +33,7 @@ def broken_since(tmp_path_factory):
     return compare
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", RELEASES, ids=release_id)
 def test_the_api_of_a_release_is_still_there(broken_since, commit):
     assert broken_since(commit) == {}
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.compat.releases import RELEASES, extract
+from tests.compat.releases import RELEASES, extract, release_id
 from tests.integration.sql.conftest import sql_node
 
 PROGRAM = """
@@ -26,7 +26,7 @@ print(db.execute("SELECT length(v) FROM t").fetchall())
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES[RELEASES.index("0d841e17") :])
+@pytest.mark.parametrize("commit", RELEASES[RELEASES.index("0d841e17") :], ids=release_id)
 def test_an_old_driver_gets_results_and_refusals(commit, tmp_path, monkeypatch):
     monkeypatch.setattr("replog.system.memory.MemoryMeter.allowed_bytes", lambda _: 0)
     with sql_node(tmp_path / "n1") as node:

@@ -22,6 +22,7 @@ from replog.server.local import LocalCluster, NodeNotStarted
 from replog.server.local_files import plan_nodes
 from tests import ROOT
 from tests.compat.format_1 import files_in
+from tests.compat.releases import RELEASES, release_id
 from tests.fault.conftest import MakeCluster
 from tests.sweeps import exhaustive
 
@@ -77,6 +78,13 @@ async def output_of(*command: str) -> str:
     return done.stdout
 
 
+async def newest_version_of(commit: str, tmp_path: Path) -> int:
+    if commit in (OLDEST, FORMAT_2):  # these releases predate `replog.cluster_version`
+        return 2
+    program = "from replog.cluster_version import NEWEST_VERSION; print(NEWEST_VERSION)"
+    return int(await output_of(*old_program(commit, tmp_path, program)))
+
+
 async def restart(cluster: LocalCluster, name: str, command: tuple[str, ...]) -> None:
     async with AdminClient(cluster.nodes[name].address, timeout=60) as admin:
         await admin.take_snapshot()  # one release begins with a snapshot of the other
@@ -94,7 +102,11 @@ async def versions(cluster: LocalCluster, key: str = "cluster_version") -> set[i
     return found
 
 
-@pytest.mark.parametrize("commit", [FORMAT_7, FORMAT_4, FORMAT_2, *map(exhaustive, (FORMAT_6, FORMAT_3, OLDEST))])
+@pytest.mark.parametrize(
+    "commit",
+    [RELEASES[-1], FORMAT_7, FORMAT_4, FORMAT_2, *map(exhaustive, (FORMAT_6, FORMAT_3, OLDEST))],
+    ids=release_id,
+)
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
     new, old = cluster.command, (*old_cli, "serve")
@@ -105,8 +117,7 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     first, second, _ = sorted(cluster.nodes, key=lambda name: name == leader)
     # In the first round a new node leads old ones, and is then rolled back.
     trial = [(first, new), (first, old)] if commit != OLDEST else []
-    version = {FORMAT_7: 7, FORMAT_6: 6, FORMAT_4: 4, FORMAT_3: 3}.get(commit, 2)
-    refusal = "newer than this release supports" if version > 2 else "nothing is damaged"
+    version = await newest_version_of(commit, tmp_path)
 
     async with Writers(cluster.client, clients=2) as writers:
         await writers.wait_acknowledged(100)
@@ -125,6 +136,10 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
         await writers.wait_acknowledged(200)
         (history_id,) = await versions(cluster, "history_id")
         assert history_id
+        if version == NEWEST_VERSION:
+            # The cluster version has not risen, so even a finished upgrade can be rolled back.
+            await restart(cluster, first, old)
+            await writers.wait_acknowledged(200)
 
     record = writers.record
     assert not record.unknown
@@ -137,13 +152,15 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
         assert not verdict.changed + verdict.invented, (name, verdict)
     await cluster.disconnect()
 
-    await asyncio.to_thread(cluster.stop, first)
-    before = files_in(Path(cluster.nodes[first].data_dir))
-    cluster.command = old
-    cluster.start(first)
-    with pytest.raises(NodeNotStarted, match=refusal):
-        await cluster.wait_serving(first)
-    assert files_in(Path(cluster.nodes[first].data_dir)) == before
+    if version < NEWEST_VERSION:
+        refusal = "newer than this release supports" if version > 2 else "nothing is damaged"
+        await asyncio.to_thread(cluster.stop, first)
+        before = files_in(Path(cluster.nodes[first].data_dir))
+        cluster.command = old
+        cluster.start(first)
+        with pytest.raises(NodeNotStarted, match=refusal):
+            await cluster.wait_serving(first)
+        assert files_in(Path(cluster.nodes[first].data_dir)) == before
 
 
 async def lead(cluster: LocalCluster, name: str) -> None:
