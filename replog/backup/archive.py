@@ -30,7 +30,7 @@ import msgspec
 from replog.backup import encryption
 from replog.backup.interface import BackupStore, Upload
 from replog.backup.keys import NO_IDENTITIES, Identities
-from replog.backup.manifest import Manifest
+from replog.backup.manifest import Manifest, Outline
 from replog.cluster_version import check_supported
 from replog.config import KIB, MIB
 from replog.errors import BackupCorrupt, FormatUnknown, MalformedMessage, SnapshotCorrupt
@@ -66,7 +66,10 @@ class _RecordKind(IntEnum):
 class ArchiveWriter:
     """Writes one file: first the snapshot's body, if the manifest has one, and then the log."""
 
-    def __init__(self, upload: Upload, manifest: Manifest) -> None:
+    def __init__(self, upload: Upload, manifest: Manifest | Outline, encoded: bytes = b"") -> None:
+        """`encoded` is the whole manifest as JSON. It is required with an `Outline`."""
+        assert encoded or isinstance(manifest, Manifest)
+        self._encoded = encoded or msgspec.json.encode(manifest)
         self._upload = upload
         self._manifest = manifest
         self._hash = hashlib.sha256()
@@ -75,7 +78,7 @@ class ArchiveWriter:
 
     def begin(self) -> None:
         self._write(with_checksum(_START.pack(MAGIC, VERSION)))
-        self._record(_RecordKind.MANIFEST, msgspec.json.encode(self._manifest))
+        self._record(_RecordKind.MANIFEST, self._encoded)
 
     def add(self, block: bytes) -> None:
         """Add a block of the snapshot or, once that is complete, of whole frames."""
@@ -184,10 +187,12 @@ class ArchiveReader:
     def _read_manifest(self) -> Manifest:
         kind, data = self._read_record()
         try:
-            manifest = msgspec.json.decode(data if kind == _RecordKind.MANIFEST else b"", type=Manifest)
+            # The version comes first, since the rest of a newer manifest may have another form.
+            outline = msgspec.json.decode(data if kind == _RecordKind.MANIFEST else b"", type=Outline)
+            check_supported(outline.source.cluster_version, self.path)
+            manifest = msgspec.json.decode(data, type=Manifest)
         except msgspec.DecodeError as error:
             raise self._corrupt(f"invalid manifest: {error}") from None
-        check_supported(manifest.source.cluster_version, self.path)
         return manifest
 
     def _read_record(self) -> tuple[int, bytes]:

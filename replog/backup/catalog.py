@@ -18,7 +18,7 @@ from replog.backup.interface import BackupStore
 from replog.backup.keys import IdentityArgument, load_identities
 from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots, unless_pruned
 from replog.backup.location import parse_location
-from replog.backup.manifest import EPOCH, Manifest, Source, datetime_of, format_time, unix_ms_of
+from replog.backup.manifest import EPOCH, Manifest, Outline, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
 from replog.backup.store import open_store
 from replog.backup.verify import Verification, verify_files
@@ -63,7 +63,7 @@ class Backup:
     _log: Sequence[BackupPart] = field(repr=False)
 
     @classmethod
-    def of_file(cls, store: BackupStore, name: str, size_bytes: int, manifest: Manifest) -> Backup:
+    def of_file(cls, store: BackupStore, name: str, size_bytes: int, manifest: Manifest | Outline) -> Backup:
         base, last = manifest.base_index, manifest.last_index
         snapshots = [BackupPart(base, base, manifest.snapshot_unix_ms, name, size_bytes)]
         log = [BackupPart(base, last, manifest.last_unix_ms, name, size_bytes)] if last > base else []

@@ -16,7 +16,7 @@ from replog.backup.interface import BackupStore, Upload
 from replog.backup.keys import NO_RECIPIENTS, Recipients, parse_recipients
 from replog.backup.layout import new_name
 from replog.backup.location import parse_location
-from replog.backup.manifest import Manifest
+from replog.backup.manifest import Manifest, Outline
 from replog.backup.receipt import ReceiptedUpload
 from replog.backup.store import open_store
 from replog.backup.worker import Worker
@@ -49,13 +49,25 @@ class BackupExport(NamedTuple):
     blocks: AsyncIterator[ExportBlock]
 
 
+class BackupCopy(NamedTuple):
+    """The contents of a file as a node has sent them. That node may run a newer release."""
+
+    manifest: Outline
+    blocks: AsyncIterator[ExportBlock]
+    encoded_manifest: bytes
+
+
+class _OpenContents(Protocol):
+    def __call__(self, *, fresh: bool) -> AbstractAsyncContextManager[BackupExport | BackupCopy]: ...
+
+
 class OpenExport(Protocol):
     def __call__(self, *, fresh: bool) -> AbstractAsyncContextManager[BackupExport]:
         """`fresh`: take a new snapshot, instead of using the latest one and the log after it."""
 
 
 async def create_backup(
-    open_export: OpenExport, destination: str | PurePath, progress: Progress | None, recipients: Sequence[str] = ()
+    open_export: _OpenContents, destination: str | PurePath, progress: Progress | None, recipients: Sequence[str] = ()
 ) -> Backup:
     location = parse_location("DEST", destination)
     keys = parse_recipients("recipients", recipients)
@@ -91,7 +103,7 @@ class _CountedUpload:
 async def write_archive(
     store: BackupStore,
     name: str,
-    export: BackupExport,
+    export: BackupExport | BackupCopy,
     progress: Progress | None = None,
     *,
     recipients: Recipients = NO_RECIPIENTS,
@@ -108,9 +120,13 @@ async def write_archive(
         stored = _CountedUpload(store.upload(name, replace=is_part, size_hint=snapshot.size_bytes if snapshot else 0))
         uploads.append(stored)
         if recipients.keys:
-            sink = ReceiptedUpload(stored, store, name, export.manifest, recipients.fingerprint) if is_part else stored
+            sink: Upload = stored
+            if is_part:
+                assert isinstance(export, BackupExport), "only a node uploads parts"
+                sink = ReceiptedUpload(stored, store, name, export.manifest, recipients.fingerprint)
             uploads[0] = EncryptedUpload(sink, recipients)
-        writer = ArchiveWriter(uploads[0], export.manifest)
+        encoded = export.encoded_manifest if isinstance(export, BackupCopy) else b""
+        writer = ArchiveWriter(uploads[0], export.manifest, encoded)
         writer.begin()
         return writer, stored
 

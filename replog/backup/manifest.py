@@ -1,7 +1,7 @@
 """The manifest of a backup file: where its contents come from, and what they cover.
 
 It is stored as JSON. Unknown fields are ignored, so a field with a default can be added without a
-new format version.
+new format version. A client that downloads a backup reads only the `Outline`, and copies the JSON.
 """
 
 from __future__ import annotations
@@ -113,3 +113,22 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """When the entry at `base_index` was appended, if there is a snapshot."""
     follows_gap: bool = False
     """The entries before this snapshot were compacted before they could be uploaded."""
+
+
+class _SnapshotOutline(Struct, frozen=True):
+    size_bytes: int
+
+
+class Outline(Struct, frozen=True, kw_only=True):
+    """The fields of a `Manifest` that are needed to copy a backup, and to report what it covers.
+
+    Clients decode them from the nodes of any later release, so their form must never change.
+    """
+
+    source: Source
+    base_index: Index
+    last_index: Index
+    last_unix_ms: _UnixMs
+    snapshot: _SnapshotOutline | None = None
+    snapshot_checksum: int = 0
+    snapshot_unix_ms: _UnixMs = 0

@@ -10,9 +10,8 @@ from typing import Final
 import msgspec
 from google.protobuf.message import Message
 
-from replog.backup.create import BackupExport, ExportBlock
-from replog.backup.manifest import Manifest
-from replog.cluster_version import check_supported
+from replog.backup.create import BackupCopy, ExportBlock
+from replog.backup.manifest import Outline
 from replog.errors import MalformedMessage, ReplogError
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
@@ -24,13 +23,13 @@ Call = Callable[[str, Message, Message], Awaitable[None]]
 
 
 @asynccontextmanager
-async def download(call: Call, *, fresh: bool) -> AsyncIterator[BackupExport]:
+async def download(call: Call, *, fresh: bool) -> AsyncIterator[BackupCopy]:
     """See `replog.backup.create.OpenExport`."""
     begun = pb.BackupBeginReply()
     await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh), begun)
     end = pb.BackupEndRequest(id=begun.id)
     try:
-        yield BackupExport(_manifest(begun.manifest), _blocks(call, begun.id))
+        yield BackupCopy(_outline(begun.manifest), _blocks(call, begun.id), begun.manifest)
         end.is_complete = True
     finally:
         with suppress(ReplogError, TimeoutError):  # the node also closes it after a while
@@ -38,13 +37,11 @@ async def download(call: Call, *, fresh: bool) -> AsyncIterator[BackupExport]:
                 await call(methods.BACKUP_END, end, pb.AdminReply())
 
 
-def _manifest(data: bytes) -> Manifest:
+def _outline(data: bytes) -> Outline:
     try:
-        manifest = msgspec.json.decode(data, type=Manifest)
+        return msgspec.json.decode(data, type=Outline)
     except msgspec.DecodeError as error:
         raise MalformedMessage(f"the node's backup manifest is invalid: {error}") from None
-    check_supported(manifest.source.cluster_version, manifest.source.node_id)
-    return manifest
 
 
 async def _blocks(call: Call, number: int) -> AsyncIterator[ExportBlock]:
