@@ -9,6 +9,7 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
+from datetime import date
 from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Any, Final
@@ -458,6 +459,12 @@ class NodeConfig:
     Set it to the current version during an upgrade to keep a rollback possible. It never lowers the
     cluster version.
     """
+    code_version: str = ""
+    """A name for the application's code on this node, such as a release number or a commit hash.
+
+    If empty, a fingerprint of the state machine's source and imports is used. Set it if commands
+    depend on something else, such as a data file. It must then change whenever their behaviour may.
+    """
     assume_version_2_log: bool = False
     """Start even if the log has a command that builds before cluster version 3 applied differently.
 
@@ -484,12 +491,20 @@ class NodeConfig:
                 check_flag(each.name, getattr(self, each.name))
             elif type(each.default) is int:
                 check_whole(each.name, getattr(self, each.name), *_RANGES.get(each.name, _POSITIVE))
+        self._check_code_version()
         self._check_joining()
         self._check_certificates()
         self._check_backup()
         check_choice("sync_mode", self.sync_mode, _SYNC_MODES)
         check_range("scrub_interval_seconds", self.scrub_interval_seconds, 0, 2**53)
         check_range("snapshot_replay_seconds", self.snapshot_replay_seconds, 0, 2**53)
+
+    def _check_code_version(self) -> None:
+        """TOML and YAML read an unquoted version as a number or a date."""
+        given: object = self.code_version
+        if isinstance(given, bool) or not isinstance(given, str | int | float | date | None):
+            raise ConfigError("code_version", given, "text, such as a release number or a commit hash")
+        object.__setattr__(self, "code_version", "" if given is None else str(given).strip())
 
     def _check_joining(self) -> None:
         if isinstance(self.join, str | bytes) or not isinstance(self.join, Sequence):

@@ -411,6 +411,18 @@ class BuiltInStateMachine(StateMachine):
         yield from ()
         return Digest({})
 
+    def _replog_whole_digest(self) -> Generator[None, None, Digest]:
+        """Digest the whole state in short steps, with one part per table or attribute.
+
+        The result has no parts if something could not be covered. No command may be applied until
+        the last step, but queries and checkpoints may run, and the caller may abandon the steps.
+        """
+        return self._replog_digest(0)
+
+    def _replog_hosted_classes(self) -> Iterable[tuple[str, type]]:
+        """The application's classes that this machine runs, each with a name for its role."""
+        return ()
+
     def _replog_blank_type(self) -> type[StateMachine] | None:
         """A class whose new instances have this state, if known. Called before the node starts."""
         return None

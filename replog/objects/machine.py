@@ -296,6 +296,12 @@ class ObjectMachine(VersionedStateMachine):
         classes = {name: type(each.newest.hosted.instance) for name, each in self.code.lineages.items()}
         return describe_objects({name: cls.__name__ for name, cls in classes.items() if name not in _BUILT_IN})
 
+    def _replog_hosted_classes(self) -> Iterator[tuple[str, type]]:
+        for name, lineage in self.code.lineages.items():
+            for age, generation in enumerate(lineage.generations):
+                for cls in (type(generation.hosted.instance), *generation.hosted.state.type_arguments):
+                    yield f"{name}.{age}", cls
+
     def set_cluster_version(self, version: int) -> None:
         if self.cluster_version < VERSION_4 <= version and self.versions.admitted:
             for each in self.hosted.values():

@@ -13,13 +13,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import encode
-from replog.objects.encoding.annotations import attribute_types, check_constants, type_variables
+from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.encoding.survey import Survey, difference, survey
@@ -49,6 +49,8 @@ class StateCodec:
             raise WrongClass(f"{self._class}: has __slots__ ({', '.join(slots)}); leave them out")
         check_constants(cls)
         variables = type_variables(instance)
+        self.type_arguments = classes_in(get_args(vars(instance).get("__orig_class__")))
+        """The classes that an object such as `Queue[Mail]()` was created with."""
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
         self.codecs = {name: ValueCodec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}

@@ -160,6 +160,11 @@ def _app(source: str, value: object) -> str:
     return name.lower() if name.lower() in (KEY_VALUE, SQL) else name
 
 
+def _code_version(source: str, value: object) -> object:
+    """`NodeConfig` converts a number or a date."""
+    return parsing.string(source, value) if isinstance(value, str) else value
+
+
 def _keyword(source: str, value: object) -> str:
     """An enumerated value, which its section validates."""
     return re.sub("[-_]", "", parsing.string(source, value).lower())
@@ -184,6 +189,7 @@ def _seeds(source: str, value: object) -> tuple[str, ...]:
 
 _PARSERS: Final[Mapping[str, _Parser]] = {
     "app": _app,
+    "code_version": _code_version,
     "join": _seeds,
     "backup_recipients": _recipients,
     "log_level": parsing.log_level,

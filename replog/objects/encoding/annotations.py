@@ -14,7 +14,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from textwrap import dedent
-from typing import Any, ClassVar, Final, get_origin, get_type_hints
+from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
 
 from replog.errors import WrongClass
 from replog.objects.encoding.records import Variables, class_variables, substitute
@@ -26,6 +26,12 @@ _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
 def type_variables(instance: Replicated) -> Variables:
     """The bindings given by `Dict[str, int]()` or `class Prices(Dict[str, int])`."""
     return class_variables(type(instance), getattr(instance, "__orig_class__", None))
+
+
+def classes_in(hints: tuple[Any, ...]) -> list[type]:
+    """The classes that the annotations `hints` name, at any depth."""
+    found = (each for hint in hints for each in (get_origin(hint) or hint, *classes_in(get_args(hint))))
+    return [each for each in found if isinstance(each, type)]
 
 
 def method_types(cls: type[Replicated], function: Callable[..., Any], variables: Variables) -> dict[str, Any]:
@@ -112,7 +118,7 @@ def _method_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
                     yield name, _evaluate(cls, name, ast.unparse(hint), scope)
 
 
-def parse_source(source: str, mode: str = "exec") -> Any:
+def parse_source(source: str | bytes, mode: str = "exec") -> Any:
     """`ast.parse`, with the garbage collector paused.
 
     Before Python 3.11.8 the parser is not reentrant, and raises `SystemError` if a finalizer parses

@@ -1,0 +1,161 @@
+"""Follows import statements from module to module, whether or not they have been executed."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import resolve_name
+from pathlib import Path
+from typing import Any, Final
+
+from replog.node.fingerprint.contents import Contents, checksum, of_bytecode, of_source, source_checksum
+from replog.node.fingerprint.distributions import distribution_checksum, distribution_of
+
+_NOT_FOLLOWED: Final = ("replog", "__main__")
+"""What `import __main__` finds depends on the program that loads the application."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Module:
+    file: str
+    """Empty for a namespace package, and for code that was not loaded from a file."""
+    package: str
+    """The package that its relative imports start from."""
+    name: str = field(compare=False)
+    """The name by which `loader` knows it."""
+    loader: Any = field(compare=False)
+    search_path: Sequence[str] = field(compare=False)
+    """The directories of its submodules."""
+
+    @classmethod
+    def of_globals(cls, names: Mapping[str, Any]) -> Module:
+        return cls(
+            file=str(names.get("__file__") or ""),
+            package=getattr(names.get("__spec__"), "parent", None) or names.get("__package__") or "",
+            name=getattr(names.get("__spec__"), "name", names.get("__name__", "")),
+            loader=names.get("__loader__"),
+            search_path=list(names.get("__path__", ())),
+        )
+
+    @property
+    def is_standard(self) -> bool:
+        """Whether it is part of Python. An application may have a `calendar.py` of its own."""
+        if (self.package or self.name).partition(".")[0] not in sys.stdlib_module_names:
+            return False
+        library = Path(globals_of("contextlib").get("__file__", "")).parent
+        return not self.file.endswith(".py") or Path(self.file).is_relative_to(library)
+
+    def read(self) -> Contents:
+        """The contents of its source, bytecode or shared library, whichever it has."""
+        with suppress(Exception):  # a loader may raise anything
+            if not self.file.endswith(".pyc"):
+                path = Path(self.file)
+                data = path.read_bytes() if path.is_file() else self.loader.get_data(self.file)
+                return Contents(source_checksum(data)) if b"\0" in data else of_source(data)
+        with suppress(Exception):
+            return of_bytecode(self.loader.get_code(self.name))
+        return Contents("")
+
+
+def globals_of(name: str) -> Mapping[str, Any]:
+    """The globals of a module if it is imported. Unlike `vars`, this leaves a lazy module alone."""
+    try:
+        found: Mapping[str, Any] = object.__getattribute__(sys.modules.get(name), "__dict__")
+    except AttributeError:
+        return {}
+    return found
+
+
+def _find(name: str, parent: Module | None) -> Module | None:
+    loaded = globals_of(name)
+    # A module may have put another object into `sys.modules`, which only an import would reveal.
+    if loaded.get("__name__") == name and loaded.get("__file__"):
+        return Module.of_globals(loaded)
+    if (spec := _find_spec(name, parent)) is None:
+        return None
+    return Module(
+        file=(spec.origin or "") if spec.has_location else "",
+        package=name.rpartition(".")[0] if spec.submodule_search_locations is None else name,
+        name=spec.name,
+        loader=spec.loader,
+        search_path=list(spec.submodule_search_locations or ()),
+    )
+
+
+def _find_spec(name: str, parent: Module | None) -> ModuleSpec | None:
+    """Like `importlib.util.find_spec`, which would import the parent."""
+    path = parent.search_path if parent else None
+    # Given the full name of a namespace package, the finder would look for its parent's module.
+    spec = PathFinder.find_spec(name.rpartition(".")[2], path)
+    if spec is None and name not in sys.stdlib_module_names and not (parent and Path(parent.file).is_file()):
+        for finder in sys.meta_path:  # editable installations and frozen programs have their own
+            if spec := finder.find_spec(name, path):
+                break
+    return spec
+
+
+class ImportGraph:
+    """The modules that some code imports, directly or indirectly.
+
+    It ends at the standard library, at replog, and at installed distributions other than that of
+    the module `own`. So an application has the same graph in a checkout as in `site-packages`.
+    """
+
+    def __init__(self, own: Module) -> None:
+        self._own = distribution_of(own.file, own.package)
+        self._found: dict[str, Module | None] = {}
+        self._contents: dict[Module, Contents] = {}
+
+    def checksums(self, roots: Iterable[tuple[Contents, str]]) -> frozenset[str]:
+        """One checksum for each module that is reachable from `roots`, given with their packages.
+
+        A module's name is left out, since it may be `__main__`. In its place the checksum covers
+        what each import resolves to, so that exchanging two files is noticed.
+        """
+        pending, checksums = list(roots), set[str]()
+        seen: set[Module] = set()
+        while pending:
+            contents, package = pending.pop()
+            imported = dict.fromkeys(each for name in contents.imports for each in self._resolve(name, package))
+            targets = dict.fromkeys(self.contents(each).checksum for each in imported)
+            checksums.add(checksum(contents.checksum, *targets))
+            pending += ((self.contents(each), each.package) for each in imported.keys() - seen)
+            seen.update(imported)
+        return frozenset(checksums)
+
+    def contents(self, module: Module) -> Contents:
+        if module not in self._contents:
+            other = self.third_party(module)
+            self._contents[module] = Contents(distribution_checksum(other)) if other else module.read()
+        return self._contents[module]
+
+    def third_party(self, module: Module) -> Path | None:
+        """The distribution of `module`, unless it has none or is the application's own."""
+        found = distribution_of(module.file, module.package)
+        return None if found == self._own else found
+
+    def _resolve(self, dotted: str, package: str) -> Iterator[Module]:
+        """The modules that an import of `dotted` executes, from the outermost package inwards."""
+        try:
+            words = resolve_name(dotted, package).split(".")
+        except ImportError:
+            return
+        module = None
+        for count in range(1, len(words) + 1):
+            if (module := self._module(".".join(words[:count]), module)) is None:
+                return
+            if module.file:
+                yield module
+            if not module.search_path or self.third_party(module):
+                return
+
+    def _module(self, name: str, parent: Module | None) -> Module | None:
+        if name not in self._found:
+            self._found[name] = None
+            with suppress(Exception):  # the import would fail too
+                if name not in _NOT_FOLLOWED and (found := _find(name, parent)) and not found.is_standard:
+                    self._found[name] = found
+        return self._found[name]
