@@ -17,6 +17,7 @@ from typing import Any, Final
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
+from replog.filesystem import StrPath, path_text
 from replog.types import NodeId
 
 KIB: Final = 1024
@@ -79,11 +80,16 @@ def check_choice(field_name: str, value: str, choices: tuple[str, ...]) -> None:
         raise ConfigError(field_name, value, "one of " + ", ".join(choices))
 
 
+def _set_path(settings: object, name: str, path: StrPath) -> None:
+    """Set a field of frozen `settings`. A path object is stored as a string."""
+    object.__setattr__(settings, name, path_text(path))
+
+
 AUTHORITY_FILE: Final = "ca.crt"
 REVOKED_FILE: Final = "revoked.txt"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, init=False)
 class CertificateFiles:
     """Paths of the PEM files for mutual TLS (mTLS)."""
 
@@ -94,8 +100,13 @@ class CertificateFiles:
     authority: str
     """The trusted certificate authority (CA) certificates, one or more."""
 
+    def __init__(self, *, certificate: StrPath, key: StrPath, authority: StrPath) -> None:
+        _set_path(self, "certificate", certificate)
+        _set_path(self, "key", key)
+        _set_path(self, "authority", authority)
+
     @classmethod
-    def in_directory(cls, directory: str) -> CertificateFiles:
+    def in_directory(cls, directory: StrPath) -> CertificateFiles:
         """The files `tls.crt`, `tls.key` and `ca.crt` in `directory`.
 
         `replog cert` and Kubernetes TLS secrets use these names.
@@ -278,7 +289,7 @@ class NodeConfig:
 
     node_id: NodeId
     """Name of this node, unique in the cluster: 1 to 64 letters, digits, `.`, `_` or `-`."""
-    data_dir: str | PurePath
+    data_dir: StrPath
     """The node's data directory, created if missing. It cannot be shared with another node."""
     bind_address: str = "127.0.0.1:0"
     """The `host:port` to listen on, for clients, peers and HTTP. Port 0 picks a free port."""
@@ -303,20 +314,20 @@ class NodeConfig:
     """
     accept_joins: bool = True
     """Whether this node, as leader, adds nodes that ask to `join`. Set it on all nodes."""
-    certificates: str | PurePath = ""
+    certificates: StrPath = ""
     """Directory with `tls.crt`, `tls.key` and `ca.crt`, as created by `replog cert node`.
 
     If set, the node accepts only TLS, and reloads the files when they change. Without certificates
     it uses plaintext, and listens only on a loopback address.
     """
-    tls_certificate: str = ""
+    tls_certificate: StrPath = ""
     """PEM file with the node's certificate, as an alternative to `certificates`.
 
     Requires `tls_key` and `tls_ca`.
     """
-    tls_key: str = ""
+    tls_key: StrPath = ""
     """PEM file with the private key of `tls_certificate`."""
-    tls_ca: str = ""
+    tls_ca: StrPath = ""
     """PEM file with the certificate authorities (CAs) trusted to sign node and client
     certificates.
     """
@@ -418,7 +429,7 @@ class NodeConfig:
     """Rate limit for the reads of a background scrub, in bytes per second; 0 means unlimited."""
     corrupt_bytes_max: int = 256 * MIB
     """Limit on the corrupt log bytes and snapshots that are kept for inspection after a repair."""
-    backup_to: str | PurePath = ""
+    backup_to: StrPath = ""
     """Where the leader continuously uploads backups: a folder, or `s3://BUCKET/PREFIX`.
 
     Set the same location on every node. Empty disables continuous backup.
@@ -476,9 +487,8 @@ class NodeConfig:
 
     def __post_init__(self) -> None:
         check_name("node_id", self.node_id)
-        for name in ("data_dir", "certificates", "backup_to"):
-            if isinstance(path := getattr(self, name), PurePath):
-                object.__setattr__(self, name, str(path))
+        for name in ("data_dir", "certificates", "tls_certificate", "tls_key", "tls_ca", "backup_to"):
+            _set_path(self, name, getattr(self, name))
         if not isinstance(self.data_dir, str) or not self.data_dir or "\0" in self.data_dir:
             raise ConfigError("data_dir", self.data_dir, "a path")
         check_address("bind_address", self.bind_address)

@@ -32,6 +32,9 @@ from replog.system.permissions import exposure
 Bytes = bytes | bytearray | memoryview
 """Buffers that can be written without copying."""
 
+StrPath = str | os.PathLike[str]
+"""A path in a public signature. `path_text` converts it to the string that is used internally."""
+
 SECTOR_BYTES: Final = 512
 """The unit in which unsynced writes are lost."""
 FILE_MODE: Final = 0o600
@@ -162,6 +165,11 @@ class FileSystem(Protocol):
 
 LOCK_NAME: Final = "lock"
 """The name of a directory's lock file."""
+
+
+def path_text(path: StrPath) -> str:
+    """Convert a path object to a string. Any other value is left for the caller to validate."""
+    return os.fsdecode(path) if isinstance(path, os.PathLike) else path
 
 
 def join(directory: str, name: str) -> str:

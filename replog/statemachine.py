@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple, Protocol, 
 
 from replog.deprecated import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
+from replog.filesystem import path_text
 from replog.system.directories import move_contents, remove_numbered
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
@@ -383,7 +384,7 @@ class DiskStateMachine(StateMachine):
         By default they are moved to a directory with the suffix `.discarded`. Files that are
         already there may be the last copy, so they are kept until the node starts with a state.
         """
-        move_contents(directory, f"{directory}.discarded")
+        move_contents(directory, f"{path_text(directory)}.discarded")
 
     def _replog_remove_discarded(self, directory: str) -> None:
         remove_numbered(f"{directory}.discarded")

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from pathlib import PurePath
+from os import PathLike
 from typing import Final, NamedTuple, Protocol
 
 from replog.backup.archive import SUFFIX, ArchiveWriter
@@ -67,7 +67,10 @@ class OpenExport(Protocol):
 
 
 async def create_backup(
-    open_export: _OpenContents, destination: str | PurePath, progress: Progress | None, recipients: Sequence[str] = ()
+    open_export: _OpenContents,
+    destination: str | PathLike[str],
+    progress: Progress | None,
+    recipients: Sequence[str] = (),
 ) -> Backup:
     location = parse_location("DEST", destination)
     keys = parse_recipients("recipients", recipients)

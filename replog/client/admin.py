@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import PurePath
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 
@@ -15,6 +14,7 @@ from google.protobuf.message import DecodeError, Message
 from replog.client.old_status import completed
 from replog.config import MIB, check_address
 from replog.errors import MalformedMessage, OutcomeUnknown, PeerRefused, PermissionDenied, ReplogError, Unavailable
+from replog.filesystem import StrPath
 from replog.net.certificates import HTTP2, Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, diagnose_certificates
 from replog.net.grpc.client import NodeChannel, NotProcessed
@@ -157,7 +157,7 @@ class AdminClient:
 
     async def create_backup(
         self,
-        destination: str | PurePath,
+        destination: StrPath,
         *,
         progress: Callable[[float, int], None] | None = None,
         recipients: Sequence[str] = (),

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from pathlib import PurePath
 from threading import get_ident
 from types import TracebackType
 from typing import ParamSpec, Self
@@ -25,7 +24,7 @@ from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
-from replog.filesystem import OS_FILE_SYSTEM
+from replog.filesystem import OS_FILE_SYSTEM, StrPath
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
@@ -530,7 +529,7 @@ class Node(ObjectAccess):
 
     async def create_backup(
         self,
-        destination: str | PurePath,
+        destination: StrPath,
         *,
         progress: Callable[[float, int], None] | None = None,
         recipients: Sequence[str] = (),

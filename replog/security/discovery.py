@@ -16,7 +16,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterable
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Final
 
 from replog.config import CertificateFiles, is_loopback
@@ -30,7 +30,7 @@ DIRECTORY_DEFAULT: Final = "data"
 CLUSTER_FILE: Final = "cluster.json"
 """The list of a local cluster's nodes."""
 
-Tls = CertificateFiles | str | PurePath | None
+Tls = CertificateFiles | str | os.PathLike[str] | None
 """A client's TLS setting: files, their directory, "" for plaintext, or None for discovery."""
 
 
@@ -41,6 +41,8 @@ def chosen(tls: Tls, addresses: Iterable[str]) -> CertificateFiles | None:
     """
     if isinstance(tls, CertificateFiles):
         return tls
+    if isinstance(tls, os.PathLike):
+        tls = os.fsdecode(tls)
     named = _path_in(VARIABLE) if tls is None else str(tls)
     if named is None:
         return of_local_cluster(_directory(), addresses)

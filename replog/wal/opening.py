@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from replog.deprecated import attributes
 from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
-from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, join
+from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, StrPath, join, path_text
 from replog.wal.format import codec_of
 from replog.wal.format.header import new_header
 from replog.wal.log import Log, RolloverCallback, disk_error
@@ -22,21 +22,22 @@ if TYPE_CHECKING:
     from replog.wal.metrics import WalMetrics
 
 
-def exists(directory: str, *, fs: FileSystem = OS_FILE_SYSTEM) -> bool:
+def exists(directory: StrPath, *, fs: FileSystem = OS_FILE_SYSTEM) -> bool:
     """Whether `directory` exists and contains a log."""
     try:
-        names = fs.list(directory)
+        names = fs.list(path_text(directory))
     except FileNotFoundError:
         return False
     return any(parse_segment_name(name) is not None or parse_reset_name(name) is not None for name in names)
 
 
-def create(directory: str, options: WalOptions | None = None, *, fs: FileSystem = OS_FILE_SYSTEM) -> None:
+def create(directory: StrPath, options: WalOptions | None = None, *, fs: FileSystem = OS_FILE_SYSTEM) -> None:
     """Create an empty log, and its directory if needed.
 
     Atomic, and durable on return. Raises `WalExists`, `WalLocked`, `WalExposed`, `DiskFull` or
     `WalFailed`.
     """
+    directory = path_text(directory)
     options = options or WalOptions()
     header = new_header(options, options.first_sequence)
     try:
@@ -54,7 +55,7 @@ def create(directory: str, options: WalOptions | None = None, *, fs: FileSystem 
 
 @attributes.of_open_log
 def open_log(
-    directory: str,
+    directory: StrPath,
     options: WalOptions | None = None,
     *,
     sync: SyncPolicy | None = None,
@@ -76,6 +77,7 @@ def open_log(
     Raises `WalMissing`, `WalLocked`, `WalExposed`, `DiskFull`, `WalFailed` on an I/O error, or
     `WalCorrupt` on corruption, in which case nothing was changed.
     """
+    directory = path_text(directory)
     options = options or WalOptions()
     policy: SyncPolicy = sync if sync is not None else GroupedSync()
     try:

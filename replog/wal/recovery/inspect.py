@@ -13,7 +13,7 @@ from typing import Final
 
 from replog.deprecated.aliases import add_renamed
 from replog.errors import WalCorrupt, WalEntriesLost, WalMissing
-from replog.filesystem import File, FileSystem, join
+from replog.filesystem import File, FileSystem, StrPath, join, path_text
 from replog.wal.format.codec import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop, frame_end
 from replog.wal.format.header import HeaderFault
 from replog.wal.options import WalOptions
@@ -82,13 +82,14 @@ add_renamed(Inspection, "damage", "corruption")
 
 
 def inspect(
-    fs: FileSystem, directory: str, options: WalOptions, on_bytes: Callable[[int], None] | None = None
+    fs: FileSystem, directory: StrPath, options: WalOptions, on_bytes: Callable[[int], None] | None = None
 ) -> Inspection:
     """Verify the whole log without changing or locking it.
 
     With a concurrent writer, the tail may look torn. `on_bytes` is called with the size of each
     block, for progress. Corruption is reported in the findings. Raises `WalMissing` or `OSError`.
     """
+    directory = path_text(directory)
     try:
         names = fs.list(directory)
     except FileNotFoundError:
