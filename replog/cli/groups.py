@@ -15,11 +15,25 @@ class Commands(typer.Typer):
     """Commands that may take option groups. Without a name, they join those of the parent."""
 
     def __init__(self, **settings: Any) -> None:
+        if "help" in settings:
+            settings.setdefault("short_help", _summary(settings["help"]))
         super().__init__(no_args_is_help=True, rich_markup_mode=None, **settings)
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Any], Any]:
-        register = super().command(name, **settings)
-        return lambda function: register(with_option_groups(function))
+        command = super().command
+
+        def register(function: Callable[..., None]) -> Any:
+            summary = _summary(settings.get("help") or function.__doc__ or "")
+            return command(name, **{"short_help": summary, **settings})(with_option_groups(function))
+
+        return register
+
+
+def _summary(help_text: str) -> str:
+    """The first sentence. Typer wraps a summary that it is given, but truncates one it derives."""
+    paragraph = " ".join(help_text.partition("\n\n")[0].split())
+    sentence, separator, _ = paragraph.partition(". ")
+    return sentence + separator.strip()
 
 
 def with_option_groups(function: Callable[..., None]) -> Callable[..., None]:

@@ -45,3 +45,11 @@ def test_every_command_that_ends_by_itself_has_json_for_programs() -> None:
     without = {name for name, has in options(typer.main.get_command(make_app())) if "--json" not in has}
 
     assert without == {"serve", "up", "kv lock"}
+
+
+def test_no_list_of_commands_cuts_a_summary_short() -> None:
+    groups = [typer.main.get_command(make_app())]
+    for group in groups:
+        text = group.get_help(typer.Context(group, terminal_width=60))
+        assert "..." not in text.partition("Commands:")[2]
+        groups += [each for each in group.commands.values() if hasattr(each, "commands")]
