@@ -66,6 +66,7 @@ from replog.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from replog import backup, blocking, client, errors, kv, objects, raft, restore, testing, tracing, wal
+    from replog import sqlite as sqlite
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
     from replog.config import CertificateFiles, ClusterConfig, NodeConfig

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import importlib
 import inspect
+import re
 import subprocess
 import sys
 
@@ -12,6 +13,7 @@ import pytest
 
 import replog
 from replog.objects.encoding.annotations import parse_source
+from tests import ROOT
 
 PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.ismodule(getattr(replog, name)))]
 
@@ -38,6 +40,15 @@ def test_a_bare_import_reaches_every_feature_without_a_warning() -> None:
     program = "import replog as r; r.objects.Queue, r.kv.KeyValueClient, r.kv.commands.Put, r.wal.open, r.testing.cluster, r.errors.Busy, r.raft.RaftCore, r.client.AdminClient, r.config.TEST_MIN"
 
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=60)
+
+
+@pytest.mark.slow
+def test_a_bare_import_reaches_every_package_of_the_reference() -> None:
+    page = (ROOT / "docs/reference/api.md").read_text(encoding="utf-8")
+    packages = sorted(set(re.findall(r"`(replog[a-z_.]*)\.\w+`", page)))
+
+    assert "replog.sqlite.dbapi" in packages
+    subprocess.run([sys.executable, "-c", f"import replog; {', '.join(packages)}"], check=True, timeout=200)
 
 
 def test_a_name_that_is_not_there_is_an_ordinary_attribute_error() -> None:
