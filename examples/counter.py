@@ -37,7 +37,7 @@ class Counter(StateMachine):
 
 async def main(directory: str) -> None:
     logging.getLogger("replog").setLevel(logging.ERROR)  # hide the traceback of the failing command
-    cluster = ClusterConfig(cluster_id="counter", initial_members={"me": "127.0.0.1:7000"})
+    cluster = ClusterConfig(cluster_id="counter", initial_members={"me": "127.0.0.1:0"})  # one node, on any free port
     config = NodeConfig(node_id="me", data_dir=directory, bind_address="127.0.0.1:0")
 
     async with Node(cluster, config, Counter()) as node:

@@ -54,7 +54,7 @@ if __name__ == "__main__":
     if len(sys.argv) > 1:
         main(sys.argv[1])
     else:
-        cluster = ClusterConfig(cluster_id="bank", initial_members={"me": "127.0.0.1:7000"})
+        cluster = ClusterConfig(cluster_id="bank", initial_members={"me": "127.0.0.1:0"})  # one node, on any free port
         with tempfile.TemporaryDirectory() as directory:
             config = NodeConfig(node_id="me", data_dir=directory, bind_address="127.0.0.1:0")
             with Node(cluster, config, SQLService()) as node:

@@ -27,7 +27,7 @@ class Bank(SQLiteStateMachine):
 
 
 async def main(directory: str) -> None:
-    cluster = ClusterConfig(cluster_id="bank", initial_members={"me": "127.0.0.1:7000"})
+    cluster = ClusterConfig(cluster_id="bank", initial_members={"me": "127.0.0.1:0"})  # one node, on any free port
     config = NodeConfig(node_id="me", data_dir=directory, bind_address="127.0.0.1:0")
     async with Node(cluster, config, Bank()) as node:
         await node.propose(b'[null, "ann", 100]')

@@ -292,7 +292,11 @@ class NodeConfig:
     data_dir: StrPath
     """The node's data directory, created if missing. It cannot be shared with another node."""
     bind_address: str = "127.0.0.1:0"
-    """The `host:port` to listen on, for clients, peers and HTTP. Port 0 picks a free port."""
+    """The `host:port` to listen on, for clients, peers and HTTP. Port 0 picks a free port.
+
+    It is not derived from `initial_members`. A node warns if it does not listen at its member
+    address.
+    """
     advertise_address: str = ""
     """The `host:port` at which others reach this node. If empty, the bind address is used."""
     peer_bind_address: str = ""

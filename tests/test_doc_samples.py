@@ -22,6 +22,7 @@ import replog
 from replog.objects.encoding.annotations import parse_source
 from replog.server import config_file
 from replog.server.local import LocalCluster
+from replog.server.local_files import free_ports
 from replog.testing.shell import VirtualCluster, run
 from tests import ROOT
 from tests.test_documentation import PAGES
@@ -46,7 +47,12 @@ def run_program(source, directory):
     (directory / "program.py").write_text(source)
     done = subprocess.run([sys.executable, "program.py"], cwd=directory, capture_output=True, text=True, timeout=100)
     assert done.returncode == 0, done.stderr
+    assert "member address" not in done.stderr
     return done.stdout
+
+
+def on_a_free_port(source):
+    return source.replace(":7000", f":{free_ports(1)[0]}")
 
 
 # -- Every sample --
@@ -114,7 +120,7 @@ def test_configuration_samples_load(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
 def test_the_introductory_program_keeps_its_count(page, tmp_path):
-    program = sample(page, "# 1, and 2 on the next run")
+    program = on_a_free_port(sample(page, "# 1, and 2 on the next run"))
 
     assert [run_program(program, tmp_path) for _ in range(2)] == ["1\n", "2\n"]
 
@@ -160,7 +166,7 @@ def test_the_samples_of_the_key_value_guide_run_in_order(capsys):
 @pytest.mark.slow
 def test_the_embedded_state_machine_prints_what_its_comments_say(tmp_path):
     (tmp_path / "tickets.py").write_text(sample("docs/state-machines.md", "class Tickets"))
-    program = sample("docs/state-machines.md", "asyncio.run")
+    program = on_a_free_port(sample("docs/state-machines.md", "asyncio.run"))
 
     assert run_program(program, tmp_path).splitlines() == re.findall(r"print\(.*\)  # (.*)", program)
 

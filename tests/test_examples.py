@@ -36,6 +36,7 @@ def test_an_example_runs_and_says_what_it_should(name: str) -> None:
     for words in SAYS[name]:
         assert words in done.stdout
     assert "Traceback" not in done.stderr
+    assert "member address" not in done.stderr
 
 
 def test_every_example_is_short_and_has_a_test() -> None:

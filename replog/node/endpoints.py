@@ -22,6 +22,7 @@ from replog.node.driver.owner import Owner
 from replog.node.event_log import RepairLog
 from replog.node.group import Group
 from replog.node.host import Host
+from replog.node.member_address import warn_if_unreachable
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.node.pages import MonitoringPages
@@ -60,6 +61,14 @@ _ALL_ADDRESSES: Final = ("0.0.0.0", "[::]", "::")  # noqa: S104 - nothing is bou
 _FORMAT_1_PEERS: Final = "/replog.raft.v1.Raft/Deliver"
 
 
+def _member_address(cluster: ClusterConfig, replica: Replica | None, node_id: NodeId) -> str | None:
+    """The address that the other members have for this node, or None if it has not joined yet."""
+    if replica is not None and (moved := replica.peers.relocation.addresses.get(node_id)):
+        return moved
+    member = replica.core.membership.members.get(node_id) if replica is not None else None
+    return member.address if member is not None and member.address else cluster.initial_members.get(node_id)
+
+
 def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeConfig) -> str:
     """The advertised address, or empty for the bound one. Raises `ConfigError`."""
     if config.advertise_address:
@@ -67,10 +76,7 @@ def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeCon
     bind_address = config.peer_bind_address or config.bind_address
     if bind_address.rpartition(":")[0] not in _ALL_ADDRESSES:
         return ""
-    if replica is not None and (moved := replica.peers.relocation.addresses.get(config.node_id)):
-        return moved
-    member = replica.core.membership.members.get(config.node_id) if replica is not None else None
-    listed = member.address if member is not None and member.address else cluster.initial_members.get(config.node_id)
+    listed = _member_address(cluster, replica, config.node_id)
     if listed is None:
         raise ConfigError("advertise_address", "", f"host:port, as others cannot reach this node at {bind_address}")
     return listed
@@ -181,6 +187,8 @@ class Endpoints:
         owner.persister.on_duration = self.collector.observe_persist
         peer_address = await self._bind()
         self.identity.address = self.identity.address or peer_address
+        if listed := _member_address(self._group.cluster, self._replica, self._group.config.node_id):
+            warn_if_unreachable(self._group.config, listed, peer_address)
         self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)
         if self.services is not None:

@@ -17,6 +17,7 @@ from replog.objects import Counter
 from replog.objects.calls import encode
 from replog.objects.evolution.versions import Announcement
 from replog.replica.sessions.format import VERSIONS
+from replog.server.local_files import free_ports
 from replog.testing.shell import VirtualCluster, run
 from tests import ROOT
 from tests.unit.objects.samples import Accounts, Flags, NoMoney, Payment
@@ -133,7 +134,7 @@ def test_a_query_that_fails_while_somebody_waits_runs_no_command_twice() -> None
 def test_the_first_program_of_the_page_runs_as_it_stands_there(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "embedding.md").read_text(encoding="utf-8")
     path = tmp_path / "flags.py"
-    path.write_text(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0])
+    path.write_text(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0].replace(":7000", f":{free_ports(1)[0]}"))
 
     done = subprocess.run([sys.executable, str(path)], capture_output=True, text=True, timeout=50)
 
