@@ -14,6 +14,7 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta, Struct
 
+from replog.storage.outcomes import Mark
 from replog.types import EntryFrames, Index, NodeId, SnapshotMeta, Term, Time
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -113,6 +114,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """When the entry at `base_index` was appended, if there is a snapshot."""
     follows_gap: bool = False
     """The entries before this snapshot were compacted before they could be uploaded."""
+    outcomes: tuple[Mark, ...] = ()
+    """Checksums of the results and the state after some of the entries, in ascending order."""
 
 
 class _SnapshotOutline(Struct, frozen=True):

@@ -6,17 +6,20 @@ import io
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from typing import TYPE_CHECKING, BinaryIO, cast
+from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from replog.backup.interface import BackupStore
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.layout import BackupPart
 from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
 from replog.errors import BackupCorrupt
+from replog.storage.outcomes import Mark, thinned
 from replog.types import EntryFrames, Index, SnapshotMeta, Term
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
+
+_MARKS_MAX: Final = 256
 
 
 class RestorePoint:
@@ -62,6 +65,8 @@ class RestorePoint:
         """CRC-32 of the snapshot's body."""
         self.size_bytes: int = sum({part.name: part.size_bytes for part in parts}.values())
         """The compressed size of the files that are needed."""
+        self._outcomes: list[Mark] = []
+        """The marks in the files that `entries` has opened, which saves a download of each."""
         self._base_mark = base.base_mark
         term, unix_ms = last.manifest.last_mark.term, last.manifest.last_unix_ms
         if index == base.base_index:
@@ -95,11 +100,14 @@ class RestorePoint:
     def entries(self) -> Iterator[EntryFrames]:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""
         done, mark = self.snapshot.index, self._base_mark
+        self._outcomes = []
         for part in self._parts[1:]:
             reader = part.open(self._store, self._identities)
             if part.base_index == done:
                 check_continues(reader.path, done, mark, reader.manifest.base_mark)
             joint = done
+            recorded = (each for each in reader.manifest.outcomes if done < each.index <= self.index)
+            self._outcomes += thinned(recorded, max(1, _MARKS_MAX // len(self._parts)))
             for frames in reader.entries():
                 if frames.first_index <= joint <= frames.last_index:
                     check_continues(reader.path, joint, mark, EntryMark.of(frames, joint))

@@ -84,4 +84,5 @@ def _public(manifest: Manifest) -> Manifest:
         last_mark=EntryMark(manifest.last_mark.term, nonce=manifest.last_mark.nonce),
         snapshot=None if meta is None else SnapshotMeta(index=meta.index, term=meta.term, membership=Membership()),
         snapshot_checksum=0,
+        outcomes=(),
     )

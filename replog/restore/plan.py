@@ -12,9 +12,11 @@ from replog.backup.manifest import format_time
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
+from replog.restore.coverage import coverage_notes
 from replog.restore.sources import RestoreSource, open_source
 from replog.restore.times import parse_time
 from replog.storage.entry_frames import cluster_version_in, memberships_in
+from replog.storage.outcomes import Mark
 from replog.storage.restore import LastEntry, check_target, restore_directory
 from replog.text.escaping import escape
 from replog.types import EntryKind, Index
@@ -47,6 +49,7 @@ class RestorePlan:
     """Further facts and advice for the operator."""
     _reader: RestoreSource = field(repr=False, compare=False)
     _last: LastEntry = field(repr=False)
+    _outcomes: tuple[Mark, ...] = field(default=(), repr=False, compare=False)
 
     def describe(self) -> str:
         """The plan as text, for the operator to review."""
@@ -102,7 +105,8 @@ def plan_restore(
         identities=identities,
         allow_unencrypted=allow_unencrypted,
     )
-    last, command_bytes_max = _verify(reader)
+    last, last_command, command_bytes_max = _verify(reader)
+    outcomes = tuple(reader.outcomes())
     return RestorePlan(
         source=reader.path,
         kind=reader.kind,
@@ -113,17 +117,18 @@ def plan_restore(
         snapshot_index=reader.snapshot.index,
         later_entries=reader.later_entries,
         command_bytes_max=command_bytes_max,
-        notes=reader.notes,
+        notes=(*coverage_notes(outcomes, reader.snapshot.index, last_command), *reader.notes),
         _reader=reader,
         _last=last,
+        _outcomes=outcomes,
     )
 
 
-def _verify(reader: RestoreSource) -> tuple[LastEntry, int]:
-    """Read the whole source. Returns its last entry and the size of its largest command."""
+def _verify(reader: RestoreSource) -> tuple[LastEntry, Index, int]:
+    """Read the whole source. Returns its last entry and command, and its largest command's size."""
     meta = reader.snapshot
     index, term, time, membership = meta.index, meta.term, reader.verify_snapshot(), meta.membership
-    largest = 0
+    largest = last_command = 0
     for frames in reader.entries():
         cluster_version_in(frames, reader.path)  # refuses the entries of a newer release
         try:
@@ -131,11 +136,17 @@ def _verify(reader: RestoreSource) -> tuple[LastEntry, int]:
         except MalformedMessage as error:
             raise BackupCorrupt(f"{reader.path}: the backup is corrupt: {error}") from None
         index, term, time = frames.last_index, frames.terms[-1][1], frames.origins[-1].time
+        if EntryKind.COMMAND in frames.kinds:
+            last_command = frames.first_index + frames.kinds.rindex(EntryKind.COMMAND)
         sizes = (
             len(each) for kind, each in zip(frames.kinds, frames.payloads, strict=True) if kind == EntryKind.COMMAND
         )
         largest = max(largest, max(sizes, default=0))
-    return LastEntry(index=index, term=term, time=time, membership=membership, digest=reader.digest), largest
+    return (
+        LastEntry(index=index, term=term, time=time, membership=membership, digest=reader.digest),
+        last_command,
+        largest,
+    )
 
 
 def restore_node(
@@ -177,4 +188,5 @@ def restore_node(
             fs=filesystem,
             force=force,
             keep_revisions=keep_revisions,
+            outcomes=plan._outcomes,
         )

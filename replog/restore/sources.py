@@ -23,6 +23,7 @@ from replog.kv.etcd.database.importing import EtcdDatabase
 from replog.kv.snapshot import read_magic
 from replog.kv.store import KeyValueStore
 from replog.replica.sessions.format import Table, read_table
+from replog.storage.outcomes import Mark
 from replog.storage.snapshots import files
 from replog.storage.snapshots import format as snapshot_format
 from replog.text.escaping import quote
@@ -58,6 +59,10 @@ class RestoreSource:
 
     def entries(self) -> Iterator[EntryFrames]:
         return iter(())
+
+    def outcomes(self) -> list[Mark]:
+        """What the source records of the results of `entries`, which must have been read."""
+        return []
 
     def _verify_body(self, body: BinaryIO) -> Time:
         try:
@@ -170,6 +175,9 @@ class _Backup(RestoreSource):
 
     def entries(self) -> Iterator[EntryFrames]:
         return self._point.entries()
+
+    def outcomes(self) -> list[Mark]:
+        return self._point._outcomes
 
 
 class _ExportedSnapshot(RestoreSource):

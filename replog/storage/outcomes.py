@@ -14,16 +14,18 @@ Releases that do not know the file ignore it.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import count
+from math import ceil
 from typing import Final
 from zlib import crc32
 
 import msgspec
 
+from replog.errors import StorageError
 from replog.filesystem import File, FileSystem, join, remove_if_present
-from replog.storage.files import open_or_create, read_file
+from replog.storage.files import open_or_create, read_file, replace_file
 from replog.types import Index, Term, Time
 
 FILE_NAME: Final = "outcomes"
@@ -56,6 +58,37 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Mark).decode
 
 
+def thinned(marks: Iterable[Mark], count_max: int = _SLOTS) -> list[Mark]:
+    """At most `count_max` marks with parts and as many without, evenly spread, by index.
+
+    The last of each kind is kept: it finds any difference, and the others only locate it.
+    """
+    by_index = {mark.index: mark for mark in sorted(marks, key=lambda mark: (mark.index, bool(mark.parts)))}
+    kept: list[Mark] = []
+    for has_parts in (False, True):
+        if kind := [mark for mark in by_index.values() if bool(mark.parts) == has_parts]:
+            kept += kind[:: -ceil(len(kind) / count_max)]
+    return sorted(kept, key=lambda mark: mark.index)
+
+
+def store_marks(fs: FileSystem, directory: str, marks: Iterable[Mark]) -> None:
+    """Write the file with the marks of a backup. Raises `StorageError`.
+
+    It is synced, because a restored node has no peer that knows the outcomes.
+    """
+    content, kept = bytearray(_RINGS[0][0]), thinned(marks)
+    for ring, (_, size) in enumerate(_RINGS):
+        slots = [_slot(_encode(mark)).ljust(size, b"\0") for mark in kept if bool(mark.parts) == ring]
+        if any(len(slot) > size for slot in slots):
+            raise StorageError(f"{directory}: a recorded outcome in the backup is larger than {size} bytes")
+        content += b"".join(slots).rjust(size * _SLOTS, b"\0")  # the node reuses the last slots last
+    replace_file(fs, directory, FILE_NAME, lambda _: bytes(content))
+
+
+def _slot(data: bytes) -> bytes:
+    return _HEAD.pack(VERSION, len(data), crc32(data)) + data
+
+
 class OutcomesFile:
     """Failures are ignored: a node without the record relies on its peers."""
 
@@ -86,7 +119,7 @@ class OutcomesFile:
         try:
             if self._file is None:
                 self._file = open_or_create(self._fs, self._path)
-            self._file.pwrite(_HEAD.pack(VERSION, len(data), crc32(data)) + data, offset)
+            self._file.pwrite(_slot(data), offset)
         except OSError:
             self.close()
 

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import groupby, pairwise
@@ -43,6 +43,7 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.files import storage_errors
 from replog.storage.hard_state import StoredHardState
 from replog.storage.opening import lock_directory, wal_options
+from replog.storage.outcomes import Mark, store_marks
 from replog.storage.snapshots.store import SnapshotStore
 from replog.storage.state_directory import StateDirectory
 from replog.types import (
@@ -117,11 +118,13 @@ def restore_directory(
     fs: FileSystem,
     force: bool = False,
     keep_revisions: bool = False,
+    outcomes: Sequence[Mark] = (),
 ) -> None:
     """Write the node's data directory. It is atomic, and durable on return.
 
-    `entries` are those after the snapshot, up to `last`. Raises `ConfigError`, `StorageError`,
-    `WalError`, and the errors of `body` and `entries`.
+    `entries` are those after the snapshot, up to `last`. The node checks their replay against
+    `outcomes`. Raises `ConfigError`, `StorageError`, `WalError`, and the errors of `body` and
+    `entries`.
     """
     directory = node.directory
     membership = new_membership(cluster, last, keep_revisions=keep_revisions)
@@ -141,6 +144,8 @@ def restore_directory(
                     _append(storage, (run for frames in entries for run in _converted(frames, codec, membership)))
                     assert storage.last_index == last.index
                     _append(storage, _own_entries(node, last, membership, codec, keep_revisions=keep_revisions))
+                if outcomes:
+                    store_marks(staged, directory, outcomes)
         finally:
             lock.release()
 

@@ -20,6 +20,7 @@ from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5
 from replog.config import KIB, MIB
 from replog.errors import HistoryCompacted, SnapshotCorrupt, Unavailable
+from replog.node.backup.outcomes import FileEnd
 from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
 from replog.node.status import machine_name
@@ -38,6 +39,7 @@ _IDLE_BYTES_MAX: Final = 64 * KIB
 _LOADED_ENTRIES_PER_SECOND: Final = 100
 _ENTRY_BYTES_GUESS: Final = 200
 """Weighs the log against the snapshot, for the progress."""
+_DIGEST_PAUSE_SECONDS: Final = 0.005
 _FIRST_ENTRIES_MAX: Final = 64
 """Bounds the work in the owner's turn."""
 
@@ -86,13 +88,16 @@ class Exporter:
             meta, checksum, body = await self._open_snapshot(fresh=True)
         with body:
             await gate.enter()
-            last = max(meta.index, self._replica.applied_index) if with_log and not fresh else meta.index
-            manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum))
+            has_log = with_log and not fresh and self._replica.applied_index > meta.index
+            end = await self._file_end(digests_at_any_cost=True) if has_log else None
+            last = max(meta.index, end.index) if end is not None else meta.index
+            manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum, end))
             yield BackupExport(manifest, self._blocks(manifest, body))
 
     async def log_after(self, base: Index, bytes_max: int, upto: Index = INDEX_MAX) -> BackupExport:
         """The applied entries after `base`: at least one, and about `bytes_max` at most."""
-        last, blocks = min(upto, self._replica.applied_index), []
+        end = await self._file_end()
+        last, blocks = min(upto, end.index), []
         index, left_bytes = base, bytes_max
         while index < last and left_bytes > 0:
             data, index, _ = await self._read_log(index, last)
@@ -103,7 +108,13 @@ class Exporter:
             while blocks:
                 yield ExportBlock(blocks.pop(0))
 
-        return BackupExport(await self._in_turn(lambda: self._manifest(base, index)), stream())
+        return BackupExport(await self._in_turn(lambda: self._manifest(base, index, end=end)), stream())
+
+    async def _file_end(self, *, digests_at_any_cost: bool = False) -> FileEnd:
+        end = FileEnd(self._replica, digests_at_any_cost=digests_at_any_cost)
+        while not await self._in_turn(end.step):  # noqa: ASYNC110 - each call does a part of the work
+            await asyncio.sleep(_DIGEST_PAUSE_SECONDS)
+        return end
 
     async def next_timer(self) -> tuple[Index, Time | None]:
         """The applied index, and when the state at that index changes without a command."""
@@ -216,7 +227,14 @@ class Exporter:
         """Only the owner may touch the log."""
         return await self._group.read_in_turn(call)
 
-    def _manifest(self, base: Index, last: Index, snapshot: SnapshotMeta | None = None, checksum: int = 0) -> Manifest:
+    def _manifest(
+        self,
+        base: Index,
+        last: Index,
+        snapshot: SnapshotMeta | None = None,
+        checksum: int = 0,
+        end: FileEnd | None = None,
+    ) -> Manifest:
         self.sample_clock()
         base_mark, base_time = self._entry(base, snapshot)
         last_mark, last_time = self._entry(last, snapshot)
@@ -232,6 +250,7 @@ class Exporter:
             snapshot=snapshot,
             snapshot_checksum=checksum,
             snapshot_unix_ms=unix_ms_of(anchors, base_mark.term, base_time) if snapshot is not None else 0,
+            outcomes=end.marks(base, last) if end is not None else (),
         )
 
     def _entry(self, index: Index, snapshot: SnapshotMeta | None = None) -> tuple[EntryMark, Time]:
@@ -278,8 +297,14 @@ class _StoppedExporter(Exporter):
         meta, checksum, body = await self._open_snapshot(fresh=False)
         with body:
             last = max(meta.index, self._replica.applied_index) if with_log else meta.index
-            manifest = self._manifest(meta.index, last, meta, checksum)
+            manifest = self._manifest(meta.index, last, meta, checksum, await self._file_end())
             yield BackupExport(manifest, self._blocks(manifest, body))
+
+    async def _file_end(self, *, digests_at_any_cost: bool = False) -> FileEnd:  # noqa: ARG002
+        """The state machine may be closed, so only the digests in the node's record are used."""
+        end = FileEnd(self._replica)
+        end.capture()
+        return end
 
     async def has_written(self, manifest: Manifest) -> bool:
         """The cluster may have continued without this node, so a file can be ahead of it."""

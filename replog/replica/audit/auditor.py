@@ -119,6 +119,10 @@ class Auditor(Audit):
     # -- state ------------------------------------------------------------------------------------
 
     @property
+    def digester(self) -> Digester:
+        return self._digester
+
+    @property
     def is_replaying(self) -> bool:
         return self._replay.stop != INDEX_MAX
 

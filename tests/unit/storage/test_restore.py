@@ -10,6 +10,7 @@ from replog.codec import encode_membership
 from replog.errors import BackupCorrupt, ConfigError, DirectoryLocked, StorageError
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
+from replog.storage.outcomes import Mark, OutcomesFile
 from replog.storage.restore import LastEntry, new_membership, restore_directory
 from replog.testing.disks.enumerator import enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
@@ -29,6 +30,7 @@ ENTRIES = [
         101,
     )
 ]
+MARKS = [Mark(106, 2, 50, b"tally", 1, {1: 2}), Mark(108, 2, 50, b"tally")]
 
 
 def restore(files, cluster=NEW, entries=ENTRIES, **options):
@@ -105,6 +107,17 @@ def test_existing_data_is_replaced_only_by_force_and_never_under_a_running_node(
     assert files.files()["data/audit.log"] == b"kept"
 
 
+def test_of_more_marks_than_fit_the_last_one_and_the_last_digest_are_kept():
+    files = MemoryFileSystem()
+    marks = [Mark(index, 2, 50, b"tally", 0, {1: index} if index < 300 else {}) for index in range(1, 1000)]
+
+    restore(files, outcomes=marks)
+
+    kept = OutcomesFile(files, "data").load()
+    assert marks[298] in kept
+    assert marks[-1] in kept
+
+
 def test_a_source_that_fails_midway_changes_nothing():
     def entries():
         yield from ENTRIES
@@ -125,7 +138,7 @@ def test_a_crash_leaves_the_old_data_or_the_new_and_never_an_empty_node(has_data
     outcomes = set()
 
     def run(files, mark):
-        restore(files, force=True)
+        restore(files, force=True, outcomes=MARKS)
         mark("done")
 
     def check(image, marks):
@@ -141,6 +154,8 @@ def test_a_crash_leaves_the_old_data_or_the_new_and_never_an_empty_node(has_data
             return False
         assert outcome in ([RESTORED] if marks else [RESTORED, OLD if has_data else "interrupted"])
         assert not any(".restoring" in path for path in files.files())
+        if outcome == RESTORED and image.possible:
+            assert OutcomesFile(files, "data").load() == MARKS
         outcomes.add(outcome)
         if outcome == "interrupted" and image.at % 8 == 0:
             restore(files)

@@ -1,0 +1,108 @@
+"""A restore gives the acknowledged state, or refuses before it serves and names a remedy."""
+
+import asyncio
+import json
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from replog import BytesSnapshot, Node, StateMachine
+from replog.errors import ReplayDiverged
+from replog.restore import plan_restore
+from replog.server.config_file import load
+from tests.compat.test_backup_format import FIXTURE
+from tests.integration.backup.support import PUBLIC, shipped
+from tests.integration.cluster_of_nodes import until
+from tests.integration.restore.clusters import configure, restore_all
+
+pytestmark = pytest.mark.slow
+
+
+class Till(StateMachine):
+    """Adds up amounts. Its results do not show the total, so only a digest finds a difference."""
+
+    def __init__(self, rounding=int):
+        self.total, self.rounding = 0, rounding
+
+    def apply(self, entry):
+        self.total += self.rounding(float(entry.payload))
+        return b""
+
+    def snapshot(self):
+        return BytesSnapshot(b"%d" % self.total)
+
+    def restore(self, source):
+        self.total = int(source.read())
+
+    def state_digest(self):
+        return b"%d" % self.total
+
+
+def node_of(config, machine):
+    found = load(str(config), {})
+    return Node(found.cluster, found.node, machine)
+
+
+@asynccontextmanager
+async def started(configs, rounding):
+    async with AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(node_of(each, Till(rounding))) for each in configs]
+
+
+async def totals(configs, rounding):
+    """The totals that the nodes serve. Raises the error with which one of them stops."""
+    async with started(configs, rounding) as nodes:
+        await until(lambda: any(each.failure for each in nodes) or not any(each.not_ready_reason() for each in nodes))
+        if failure := next((each.failure for each in nodes if each.failure), None):
+            raise failure
+        return {each.state_machine.total for each in nodes}
+
+
+async def back_up(directory, **settings):
+    """Write the backups `continuous` and `single` of a total of 6, and return their last index."""
+    settings |= {"backup_to": str(directory / "continuous"), "backup_interval_seconds": 0.1}
+    async with started(configure(directory / "old", "n1", **settings), int) as (node,):
+        await shipped(node)
+        await node.propose(b"1")
+        await shipped(node)
+        await node.propose_many([b"2.9", b"3"])
+        await shipped(node)
+        await node.create_backup(directory / "single")
+        return node.applied_index
+
+
+@pytest.mark.parametrize("source", ["single", "continuous"])
+async def test_a_replay_with_another_outcome_is_refused_and_the_former_code_starts(tmp_path, source):
+    await back_up(tmp_path)
+    new = configure(tmp_path / "new", "a")
+    await asyncio.to_thread(restore_all, tmp_path / source, new)
+
+    with pytest.raises(ReplayDiverged):
+        await totals(new, round)
+
+    assert await totals(new, int) == {6}
+    assert await totals(new, round) == {6}
+    assert "unverified" not in plan_restore(tmp_path / source).describe()
+
+
+async def test_a_point_between_two_records_is_called_unverified_and_names_a_verified_one(tmp_path):
+    last = await back_up(tmp_path)
+
+    text = plan_restore(tmp_path / "continuous", to_index=last - 1).describe()
+
+    assert f"entries {last - 1} to {last - 1} is unverified" in text
+    assert f"--to-index {last - 2}" in text
+    assert "unverified" not in plan_restore(tmp_path / "continuous", to_index=last - 2).describe()
+
+
+def test_the_replay_of_a_backup_without_outcomes_is_called_unverified():
+    assert "the replay of entries 5 to 8 is unverified" in plan_restore(FIXTURE / "continuous").describe()
+
+
+async def test_the_receipts_of_an_encrypted_backup_have_no_checksums_of_its_data(tmp_path):
+    await back_up(tmp_path, backup_recipients=[PUBLIC])
+
+    receipts = [json.loads(path.read_text()) for path in tmp_path.glob("continuous/*/log/*.json")]
+
+    assert receipts
+    assert not any(each["manifest"].get("outcomes") for each in receipts)
