@@ -49,7 +49,7 @@ _ANY: Final = ValueCodec("a digest", Any, "state")
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class _Layout:
+class Layout:
     """What the possible shapes of a value say about order. Where they do not, order is ignored."""
 
     def __init__(self, shapes: Iterable[Shape]) -> None:
@@ -58,35 +58,37 @@ class _Layout:
         words = {each[0] for each in self._shapes}
         self._is_known = words.isdisjoint({"Any", "Same", "Custom"})
         self.is_ordered = self._is_known and words.isdisjoint({"Set", "FrozenSet"}) and not words.isdisjoint(_SEQUENCES)
-        self._fields: dict[object, _Layout] = {}
+        self.is_record = not words.isdisjoint({"Map", "Fields", "Tuple"})
+        """Whether its parts may have different layouts."""
+        self._fields: dict[object, Layout] = {}
 
-    def _inside(self, shapes: Iterable[Shape]) -> _Layout:
+    def _inside(self, shapes: Iterable[Shape]) -> Layout:
         return type(self)(shapes if self._is_known else ())
 
-    def under(self, tag: tags.Tagged) -> _Layout:
+    def under(self, tag: tags.Tagged) -> Layout:
         """Of the content of `tag`. Reads add nothing to a `defaultdict` without a factory."""
         is_set, has_factory = tag.name in _SET_TAGS, tag.name == "defaultdict" and any(tag.details)
         return self._of_set if is_set else self._of_defaultdict if has_factory else self
 
     @cached_property
-    def _of_set(self) -> _Layout:
+    def _of_set(self) -> Layout:
         found = copy(self)
         found.is_ordered = False
         return found
 
     @cached_property
-    def _of_defaultdict(self) -> _Layout:
+    def _of_defaultdict(self) -> Layout:
         found = copy(self)
         found.skips_empty = True
         return found
 
-    def each_item(self, start: int = 0) -> Iterator[_Layout]:
+    def each_item(self, start: int = 0) -> Iterator[Layout]:
         """Of an array's items from the position `start` on. In a set, positions vary by node."""
         positions = self._positions[start:] if self.is_ordered else ()
         return chain(positions, repeat(self._items)) if positions else repeat(self._items)
 
     @cached_property
-    def _positions(self) -> list[_Layout]:
+    def _positions(self) -> list[Layout]:
         """Of the items of a tuple or an array-like record."""
         fixed = [each[2:] for each in self._shapes if each[0] == "Tuple"]
         for _, limits, *fields in (each for each in self._shapes if each[0] == "Fields"):
@@ -95,19 +97,19 @@ class _Layout:
         return [self._inside([*filter(None, shapes), *anywhere]) for shapes in zip_longest(*fixed)]
 
     @cached_property
-    def _items(self) -> _Layout:
+    def _items(self) -> Layout:
         arrays = [each for each in self._shapes if each[0] in (*_SEQUENCES, "Set", "FrozenSet")]
         return self._inside(part[2] if each[0] == "Fields" else part for each in arrays for part in each[2:])
 
     @cached_property
-    def keys(self) -> _Layout:
+    def keys(self) -> Layout:
         return self._inside(each[2] for each in self._shapes if each[0] == "Dict")
 
     @cached_property
     def _names(self) -> frozenset[object]:
         return frozenset(field[0] for each in self._shapes if each[0] == "Map" for field in each[2:])
 
-    def value(self, key: object) -> _Layout:
+    def value(self, key: object) -> Layout:
         """Of a dict's values, or of the field `key` of a record."""
         name = key if type(key) is str and key in self._names else None
         if name not in self._fields:
@@ -116,35 +118,35 @@ class _Layout:
         return self._fields[name]
 
 
-class _Version6Layout(_Layout):
+class _Version6Layout(Layout):
     """The rules before cluster version 7, which ignore more.
 
     All dicts of an attribute skip their empty values if one does. The positions of a tuple share
     one layout, and nothing is ordered inside a tagged set.
     """
 
-    def _inside(self, shapes: Iterable[Shape]) -> _Layout:
+    def _inside(self, shapes: Iterable[Shape]) -> Layout:
         found = super()._inside(shapes)
         found.skips_empty = self.skips_empty
         return found
 
-    def under(self, tag: tags.Tagged) -> _Layout:
+    def under(self, tag: tags.Tagged) -> Layout:
         return _UNKNOWN if tag.name in _SET_TAGS else self
 
-    def each_item(self, start: int = 0) -> Iterator[_Layout]:  # noqa: ARG002 - they are all alike
+    def each_item(self, start: int = 0) -> Iterator[Layout]:  # noqa: ARG002 - they are all alike
         return repeat(self._items)
 
 
 _UNKNOWN: Final = _Version6Layout(())
 
 
-def _untagged(value: Any, layout: _Layout) -> tuple[Any, _Layout]:
+def untagged(value: Any, layout: Layout) -> tuple[Any, Layout]:
     while type(value) is tags.Tagged:
         value, layout = value.content, layout.under(value)
     return value, layout
 
 
-def _normal(value: Any, layout: _Layout) -> Any:
+def _normal(value: Any, layout: Layout) -> Any:
     """A value whose encoding is the same on every healthy node."""
     cls = type(value)
     if cls in _PLAIN:
@@ -152,7 +154,7 @@ def _normal(value: Any, layout: _Layout) -> Any:
     if cls is float:
         return int(value) if value.is_integer() and -(2**63) <= value < 2**64 else value
     if cls is tags.Tagged:
-        return _normal(*_untagged(value, layout))
+        return _normal(*untagged(value, layout))
     if cls is dict and _PLAIN.issuperset(map(type, value.values())) and _PLAIN.issuperset(map(type, value)):
         return (_sum(filter(itemgetter(1), value.items()) if layout.skips_empty else value.items()),)
     if cls is dict or cls is tags.Pairs:
@@ -165,7 +167,7 @@ def _sum(values: Iterable[Any]) -> int:
     return sum([each * each % _PRIME for each in map(crc32, map(_encode, values))])
 
 
-def _sum_pairs(pairs: Iterable[tuple[Any, Any]], layout: _Layout) -> int:
+def _sum_pairs(pairs: Iterable[tuple[Any, Any]], layout: Layout) -> int:
     keys, values = layout.keys, layout.value
     return _sum_normal(
         (
@@ -179,19 +181,19 @@ def _sum_pairs(pairs: Iterable[tuple[Any, Any]], layout: _Layout) -> int:
     )
 
 
-def _sum_normal(pairs: Iterable[tuple[Any, Any]], layout: _Layout) -> int:
+def _sum_normal(pairs: Iterable[tuple[Any, Any]], layout: Layout) -> int:
     empty = _EMPTY if layout.skips_empty else ()
     return _sum(pair for pair in pairs if pair[0] != UNSET_KEY and pair[1] not in empty)
 
 
-def _sum_items(items: Any, layout: _Layout, start: int) -> int:
+def _sum_items(items: Any, layout: Layout, start: int) -> int:
     normal = items if _PLAIN.issuperset(map(type, items)) else map(_normal, items, layout.each_item(start))
     return _sum(enumerate(normal, start) if layout.is_ordered else normal)
 
 
-def _normal_in_steps(value: Any, layout: _Layout, depth: int = 0) -> Generator[None, None, Any]:
+def _normal_in_steps(value: Any, layout: Layout, depth: int = 0) -> Generator[None, None, Any]:
     """The same as `_normal`."""
-    value, layout = _untagged(value, layout)
+    value, layout = untagged(value, layout)
     if type(value) not in _CONTAINERS:
         return _normal(value, layout)
     is_map = type(value) in (dict, tags.Pairs)
@@ -216,7 +218,7 @@ def _normal_in_steps(value: Any, layout: _Layout, depth: int = 0) -> Generator[N
 class _DigestPlan(NamedTuple):
     """The layouts of an object's attributes, and what they follow from."""
 
-    layouts: dict[str, tuple[str, _Layout]]
+    layouts: dict[str, tuple[str, Layout]]
     """By attribute, with its part's name, which differs between nodes whose containers do."""
     record: RecordedState
     generation: Generation
@@ -233,7 +235,7 @@ def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[s
     for name, _, shape in record.state[2:]:
         if name in compared:
             has_defaultdict = current_name(state, name) in defaulting
-            layout = (_Version6Layout if is_version_6 else _Layout)([shape])
+            layout = (_Version6Layout if is_version_6 else Layout)([shape])
             layout.skips_empty = is_version_6 and has_defaultdict
             layouts[name] = name + " (defaultdict)" * has_defaultdict, layout
     return _DigestPlan(layouts, record, generation, defaulting, is_version_6)
@@ -244,11 +246,11 @@ def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
     hosted, found = generation.hosted, dict[str, msgspec.Raw]()
     for name, value in vars(hosted.instance).items():
         with suppress(Exception):
-            found |= generation.downgraded({name: _encode_leniently(hosted.state.codecs[name], value)}, stored)
+            found |= generation.downgraded({name: encode_leniently(hosted.state.codecs[name], value)}, stored)
     return found
 
 
-def _encode_leniently(codec: ValueCodec, value: Any) -> msgspec.Raw:
+def encode_leniently(codec: ValueCodec, value: Any) -> msgspec.Raw:
     """A value that does not fit its annotation gets the digest that a wider one would give it.
 
     `Any` provides that, except for times, and for unions that store the name of their member.
@@ -286,7 +288,7 @@ class Digests:
                 continue  # the attribute is not compared
         return Digest(found)
 
-    def _capture(self, lineage: ObjectLineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, _Layout]]:
+    def _capture(self, lineage: ObjectLineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, Layout]]:
         stored, active = versions.stored(lineage.names), lineage.active
         if stored is None or stored.state is None:
             return  # its values are provisional, or members may know no schemas

@@ -49,6 +49,7 @@ from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
+from replog.objects.whole_digest import whole_digest
 from replog.statemachine import CommandError, Digest, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
@@ -492,6 +493,9 @@ class ObjectMachine(VersionedStateMachine):
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
         return self.__digests.steps(self.versions)
+
+    def _replog_whole_digest(self) -> Generator[None, None, Digest]:
+        return whole_digest(self.code, self.versions)
 
     def _replog_would_lose_state(self) -> bool:
         return not self.versions.schemas or any(discarded(self.code, self.versions))

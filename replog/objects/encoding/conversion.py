@@ -78,7 +78,7 @@ def upgrade_large(raw: Raw, shape: Shape, path: str) -> Raw:
 
 def result_upgrader(shape: Shape) -> Callable[[bytes], bytes] | None:
     """Renames the fields of a result from a node with older code; None if `shape` renames none."""
-    former = [_encode(name) for each in _within(shape) for name in each[1].get("renamed", ())]
+    former = [_encode(name) for each in within(shape) for name in each[1].get("renamed", ())]
     if not former:
         return None
     convert = upgrader(shape, "")
@@ -91,12 +91,12 @@ def result_upgrader(shape: Shape) -> Callable[[bytes], bytes] | None:
     return upgrade
 
 
-def _within(shape: Shape) -> Iterator[Shape]:
+def within(shape: Shape) -> Iterator[Shape]:
     """`shape` and all shapes inside it."""
     word, _, *parts = shape
     yield shape
     for each in parts if word not in ("Literal", "Same") else ():
-        yield from _within(each[2] if word in RECORDS else each)
+        yield from within(each[2] if word in RECORDS else each)
 
 
 def _strict(shape: Shape) -> Shape:
@@ -145,7 +145,7 @@ def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert
 
 def _is_recursive(shape: Shape) -> bool:
     """Whether `shape` refers to an enclosing record, which may have changed."""
-    return any(each[0] == "Same" for each in _within(shape))
+    return any(each[0] == "Same" for each in within(shape))
 
 
 def _is_instance(raw: Raw, shape: Shape) -> bool:

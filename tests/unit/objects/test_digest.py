@@ -68,6 +68,16 @@ def digest(hint, value, recorded=None):
     return parts.get("Holder.value") or parts["Holder.value (defaultdict)"]
 
 
+def whole_parts(hint, value, recorded=None):
+    machine = hosting(hint, recorded)
+    machine.own_objects[0].value = value
+    return finish(machine._replog_whole_digest()).parts
+
+
+def whole_digest(hint, value, recorded=None):
+    return whole_parts(hint, value, recorded)["Holder.value"]
+
+
 ONE, OTHER = [0, 8, 16], [16, 8, 0]  # they collide in a small set, so its order follows theirs
 MANY = list(range(20_000))
 PAIRS = [(0, 1), (1, 0)]  # so do these
@@ -102,6 +112,7 @@ PAIRS = [(0, 1), (1, 0)]  # so do these
 def test_equal_states_have_equal_digests(hint, one, other):
     assert list(set(ONE)) != list(set(OTHER))
     assert digest(hint, one) == digest(hint, other)
+    assert whole_digest(hint, one) == whole_digest(hint, other)
 
 
 @pytest.mark.parametrize(
@@ -133,6 +144,7 @@ def test_equal_states_have_equal_digests(hint, one, other):
 )
 def test_different_states_have_different_digests(hint, one, other):
     assert digest(hint, one) != digest(hint, other)
+    assert whole_digest(hint, one) != whole_digest(hint, other)
 
 
 def test_a_large_state_is_captured_at_once_and_digested_in_steps():
@@ -171,6 +183,7 @@ def test_widening_an_annotation_to_fit_a_value_is_no_difference(narrow, wide, va
 
     assert before.items() <= after.items()
     assert (before == after) == is_compared
+    assert whole_parts(narrow, value) == (whole_parts(wide, value, narrow) if is_compared else {})
 
 
 def test_values_that_change_places_change_the_digest():
@@ -178,3 +191,4 @@ def test_values_that_change_places_change_the_digest():
     one, other = {"acct7596": 28552, "acct6186": 50167}, {"acct7596": 50167, "acct6186": 28552}
 
     assert digest(dict[str, int], one) != digest(dict[str, int], other)
+    assert whole_digest(dict[str, int], one) != whole_digest(dict[str, int], other)
