@@ -56,9 +56,12 @@ class _Definition(NamedTuple):
         return self.is_virtual and re.search(module, _tokens(self.sql), re.IGNORECASE | re.DOTALL) is not None
 
 
-class _Table(NamedTuple):
+class Table(NamedTuple):
     name: str
     select: str
+    """Reads the rows in their stored order, from an offset."""
+    select_after_rowid: str
+    """Reads those after a rowid, which is the last column. Empty if there is none."""
     blocks: int
 
 
@@ -66,7 +69,7 @@ def digest(connection: sqlite3.Connection, sweep: int, clock: Callable[[], float
     """A statement that fails leaves out the remaining parts, unless it suggests corruption."""
     began, parts, all_parts = clock(), Parts(), None
     try:
-        tables = _survey(connection, parts, cluster_version)
+        tables = survey(connection, parts, cluster_version)
         all_parts = partial(_all_parts, [*parts], tables)
         connection.text_factory = _as_text if cluster_version >= VERSION_7 else bytes
         _digest_rows(connection, tables, sweep, parts, clock)
@@ -79,11 +82,11 @@ def digest(connection: sqlite3.Connection, sweep: int, clock: Callable[[], float
     return Digest(parts, clock() - began, all_parts)
 
 
-def _all_parts(surveyed: list[str], tables: list[_Table]) -> Iterable[str]:
+def _all_parts(surveyed: list[str], tables: list[Table]) -> Iterable[str]:
     return chain(surveyed, (_block_name(table, block) for table in tables for block in range(table.blocks)))
 
 
-def _block_name(table: _Table, block: int) -> str:
+def _block_name(table: Table, block: int) -> str:
     return f"table {table.name} from row {block * BLOCK_ROWS + 1}"
 
 
@@ -93,6 +96,11 @@ def count_rows(connection: sqlite3.Connection) -> int:
     Outcomes depend on it (`replog.sqlite.budget`), so it keeps the tables of cluster version 6.
     """
     return sum(_count(connection, each.name) for each in _definitions(connection, VERSION_6) if each.is_stored)
+
+
+def has_index_without_content(connection: sqlite3.Connection) -> bool:
+    """Whether a full-text table stores only its index, which no digest covers."""
+    return any(each.uses(r"using '?fts[45]\b.*[(,] content =") for each in _definitions(connection, VERSION_7))
 
 
 def _count(connection: sqlite3.Connection, table: str) -> int:
@@ -118,7 +126,8 @@ def _definitions(connection: sqlite3.Connection, cluster_version: int) -> list[_
     return [each for each in objects if each.table not in indexes]
 
 
-def _survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) -> list[_Table]:
+def survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) -> list[Table]:
+    """Add the checksums of the schema and the tables' sizes to `parts`, and return the tables."""
     definitions, is_complete = _definitions(connection, cluster_version), cluster_version >= VERSION_7
     parts["the schema"] = _checksum((each.name, _tokens(each.sql)) for each in definitions)
     if is_complete:
@@ -127,9 +136,9 @@ def _survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) 
     for each in definitions:
         name = each.name
         if each.is_stored:
-            rows, select = _count(connection, name), _select(connection, name, with_rowid=is_complete)
+            rows, (select, after_rowid) = _count(connection, name), _selects(connection, name, with_rowid=is_complete)
         elif is_complete and each.uses(_RTREE):  # by rowid, since the order of a scan follows the tree's shape
-            rows = _count(connection, f"{name}_rowid")
+            rows, after_rowid = _count(connection, f"{name}_rowid"), ""
             ids = f"SELECT rowid AS id FROM main.{quoted(f'{name}_rowid')} NOT INDEXED LIMIT -1 OFFSET ?"  # noqa: S608
             select = f"SELECT t.* FROM ({ids}) AS i CROSS JOIN main.{quoted(name)} AS t ON t._rowid_ = i.id"  # noqa: S608
         else:
@@ -138,20 +147,21 @@ def _survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) 
                 parts[f"the settings of table {name}"] = _checksum(connection.execute(settings).fetchall())
             continue
         parts[f"the size of table {name}"] = _checksum([rows])
-        tables.append(_Table(name, select, -(-rows // BLOCK_ROWS)))
+        tables.append(Table(name, select, after_rowid, -(-rows // BLOCK_ROWS)))
     return tables
 
 
-def _select(connection: sqlite3.Connection, table: str, *, with_rowid: bool) -> str:
-    """The rows in their stored order, from an offset. Generated columns follow from the others."""
+def _selects(connection: sqlite3.Connection, table: str, *, with_rowid: bool) -> tuple[str, str]:
+    """The two statements of a `Table`. Generated columns follow from the others."""
     names = connection.execute("SELECT name FROM pragma_table_xinfo(?) WHERE NOT hidden", [table]).fetchall()
     columns = [quoted(name) for (name,) in names]
-    if with_rowid and (rowid := rowid_of(connection, table)):
+    if rowid := rowid_of(connection, table) if with_rowid else None:
         columns.append(rowid)
     keys = connection.execute("SELECT name, coll, desc FROM pragma_index_xinfo(?) WHERE key", [table]).fetchall()
     order = ", ".join(f"{quoted(key)} COLLATE {quoted(collation)}{' DESC' * desc}" for key, collation, desc in keys)
     source = f"main.{quoted(table)} {f'ORDER BY {order}' if order else 'NOT INDEXED'}"
-    return f"SELECT {', '.join(columns)} FROM {source} LIMIT -1 OFFSET ?"  # noqa: S608 - quoted
+    select = f"SELECT {', '.join(columns)} FROM {source}"  # noqa: S608 - quoted
+    return f"{select} LIMIT -1 OFFSET ?", f"{select} WHERE {rowid} > ?" if rowid else ""
 
 
 @lru_cache(maxsize=1024)
@@ -161,7 +171,7 @@ def _tokens(sql: str) -> str:
 
 
 def _digest_rows(
-    connection: sqlite3.Connection, tables: list[_Table], sweep: int, parts: Parts, clock: Callable[[], float]
+    connection: sqlite3.Connection, tables: list[Table], sweep: int, parts: Parts, clock: Callable[[], float]
 ) -> None:
     began = clock()
     skipped = int(sweep * _GOLDEN_RATIO % 1 * sum(table.blocks for table in tables))

@@ -293,8 +293,12 @@ class DatabaseFile:
         self._database._internally(self._database._settings.after_rollback)
 
     def digest(self, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:
+        return self.inspect(lambda connection: digest(connection, sweep, clock, cluster_version))
+
+    def inspect(self, read: Callable[[sqlite3.Connection], _T]) -> _T:
+        """Run statements of the node's own. An error aborts the transaction."""
         try:
-            return self.call("", lambda database: digest(database._connection, sweep, clock, cluster_version))
+            return self.call("", lambda database: read(database._connection))
         except sqlite3.Error as error:
             self._database._abort(error)
 

@@ -21,6 +21,7 @@ from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
 from replog.sqlite.transaction import OpenTransaction
+from replog.sqlite.whole_digest import WholeDigest
 from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
 from replog.system.memory import MemoryMeter
 from replog.text.loggers import named_logger
@@ -273,6 +274,19 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         while self._may_use_threads and not _is_done_soon(future):
             yield
         return Digest({}) if isinstance(future.exception(), sqlite3.Error | MemoryError) else future.result()
+
+    def _replog_whole_digest(self) -> Generator[None, None, Digest]:
+        digest = WholeDigest(self._step_clock)
+        work = partial(self._file.inspect, digest.read_slice)
+        while True:
+            future = self._submit_at_applied(partial(self.__open_transaction.read, work))
+            while self._may_use_threads and not _is_done_soon(future):
+                yield
+            if isinstance(future.exception(), sqlite3.Error | MemoryError):
+                return Digest({})
+            if future.result():
+                return Digest(digest.parts)
+            yield
 
     def _digest_rows(self) -> bytes:
         """For tests: a digest of the schema and all rows, whatever their layout in the file."""
