@@ -89,7 +89,8 @@ def plan_restore(
     - `skip_hash_check`: accept an etcd database that was copied from a data directory.
     - `identities`, `allow_unencrypted`: for an encrypted backup, as in `replog.backup.Catalog`.
 
-    Raises a `BackupError`, `FormatUnknown` or `ConfigError`.
+    Raises a `BackupError`, `FormatUnknown` or `ConfigError`. Raises `ReplayDiverged` for a SQL
+    backup without outcomes that would lose a transaction with this process's SQLite.
     """
     if to_index is not None and type(to_index) is not int:
         raise WrongArgument("to_index", to_index, "a log index")
@@ -107,6 +108,11 @@ def plan_restore(
     )
     last, last_command, command_bytes_max = _verify(reader)
     outcomes = tuple(reader.outcomes())
+    warnings = coverage_notes(outcomes, reader.snapshot.index, last_command)
+    if last_command and reader.sqlite_version and not outcomes:
+        from replog.restore.sql_trial import check_other_sqlite  # other restores need no SQLite
+
+        warnings += check_other_sqlite(reader)
     return RestorePlan(
         source=reader.path,
         kind=reader.kind,
@@ -117,7 +123,7 @@ def plan_restore(
         snapshot_index=reader.snapshot.index,
         later_entries=reader.later_entries,
         command_bytes_max=command_bytes_max,
-        notes=(*coverage_notes(outcomes, reader.snapshot.index, last_command), *reader.notes),
+        notes=(*warnings, *reader.notes),
         _reader=reader,
         _last=last,
         _outcomes=outcomes,

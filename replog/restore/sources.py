@@ -32,6 +32,7 @@ from replog.types import EntryFrames, Index, Membership, SnapshotMeta, Time
 _READ_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 512
 _SHA256_BYTES: Final = 32
+_SQLITE_HEADER_BYTES: Final = 100
 
 
 class RestoreSource:
@@ -47,6 +48,8 @@ class RestoreSource:
     later_entries = 0
     """The number of entries that the backup has after the restored ones."""
     digest = ""
+    sqlite_version = ""
+    """The SQLite that wrote the snapshot, if that is a database. `verify_snapshot` sets it."""
     notes: tuple[str, ...] = ()
 
     def verify_snapshot(self) -> Time:
@@ -67,7 +70,7 @@ class RestoreSource:
     def _verify_body(self, body: BinaryIO) -> Time:
         try:
             time = read_table(body).time
-            read_magic(body)
+            self.sqlite_version = _sqlite_version_in(read_magic(body) + body.read(_SQLITE_HEADER_BYTES))
         except MalformedMessage as error:
             if self.snapshot.cluster_version != VERSION_2:
                 raise BackupCorrupt(f"{self.path}: {error}") from None
@@ -75,6 +78,14 @@ class RestoreSource:
         while body.read(_READ_BYTES):
             pass
         return time
+
+
+def _sqlite_version_in(start: bytes) -> str:
+    """The header of a database file ends with the version of the library that last wrote it."""
+    if not start.startswith(b"SQLite format 3\0"):
+        return ""
+    number = int.from_bytes(start[_SQLITE_HEADER_BYTES - 4 : _SQLITE_HEADER_BYTES], "big")
+    return f"{number // 1_000_000}.{number // 1000 % 1000}.{number % 1000}"
 
 
 def is_snapshot_file(location: str) -> bool:

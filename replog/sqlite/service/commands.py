@@ -40,6 +40,11 @@ def version_of(db: Database) -> str:
     return str(db.execute("SELECT version FROM _replog_sql_version")[0][0])
 
 
+def version_after(index: int, payload: bytes) -> str:
+    """The version of the database after this write has succeeded."""
+    return f"{index}-{crc32(payload):x}"
+
+
 def apply(db: Database, entry: Entry) -> bytes:
     command = protocol.unpack(protocol.COMMANDS, entry.payload)
     match command:
@@ -78,7 +83,7 @@ def _write(db: Database, write: RunStatements, entry: Entry) -> SQLReply:
         _set_sequence(db, table, value)
     if write.version or not entry.index % 64:  # rarely for single statements, which it would slow down
         _discard(db, None, entry)
-    db._update_own("UPDATE _replog_sql_version SET version = ?", [f"{entry.index}-{crc32(entry.payload):x}"])
+    db._update_own("UPDATE _replog_sql_version SET version = ?", [version_after(entry.index, entry.payload)])
     db._check_command()  # here, a violated deferred key is reported like other errors
     return SQLReply() if write.version else SQLReply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
 
