@@ -25,7 +25,9 @@ VERSION_7: Final = 7
 """A follower compares a sample of its log with each leader (`replog.replica.log.sampling`)."""
 VERSION_8: Final = 8
 """SQLite commands have limits on large values and on the triggers of virtual tables."""
-NEWEST_VERSION: Final = VERSION_8
+VERSION_9: Final = 9
+"""The log and snapshots record the application's code version (`replog.replica.rollout`)."""
+NEWEST_VERSION: Final = VERSION_9
 """The newest one that this release supports."""
 
 

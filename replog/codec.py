@@ -21,7 +21,7 @@ from enum import IntEnum
 from typing import Any, Final
 
 from replog import history
-from replog.cluster_version import VERSION_5, check_supported
+from replog.cluster_version import VERSION_5, VERSION_9, check_supported
 from replog.errors import FormatUnknown, MalformedMessage
 from replog.history import History
 from replog.types import Entry, EntryKind, Member, Membership
@@ -48,6 +48,8 @@ class SystemEntry(IntEnum):
     """A u64 follows: the floor for `StateMachine.after_recovery`. From cluster version 3 on."""
     END_SESSIONS = 0x11
     """All client sessions end, because the cluster was restored. From cluster version 4 on."""
+    CODE_SWITCH = 0x12
+    """Defined in `replog.replica.sessions.code`. From cluster version 9 on."""
 
 
 _SYSTEM_ENTRIES: Final = frozenset(SystemEntry)
@@ -79,20 +81,27 @@ def decode_recovery(payload: bytes) -> int | None:
     return int(_RECOVERY.unpack(payload)[1])
 
 
-def encode_cluster_version(version: int, of: History | None = None) -> bytes:
+def encode_cluster_version(version: int, of: History | None = None, code_version: str = "") -> bytes:
     """The payload of the SYSTEM entry that raises the cluster version to `version`.
 
     From version 5 on it names the history, since earlier snapshots erase a leader's first entry.
+    From version 9 on, a line feed and the leader's code version may follow.
     """
     name = history.encode(of) if of is not None and version >= VERSION_5 else b""
-    return _CLUSTER_VERSION.pack(SystemEntry.CLUSTER_VERSION, version) + name
+    code = b"\n" + code_version.encode() if code_version and version >= VERSION_9 else b""
+    return _CLUSTER_VERSION.pack(SystemEntry.CLUSTER_VERSION, version) + name + code
+
+
+def decode_code_version(payload: bytes) -> str:
+    """The code version that a CLUSTER_VERSION entry names; empty if it names none."""
+    return payload[_CLUSTER_VERSION.size :].partition(b"\n")[2].decode(errors="replace")
 
 
 def decode_history(payload: bytes) -> History | None:
     """The history that a CLUSTER_VERSION entry names, or None for other SYSTEM entries."""
     if len(payload) <= _CLUSTER_VERSION.size or payload[0] != SystemEntry.CLUSTER_VERSION:
         return None
-    return history.decode(payload[_CLUSTER_VERSION.size :], History)
+    return history.decode(payload[_CLUSTER_VERSION.size :].partition(b"\n")[0], History)
 
 
 def decode_cluster_version(payload: bytes, where: str) -> int | None:

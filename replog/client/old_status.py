@@ -21,6 +21,9 @@ _ADDED: Final[dict[str, Any]] = {
     "application_failures": (),
     "certificate_seconds_left": None,
     "sqlite_version": "",
+    "code_version": "",
+    "code_version_in_force": "",
+    "rollout": "",
     "replog_version": "0.1.0",  # the version of all releases that do not report one
 }
 

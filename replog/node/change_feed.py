@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from replog.errors import IndexUnknown, TryLater
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
+from replog.node.forwarded_reads import ForwardedReads
 from replog.types import Index, Page
 
 _PAGES_KEPT: Final = 16
@@ -26,6 +27,8 @@ _STALL_SECONDS: Final = 0.1
 
 class _Group(Protocol):
     """What the feed needs of `replog.node.group.Group`, which imports it."""
+
+    forwarded_reads: ForwardedReads
 
     def started(self) -> Owner: ...
 
@@ -83,6 +86,13 @@ class ChangeFeed:
         """Wait for the page after `since`. It has no commands if it covers only Raft's entries."""
         while True:
             await self._share.wait()
+            replica = self._group.running().replica
+            if replica.state.auditor.standing.is_provisional:  # other commands may have failed here
+                if (page := await self._group.forwarded_reads.read(lambda peer: peer.follow(since))) is not None:
+                    return page
+                if replica.refusal() is None and not replica.rollout.is_stopping:
+                    await asyncio.sleep(_STALL_SECONDS)
+                    continue
             await self._group.running().gate.wait()
             owner = self._group.running()
             if since < owner.replica.applied_index:

@@ -139,7 +139,7 @@ class Gate:
     async def repaired(self) -> bool:
         """Whether the state had diverged, and was repaired within two election timeouts."""
         repair, clock = self._replica.state.repair, asyncio.get_running_loop().time
-        has_diverged = repair.wrong_since is not None
+        has_diverged = repair.diverged_since is not None
         ends = clock() + self._election_seconds
         while repair.wrong_since is not None and clock() < ends and not isinstance(self.refusal(), NodeStopped):
             await self._polled.wait()
@@ -191,7 +191,8 @@ class Gate:
     def _ask_leader(self) -> None:
         """A read index confirms the state in one round trip; heartbeats take three intervals."""
         is_unconfirmed = self._replica.core.leader is not None and self._replica.state.fresh_tick is None
-        if self._asking is None and is_unconfirmed and self._is_behind():
+        is_provisional = self._replica.state.auditor.standing.is_provisional  # a read could cost a snapshot
+        if self._asking is None and is_unconfirmed and self._is_behind() and not is_provisional:
             self._asking = asyncio.get_running_loop().create_future()
             self._asking.add_done_callback(self._answered)
             self._owner.queue_read(self._asking)

@@ -39,6 +39,7 @@ from replog.errors import (
 from replog.net.bursts import BurstGuard
 from replog.net.scheduling import Tasks
 from replog.node.change_feed import ChangeFeed
+from replog.node.code_version import code_version
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
@@ -47,6 +48,7 @@ from replog.node.driver.read_batches import EmbeddedQueries
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import error_of, pass_on
 from replog.node.event_log import Observations, RepairLog, log_events
+from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
 from replog.node.objects import NodeObjects
 from replog.node.scrubber import Scrubber
@@ -120,6 +122,7 @@ class Group:
         self._storage: Storage | None = None
         self._task: asyncio.Task[None] | None = None
         self._client: ReplogClient | None = None
+        self.forwarded_reads = ForwardedReads(lambda address: self._peer_client([address], follow_leader=False))
         self._retries = Tasks()
         self._context = copy_context()
         """The context of `open`, so that the node's connections inherit no caller's variables."""
@@ -142,6 +145,7 @@ class Group:
         """
         self._context, self._threads = copy_context(), workers
         application = self._new_application()
+        application.code_version = code_version(self.state_machine, self.config.code_version)
         meter = MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass
             object.__setattr__(application.disk_machine, "_replog_meter", meter)
@@ -212,6 +216,7 @@ class Group:
             (*own, *(guarded(each, self._failures) for each in observers)),
             self._threads,
         )
+        self.forwarded_reads.replica = replica
         self.owner.propose_again = self._retry_each
         self.queries = EmbeddedQueries(self.state_machine, inbox, self.owner.gate.wait)
         if (waiters := self.query_waiters) is not None:
@@ -264,6 +269,7 @@ class Group:
     def mark_ended(self) -> None:
         """Wake callers that wait for the node's end or for a leader."""
         self.ended.set()
+        self.forwarded_reads.replica = None
         self.observations.close()
 
     @property
@@ -283,6 +289,7 @@ class Group:
                 self.owner.close()
             if self._client is not None:  # it may have been created meanwhile
                 await self._client.close()
+            await self.forwarded_reads.close()
             if self._retries:  # the stop has ended them
                 await asyncio.wait(self._retries)
 
@@ -513,17 +520,21 @@ class Group:
                 if not self.writable().replica.core.is_leader:  # its leader's membership has yet to arrive
                     await asyncio.sleep(self.cluster.tick_ms / 1000)
                 return None
-            # No timeout here: each caller has its own.
-            self._client = ReplogClient(
-                addresses,
-                cluster_id=self.cluster.cluster_id,
-                timeout=SECONDS_MAX,
-                through_others=False,
-                tls=self.config.certificate_files or "",
-            )
-            self._client.connect_in(self._context)
-            self._client._forward_for(self.history_id, self._conflict_with)
+            self._client = self._peer_client(addresses, follow_leader=True)
         return self._client
+
+    def _peer_client(self, addresses: list[str], *, follow_leader: bool) -> ReplogClient:
+        client = ReplogClient(
+            addresses,
+            cluster_id=self.cluster.cluster_id,
+            timeout=SECONDS_MAX,  # each caller has its own
+            follow_leader=follow_leader,
+            through_others=False,
+            tls=self.config.certificate_files or "",
+        )
+        client.connect_in(self._context)
+        client._forward_for(self.history_id, self._conflict_with)
+        return client
 
     def _conflict_with(self, node: str) -> str:
         """The receiver cannot compare ids if it or this node has none, as after a restore."""

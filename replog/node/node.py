@@ -417,7 +417,22 @@ class Node(ObjectAccess):
         check_seconds("seconds", seconds)
         request = query_of(method).encode_exact(*args, **kwargs)
         await self._before_objects(reads=True)
-        return bool(await self._group.query_until_true(request, seconds))
+        group = self._group
+        ends = group.clock() + seconds
+
+        def left() -> float:
+            return max(0.0, ends - group.clock())
+
+        while True:  # a local wait ends early when the node begins to forward its reads
+            found = await group.forwarded_reads.read(
+                lambda peer: peer.wait_for(left(), method, *args, **kwargs), may_be_stale=True
+            )
+            if found is not None:
+                return found
+            if await group.query_until_true(request, left()):
+                return True
+            if not left() or group.forwarded_reads.address(may_be_stale=True) is None:
+                return False
 
     # -- change feed ------------------------------------------------------------------------------
 
@@ -429,6 +444,10 @@ class Node(ObjectAccess):
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable query, and return the response with the log index of its state."""
         check_bytes("request", request)
+        self._group.running()
+        forwarded = self._group.forwarded_reads.read(lambda peer: peer.query_with_index(request))
+        if (found := await within(timeout, forwarded, reads=True)) is not None:
+            return found
         await self._group.read_barrier(timeout=timeout)
         await self._group.running().gate.wait()
         answer = answers_of(self._group.state_machine, [request])[0]

@@ -83,7 +83,8 @@ class NodeObjects:
 
     def _check_announced(self) -> None:
         self.is_announced = self.is_announced or self.machine.is_announced(self._node_id)
-        if self.is_announced or isinstance(self._owner.gate.refusal(), NodeStopped):
+        is_blocked = bool(self._owner.replica.state.quarantine.blocked)
+        if self.is_announced or is_blocked or isinstance(self._owner.gate.refusal(), NodeStopped):
             self.may_call.set()
         else:
             self.may_call.clear()
@@ -178,6 +179,10 @@ class NodeObjects:
             return
         clock = asyncio.get_running_loop().time
         began = clock()
+        if not may_read and self._owner.replica.rollout.reader is not None:
+            for future in self._waiting:  # their callers ask that peer
+                if not future.done():
+                    future.set_result(None)
         if not may_read:
             self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies no waiter
             if not self._waiting:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from replog.client.requests import CONSISTENCIES, Consistency
@@ -15,10 +15,13 @@ from replog.node.services.membership_plans import check_change
 from replog.node.staleness import bound_age
 from replog.raft.rules.membership import MembershipChange, RemoveNode
 from replog.replica.application.queries import start_answers
+from replog.replica.clock import grace_ms
 from replog.types import EntryId, Membership, NodeId
 from replog.validation.arguments import check_sequence, check_timeout, check_type
 
 _READS_BETWEEN_PAUSES: Final = 64
+_SUCCESSOR_SECONDS_MAX: Final = 20.0
+"""How long the last node with the exact state delays its stop until another has it."""
 
 
 async def transfer_leadership(group: Group, target: NodeId | None, timeout: float | None) -> None:
@@ -48,14 +51,42 @@ async def transfer_leadership(group: Group, target: NodeId | None, timeout: floa
 async def hand_over(group: Group) -> None:
     """Prepare to stop: close the gate, and transfer leadership to save an election timeout."""
     group.started().gate.stop()
-    core = group.started().replica.core
+    core, rollout = group.started().replica.core, group.started().replica.rollout
+    await _settle(group)
     if not core.is_leader or len(core.membership.all_voters) < 2:
         return
     patience = group.cluster.election_timeout_ticks_min * group.cluster.tick_ms / 1000
     try:
-        await transfer_leadership(group, None, patience)
+        await transfer_leadership(
+            group, rollout.best_of(rollout.successors()) if rollout.describe() else None, patience
+        )
     except ReplogError:
         return  # no successor: the others will hold an election
+
+
+async def _settle(group: Group) -> None:
+    """Leave nothing behind that only this code can do, since the next start may have other code."""
+    owner, clock = group.started(), asyncio.get_running_loop().time
+    replica, tick_seconds = owner.replica, group.cluster.tick_ms / 1000
+    core, rollout = replica.core, replica.rollout
+
+    async def wait_while(condition: Callable[[], bool], seconds: float) -> None:
+        ends = clock() + seconds
+        while group.is_running and replica.refusal() is None and clock() < ends and condition():  # noqa: ASYNC110
+            await asyncio.sleep(tick_seconds)
+
+    rollout.is_stopping = True
+    if not replica.application.may_change:
+        return
+    await wait_while(lambda: rollout.is_needed, _SUCCESSOR_SECONDS_MAX)
+    # The leader may acknowledge whatever this follower has stored. So it stores no more, applies
+    # the rest, and so leaves every acknowledged command in a snapshot of any majority.
+    rollout.is_draining = not core.is_leader
+    with owner.commit_waiters:
+        await wait_while(
+            lambda: core.leader is not None and not core.is_leader and replica.applied_index < core.last_index,
+            grace_ms(group.cluster) / 1000,
+        )
 
 
 async def change_membership(
@@ -99,7 +130,12 @@ def _moves(changes: Sequence[MembershipChange], membership: Membership, node: No
 
 async def first_query(group: Group, request: bytes) -> bytes:
     """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
-    if group.running().replica.core.leader is None:
+    replica = group.running().replica
+    if replica.rollout.reader is not None:
+        response = await group.forwarded_reads.read(lambda peer: peer.query(request))
+        if response is not None:
+            return response
+    if replica.core.leader is None:
         await group.until_leader_known()
     group.writable().gate.admit(is_embedded=True)
     assert group.queries is not None
@@ -116,9 +152,16 @@ async def query(
     if not group.reads_here % _READS_BETWEEN_PAUSES:
         # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
+    owner = group.running()
+    if owner.replica.rollout.reader is not None:
+        forwarded = group.forwarded_reads.read(
+            lambda peer: peer.query(request, consistency, max_age), may_be_stale=consistency == "stale"
+        )
+        if (response := await within(timeout, forwarded, reads=True)) is not None:
+            return response
     if consistency == "lease":
         await group.read_barrier(timeout=timeout, by_lease=True)
-    gate = group.running().gate
+    gate = owner.gate
     if consistency == "stale" and max_age is not None:
         await within(timeout, bound_age(group, max_age, gate.wait), reads=True)
     elif gate.refusal() is not None:

@@ -178,6 +178,12 @@ class NodeStatus:
     """The version of replog that the node runs."""
     sqlite_version: str = ""
     """The version of the SQLite library, if the state machine is a SQLite database."""
+    code_version: str = ""
+    """The version of the application's code on this node; empty for the key-value store."""
+    code_version_in_force: str = ""
+    """The code version that decides the outcome of commands, as far as this node has applied."""
+    rollout: str = ""
+    """Describes a change of code in progress. It begins with `blocked:` if an operator must act."""
 
     def to_json(self) -> str:
         """Return the status as one line of JSON, with the field names as keys."""
@@ -226,6 +232,9 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
         sqlite_version=disk._replog_sqlite_version if (disk := replica.application.disk_machine) is not None else "",
+        code_version=replica.application.code_version,
+        code_version_in_force=replica.application.sessions.code.version,
+        rollout=replica.rollout.describe(),
         cluster_version=replica.application.cluster_version,
         cluster_version_max=replica.peers.announcer.supported_version(),
         membership=core.membership,
@@ -245,7 +254,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
             for node, (kind, text) in admission.conflicts().items()
         ),
         bootstrap_pending=admission.bootstrap_pending(),
-        diverged_since=replica.state.repair.wrong_since,
+        diverged_since=replica.state.repair.diverged_since,
         disputed_since=replica.state.auditor.disputes.since,
         divergences=replica.state.repair.divergences,
         incarnations_seen=dict(sorted(admission.directories.seen.items())),
@@ -309,6 +318,8 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
         missing = "" if is_explained else replica.admission.missing_commit()
         causes = (replica.admission.bootstrap_pending(), *refusals[:1], missing)
         return "; ".join(filter(None, ("no leader is known", *causes)))
+    if replica.rollout.reader is not None and not replica.rollout.is_stopping:
+        return _lag(owner)  # it forwards the reads that its own state cannot answer
     refusal = owner.gate.refusal()
     return str(refusal) if refusal is not None else _lag(owner)
 

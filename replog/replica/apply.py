@@ -14,12 +14,13 @@ from operator import itemgetter
 from typing import Final
 
 from replog.cluster_version import VERSION_6
-from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, decode_recovery
+from replog.codec import END_SESSIONS, decode_cluster_version, decode_code_version, decode_membership, decode_recovery
 from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, Resolve, Result
 from replog.replica.log.entries import EntriesUnreadable, EntrySource
 from replog.replica.pending import PendingProposals
+from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.replica.sessions.session import size_of
 from replog.replica.sessions.tally import PERIOD_BITS, Tally, outcomes
@@ -57,6 +58,13 @@ class Audit:
     def after_term(self, term: Term) -> None:
         """The first entry of `term` has been applied."""
 
+    def may_switch(self, index: Index, switch: CodeSwitch) -> bool:  # noqa: ARG002 - for subclasses
+        """The entry `index` is next. False: it waits until the state has been compared with it."""
+        return True
+
+    def after_switch(self) -> None:
+        """An entry has put a code version in force."""
+
 
 _COMMAND: Final = int(EntryKind.COMMAND)
 _FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
@@ -81,6 +89,8 @@ class Applier:
         """The time of that entry. The state's is later while the next command is paused."""
         self.last_command: Index = 0
         """The last command that this process has applied."""
+        self.restored_at: Index = 0
+        """The last applied entry that marks the end of a restored backup."""
         self.audit = Audit()
         self.membership = membership
         """The newest membership among the applied entries."""
@@ -186,6 +196,8 @@ class Applier:
             if self.applied_index < base + at - 1:
                 return
             self._apply_internal(base + at, term, frames.kinds[at], frames.payloads[at])
+            if self.is_stalled:
+                return
         self._apply_commands(frames, last, term, origins)
 
     def _apply_commands(self, frames: EntryFrames, upto: Index, term: Term, origins: Sequence[Origin]) -> None:
@@ -257,10 +269,18 @@ class Applier:
                     self.sessions.tally = Tally.after(index)  # until now each began at its own snapshot
                 if version > self.application.cluster_version:
                     self.application.set_cluster_version(version, index)
+                    if not self.sessions.code.version and (code_version := decode_code_version(payload)):
+                        self._switch(index, CodeSwitch(version=code_version))
+            elif payload.startswith(CODE_SWITCH):
+                if not self.audit.may_switch(index, switch := CodeSwitch.decode(payload)):
+                    self.is_stalled = True
+                    return
+                self._switch(index, switch)
             elif (floor := decode_recovery(payload)) is not None:
                 self.application.after_recovery(floor, index)
             elif payload == END_SESSIONS:
                 self.sessions.end_all()
+                self.restored_at = index
             elif payload.startswith(VERSIONS):
                 self.application.announce(payload[len(VERSIONS) :])
             else:
@@ -270,6 +290,12 @@ class Applier:
         self._advance(index)
         if kind == EntryKind.NO_OP:
             self.audit.after_term(term)
+
+    def _switch(self, index: Index, switch: CodeSwitch) -> None:
+        code = self.sessions.code
+        code.version, code.since = switch.version, index
+        code.unverified_from = switch.unverified_from or code.unverified_from
+        self.audit.after_switch()
 
     def _advance(self, index: Index) -> None:
         self.applied_index, self.applied_time = index, self.sessions.time

@@ -25,7 +25,7 @@ from contextlib import suppress
 from replog.errors import CommittedEntriesLost, SnapshotCorrupt, StateCorrupt, StateMachineFailed, StorageFailed
 from replog.replica.application import Application
 from replog.replica.application.checkpoint_record import StoredCheckpoint
-from replog.replica.apply import Applier
+from replog.replica.apply import Applier, Audit
 from replog.replica.log.entries import EntrySource
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
@@ -156,12 +156,28 @@ def _local_base(storage: Storage) -> SnapshotMeta | None:
     return None
 
 
+class _Rebuild(Audit):
+    """Marks a state as provisional if it is rebuilt with other code than was in force."""
+
+    barrier = 0
+
+    def __init__(self, application: Application) -> None:
+        self._application = application
+
+    def may_apply(self, first: Index, last: Index) -> bool:  # noqa: ARG002 - the interface
+        code = self._application.sessions.code
+        if self._application.has_other_code:
+            code.set_provisional_from(code.provisional_from or first)
+        return True
+
+
 def _replay(storage: Storage, application: Application, index: Index) -> None:
     """Apply the entries after `index` that the newest snapshot file shows to be committed."""
     found = storage.recovered
     if found.snapshot is None or index >= found.snapshot.index:
         return
     applier = Applier(application, StoredLog(storage), index, Membership())
+    applier.audit = _Rebuild(application)
     applier.add(index + 1, found.snapshot.index)
     while applier.unapplied_entries:
         applier.apply_some()

@@ -127,6 +127,13 @@ class Flush(Struct, frozen=True):
     flush: Callable[[], None]
 
 
+class Compute(Struct, frozen=True):
+    """Call `work` in another thread, and then `done`, which may run while a turn waits."""
+
+    work: Callable[[], None]
+    done: Callable[[], None]
+
+
 class ReadAndSend(Struct, frozen=True):
     """Call `read` in another thread, and pass its result to `done`."""
 
@@ -179,6 +186,6 @@ class Observe(Struct, frozen=True):
 
 SlowEffect = Persist | DiskWork | RestoreState | KeepState
 """The turn waits for these."""
-BackgroundEffect = TakeSnapshot | Flush | ReadAndSend
+BackgroundEffect = TakeSnapshot | Flush | Compute | ReadAndSend
 """The turn only starts these."""
 Effect = SlowEffect | BackgroundEffect | WriteRecords | Send | Reply | Resolve | Fail | SetPeers | Observe

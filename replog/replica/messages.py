@@ -75,6 +75,63 @@ class Point(Struct, frozen=True, omit_defaults=True):
     """The node may have acknowledged commands after `late_from`."""
 
 
+class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A node's part in a change of code (`replog.replica.rollout`)."""
+
+    version: str = ""
+    applied_index: _Index = 0
+    in_force: str = ""
+    """This and the next four fields are the `CodeRecord` of the state at `applied_index`."""
+    since: _Index = 0
+    unverified_from: _Index = 0
+    provisional_from: _Index = 0
+    differs_at: _Index = 0
+    recorded_index: _Index = 0
+    """The end of the record of outcomes that the sender has found at its start."""
+    verified_index: _Index = 0
+    """The last index at which its replay has had the digest in that record."""
+    led_term: _Index = 0
+    """The last term in which the sender may have returned results."""
+    has_stopped_cleanly: bool = False
+    has_state: bool = True
+    """False while the state is being repaired for another reason than a change of code."""
+    is_unverified: bool = False
+    """The sender is still checking what it has applied since its start."""
+    is_stopping: bool = False
+    is_accepted: bool = False
+    """An operator has chosen the sender's state."""
+    switching_at: _Index = 0
+    """The sender leads, and is about to log a digest of the state at this index."""
+    blocked: str = ""
+    """The sender leads, and this is why an operator must act."""
+
+    @property
+    def has_other_code(self) -> bool:
+        return self.version != self.in_force and bool(self.version and self.in_force)
+
+    @property
+    def is_exact(self) -> bool:
+        return self.has_state and not (self.provisional_from or self.is_unverified)
+
+    @property
+    def decides(self) -> bool:
+        return self.is_exact and not self.has_other_code
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the sender's checksums have no vote, and it needs frequent reports."""
+        return bool(self.provisional_from) or self.has_other_code or self.is_accepted
+
+    @property
+    def needs_whole_digest(self) -> bool:
+        return bool(self.provisional_from) and self.has_state and not (self.differs_at or self.has_other_code)
+
+    @property
+    def right_upto(self) -> Index:
+        """The last index at which a provisional state is known to have been right."""
+        return max(self.provisional_from - 1, self.verified_index)
+
+
 class StateReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     points: tuple[Point, ...] = ()
     verified_index: _Index = 0
@@ -90,6 +147,8 @@ class StateReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     wanted_index: _Index = 0
     """The sender is wrong, and needs a snapshot at this index or a later one."""
     is_disputed: bool = False
+    code: CodeReport | None = None
+    """Releases before cluster version 9 neither send nor read it."""
 
 
 class AuditReport(PeerMessage, frozen=True, kw_only=True):

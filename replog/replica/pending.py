@@ -182,6 +182,11 @@ class PendingReads:
         """`waiter` waits until the change at `entry_id` is applied."""
         self._changes.append((entry_id, waiter))
 
+    @property
+    def highest_index(self) -> Index:
+        """The index that the state must reach for all confirmed reads; 0 if there is none."""
+        return max((index for index, *_ in self._reads), default=0)
+
     def has_reached(self, applied_index: Index) -> bool:
         """Whether a confirmed read could be answered at `applied_index`."""
         return bool(self._reads) and self._reads[0][0] <= applied_index

@@ -20,9 +20,11 @@ from replog.replica.effects import Fail
 from replog.replica.inputs import CommandGroup
 from replog.replica.sessions.format import SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
-from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
+from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers, Time
 
 _PAUSE_MS: Final = 1_000
+_HELD_COMMAND_BYTES: Final = 256
+"""The memory that a waiting caller takes beside its command."""
 
 
 class Proposals:
@@ -39,6 +41,12 @@ class Proposals:
         self._quarantine = state.quarantine
         self._clock = context.log.clock
         self._space = space
+        self._auditor = state.auditor
+        self.is_paused = False
+        """The log must stand still for a change of code (`replog.replica.rollout`)."""
+        self.held: list[Sequence[CommandGroup]] = []
+        """The batches that wait for the end of that pause, or for a leader that decides."""
+        self._held_bytes = 0
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self._own = Numbers()
@@ -56,6 +64,8 @@ class Proposals:
 
     def propose(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         """Append groups whose numbers follow each other, as one batch."""
+        if (self.is_paused or self.held or not self._auditor.barrier) and (self.held or self.must_hold):
+            return self._hold(groups)
         payloads, _, numbers = groups[0]
         if len(groups) > 1:
             payloads = list(chain.from_iterable([group[0] for group in groups]))
@@ -69,10 +79,29 @@ class Proposals:
             if len(requests := _separate(groups)) > 1:  # some may free space
                 return [fail for each in requests for fail in self.propose([each])]
             self._space.refused += len(payloads)
-        return [
-            Fail(waiter, taken, commands) if type(waiter) is list else Fail([waiter], taken)
-            for commands, waiter, _ in groups
-        ]
+        return _failures(groups, taken)
+
+    @property
+    def must_hold(self) -> bool:
+        is_waiting = self.is_paused or not self._auditor.standing.decides
+        return is_waiting and self._core.is_leader and self._quarantine.reason() is None
+
+    def _hold(self, groups: Sequence[CommandGroup]) -> list[Fail]:
+        if self._held_bytes > self._group_bytes_max:
+            return _failures(
+                groups, Busy("bytes that wait for a change of code", self._held_bytes, self._group_bytes_max)
+            )
+        self._held_bytes += sum(_HELD_COMMAND_BYTES + len(each) for group in groups for each in group[0])
+        self.held.append(groups)
+        return []
+
+    def release(self, error: ReplogError | None = None) -> Iterator[Fail]:
+        """Propose the held batches unless they must wait longer, or fail them with `error`."""
+        if error is None and self.must_hold:
+            return
+        held, self.held, self._held_bytes = self.held, [], 0
+        for groups in held:
+            yield from self.propose(groups) if error is None else _failures(groups, error)
 
     def propose_groups(self, groups: Sequence[CommandGroup]) -> Iterator[Fail]:
         """Append groups of commands, each with one waiter.
@@ -130,7 +159,9 @@ class Proposals:
         """Whether this node has issued these `count` numbers to local proposals."""
         return self._own.session == numbers.session and numbers.first + count <= self._own.first
 
-    def _append(self, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS) -> ReplogError | None:
+    def _append(
+        self, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS, time: Time | None = None
+    ) -> ReplogError | None:
         """None, or why nothing was appended."""
         core = self._core
         if not core.is_leader:
@@ -146,7 +177,7 @@ class Proposals:
             payloads = self.screen(payloads)
             # A copy costs half as much as data in a command, since it is not in the log too.
             unlogged_bytes = self._applier.application.hooks._replog_copied_bytes // 2
-        frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
+        frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers, time)
         size_bytes, space = frames.size_bytes + unlogged_bytes, self._space
         if size_bytes <= space.budget_bytes:
             space.budget_bytes -= size_bytes
@@ -161,17 +192,18 @@ class Proposals:
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
 
-    def announce(self, payload: bytes) -> EntryId:
-        """Append a SYSTEM entry for the `Announcer`. Raises why nothing was appended."""
-        refusal = self._append(EntryKind.SYSTEM, [payload])
+    def announce(self, payload: bytes, time: Time | None = None) -> EntryId:
+        """Append a SYSTEM entry, by default at the current time. Raises why it was refused."""
+        refusal = self._append(EntryKind.SYSTEM, [payload], time=time)
         if refusal is not None:
             raise refusal
         return EntryId(self._core.term, self._core.last_index)
 
     def tick(self) -> None:
         """Log what only the leader knows: clients' acknowledgements, and the passage of time."""
-        self._settle()
-        self._wake()
+        if not self.must_hold:
+            self._settle()
+            self._wake()
 
     def _settle(self) -> None:
         """Log the clients' acknowledgements once many results are cached, so that nodes drop
@@ -221,6 +253,13 @@ class Proposals:
             return NotLeader()
         member = self._core.membership.members.get(leader)
         return NotLeader(leader, member.address if member is not None else None)
+
+
+def _failures(groups: Sequence[CommandGroup], error: ReplogError) -> list[Fail]:
+    return [
+        Fail(waiter, error, commands) if type(waiter) is list else Fail([waiter], error)
+        for commands, waiter, _ in groups
+    ]
 
 
 def _separate(groups: Sequence[CommandGroup]) -> Sequence[CommandGroup]:

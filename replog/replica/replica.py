@@ -55,6 +55,7 @@ from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.repair.receiver import IncomingSnapshots
+from replog.replica.rollout.coordinator import Rollout
 from replog.replica.start import initial_applied_index, start_core
 from replog.replica.state import ReplicatedState
 from replog.storage.changes import AppliedMark
@@ -112,6 +113,7 @@ class Replica:
         self.admission, space.understands = peers.admission, peers.knows_version_4
         self.corruption = CorruptionRepair(context, state, peers)
         self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)
+        self.rollout = Rollout(context, state, self._proposals)
         self.read_rounds = ReadRounds(core, state, peers.admission)
         self._preferred_leader = PreferredLeader(context, may_request=self._may_lead)
         if application.start_problem:
@@ -226,6 +228,8 @@ class Replica:
                 continue
             if (message.term != admission.verified_term or admission.refused) and not admission.admits(message):
                 continue
+            if self.rollout.is_draining and type(message) is AppendEntries:
+                continue
             if type(message) is AppendEntries and message.prev_index < self.log.timeline.last_index:
                 admission.check_overlap(message, self.log)
             if admission.fence is not None:
@@ -247,6 +251,7 @@ class Replica:
     def _dispatch(self, message: ReplicaMessage) -> Iterator[Effect]:
         match message:
             case AuditReport():
+                self.rollout.receive(message.source, message.report.code)
                 yield from self.state.auditor.receive(message)
                 yield from self.state.quarantine.stop_reads()
             case SnapshotChunk():
@@ -275,7 +280,13 @@ class Replica:
         core, state = self.core, self.state
         core.tick()
         yield from state.snapshots.tick()
-        self.log.clock.is_stopped = core.is_leader and not core.hears_quorum(self._grace_ticks)
+        yield from self.rollout.tick(inputs.now_ticks)
+        if self._proposals.held:
+            yield from self._proposals.release()
+        # No lease can be renewed while commands are held back, so none may expire.
+        self.log.clock.is_stopped = core.is_leader and (
+            self._proposals.must_hold or not core.hears_quorum(self._grace_ticks)
+        )
         yield from self.peers.tick(inputs.now_ticks)
         yield from state.tick(inputs.now_ticks)
         self.corruption.tick()
@@ -328,6 +339,7 @@ class Replica:
             self._is_fence_reported = True
             yield from self._carry_out()
             yield from self.state.reads.fail(NodeStopped(admission.fenced))
+            yield from self._proposals.release(NodeStopped(admission.fenced))
             yield Observe((Fenced(reason=admission.fenced),), self.applied_index)
         for meta, failure in inputs.snapshots_done:
             yield from self.state.snapshots.on_done(meta, failure)
@@ -363,6 +375,7 @@ class Replica:
     def fail_pending(self) -> Iterator[Fail]:
         """Fail all requests that are waiting for this disk."""
         yield from self.state.applier.pending.interrupt("the disk stalled before the command was committed here")
+        yield from self._proposals.release(NotLeader())
         yield from self.state.reads.fail_reads(
             Unavailable("the disk stalled before the read was confirmed; try another node")
         )
@@ -419,6 +432,7 @@ class Replica:
             self.peers.knows_version_4(leader)
             and self.core.membership.is_voter(self.config.node.node_id)
             and self.read_refusal() is None
+            and self.state.auditor.standing.decides
             and not self.space.is_low
             and self.state.applier.unapplied_entries <= self.config.node.unapplied_entries_max // 10
         )
@@ -452,5 +466,6 @@ class Replica:
         for effect in self.state.applier.pending.interrupt("the node stopped before the command was committed here"):
             effect.error.__cause__ = error
             yield effect
+        yield from self._proposals.release(error)
         yield from self.state.reads.fail(error)
         yield from self.state.snapshots.close(error)

@@ -80,6 +80,8 @@ class ReplicatedState:
         if self.application.may_change and (replies or self.application.is_durable):  # otherwise a tick records them
             self.auditor.after_turn()
         yield from replies
+        if applier.is_stalled and applier.pending.runs and not self.auditor.standing.decides:
+            yield from applier.pending.interrupt("the code in force is not this node's")
         self._core.applied(applier.applied_index)
         if self.repair.wrong_since is not None:
             yield from self.auditor.events()
@@ -186,6 +188,8 @@ class ReplicatedState:
             return f"is replaying its log (at index {applied_index} of {floor.index})"
         if self.auditor.barrier != INDEX_MAX and self._is_unverified():
             return "is verifying the state that it has built since its start"
+        if self.auditor.barrier != INDEX_MAX and self.auditor.standing.readable_index < 0:
+            return "has applied commands with other code than the cluster's, and its state is not verified"
         return ""
 
     def _is_unverified(self) -> bool:

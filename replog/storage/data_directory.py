@@ -9,6 +9,7 @@
     reserve                                 `replog.storage.space`
     outcomes                                `replog.storage.outcomes`
     suspects                                `replog.storage.suspects`
+    accepted                                `replog.storage.acceptance`
     joining                                 `replog.storage.join_record`; only until it is a member
     addresses                               `replog.storage.moved_addresses`; only during a move
     wal/<20 digits>.wal                     `replog.wal`; sequence number = Raft index
@@ -58,6 +59,7 @@ from replog.errors import (
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
 from replog.history import NO_RECORD, NO_STAMP, Stamp
 from replog.storage import applied_mark, moved_addresses
+from replog.storage.acceptance import AcceptanceFile
 from replog.storage.batches import append_several
 from replog.storage.changes import AppliedMark, Change, CompleteMove, LogWrite, Notes, Reclaimed, Renumber, RepairStep
 from replog.storage.corruption import salvage
@@ -168,6 +170,7 @@ class DiskStorage:
         self.state_directory = StateDirectory(fs, directory)
         self._replog_outcomes = OutcomesFile(fs, directory)
         self._replog_replaced = ReplacedStates(fs, directory)
+        self._replog_acceptance = AcceptanceFile(fs, directory)
         self.suspects = SuspectsFile(fs, directory)
         self.join_record = JoinRecordFile(fs, directory)
         self._restored = (

@@ -7,7 +7,7 @@
 
 See `replog.replica.audit.replay`. Slots are overwritten in place, such that recent marks are dense
 and older ones ever sparser. Marks are not synced, and invalid slots count as empty: an older
-mark is still true. The first slot has `StateTrust.late_from` as its index, and term 1 for a copy.
+mark is still true. The first slot holds a `Standing` in the form of a mark.
 Releases that do not know the file ignore it.
 """
 
@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import count
 from math import ceil
-from typing import Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -52,6 +52,18 @@ class Mark(msgspec.Struct, array_like=True, frozen=True):
     """Selects the parts of a large state."""
     parts: dict[int, int] = {}
     """Checksums of the state, by the CRC-32 of their names."""
+
+
+class Standing(NamedTuple):
+    """How far the node's state and its marks can be relied on."""
+
+    late_from: Index = 0
+    """See `replog.replica.audit.trust`."""
+    is_copy: bool = False
+    led_term: Term = 0
+    """The last term in which the node may have returned results."""
+    provisional_from: Index = 0
+    """As in `CodeRecord`, for a state machine that stores each command itself."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -108,8 +120,9 @@ class OutcomesFile:
         assert _HEAD.size + len(data) <= size
         self._write(data, offset + slot * size)
 
-    def store_standing(self, late_from: Index, *, is_copy: bool, syncs: bool) -> None:
-        self._write(_encode(Mark(late_from, int(is_copy), 0, b"")), 0)
+    def store_standing(self, standing: Standing, *, syncs: bool) -> None:
+        late_from, is_copy, led_term, provisional_from = standing
+        self._write(_encode(Mark(late_from, int(is_copy), led_term, b"", provisional_from)), 0)
         if syncs and self._file is not None:
             with suppress(OSError):
                 self._file.sync()
@@ -129,8 +142,9 @@ class OutcomesFile:
         found = {mark.index: mark for mark in self._read(starts)}  # those with parts come last
         return [found[index] for index in sorted(found)]
 
-    def standing(self) -> tuple[Index, bool]:
-        return next(((mark.index, bool(mark.term)) for mark in self._read([0])), (0, False))
+    def standing(self) -> Standing:
+        found = (Standing(mark.index, bool(mark.term), mark.time, mark.sweep) for mark in self._read([0]))
+        return next(found, Standing())
 
     def _read(self, starts: Sequence[int]) -> Iterator[Mark]:
         try:

@@ -17,7 +17,16 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, cast
 
 from replog.filesystem import LOCK_NAME, File, FileSystem, Lock, join
-from replog.storage import applied_mark, extent, hard_state, join_record, moved_addresses, outcomes, suspects
+from replog.storage import (
+    acceptance,
+    applied_mark,
+    extent,
+    hard_state,
+    join_record,
+    moved_addresses,
+    outcomes,
+    suspects,
+)
 
 WAL_DIRECTORY: Final = "wal"
 SNAPSHOT_DIRECTORY: Final = "snapshots"
@@ -32,6 +41,7 @@ STATE_FILES: Final = (
     moved_addresses.FILE_NAME,
     outcomes.FILE_NAME,
     suspects.FILE_NAME,
+    acceptance.FILE_NAME,
     join_record.FILE_NAME,
 )
 """Name prefixes. Other files in the data directory, such as the audit log, are kept."""

@@ -10,6 +10,7 @@ from replog.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import DeadlineExceeded, NotLeader, ReplogError
 from replog.net.bursts import BurstGuard
+from replog.node.forwarded_reads import ForwardedReads
 from replog.node.services.log import ClientService
 from replog.replica.effects import Waiter
 from replog.rpc.methods import CLIENT_PROTOCOL, SESSION
@@ -62,6 +63,7 @@ class ServedNode:
     query_waiters = None
 
     def __init__(self, name: str, *, leader: bool = True, cluster_id: str = "test") -> None:
+        self.forwarded_reads = ForwardedReads(None)
         self.name = name
         self.address = ""
         self.bursts = BurstGuard()

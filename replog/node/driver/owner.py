@@ -26,6 +26,7 @@ from replog.node.gate import Gate
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import (
+    Compute,
     DiskWork,
     Effect,
     Fail,
@@ -334,6 +335,8 @@ class Owner:
                     observer(effect)
             case TakeSnapshot() | Flush():
                 self.snapshots.take(effect)
+            case Compute():
+                self.snapshots.compute(effect)
             case ReadAndSend():
                 self.snapshots.read_and_send(effect, self._transport)
             case WriteRecords():

@@ -8,7 +8,7 @@ from concurrent.futures import Executor
 from replog.errors import LocalFailure, ReplogError, SnapshotCorrupt, StateCorrupt, StateMachineFailed
 from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import Inbox
-from replog.replica.effects import AfterRead, Flush, KeepState, ReadAndSend, TakeSnapshot
+from replog.replica.effects import AfterRead, Compute, Flush, KeepState, ReadAndSend, TakeSnapshot
 from replog.replica.replica import Replica
 from replog.storage.corruption.scrub import CorruptSnapshot
 from replog.storage.data_directory import data_directory_of
@@ -36,6 +36,16 @@ class SnapshotThreads:
     def take(self, effect: TakeSnapshot | Flush) -> None:
         """Start writing a snapshot. Its outcome is posted to the inbox."""
         self._snapshots.start(self._flush(effect) if isinstance(effect, Flush) else self._take_snapshot(effect))
+
+    def compute(self, effect: Compute) -> None:
+        self._snapshots.start(self._compute(effect))
+
+    async def _compute(self, effect: Compute) -> None:
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._threads, effect.work)
+        finally:
+            effect.done()
+            self._inbox.wake()
 
     def read_and_send(self, effect: ReadAndSend, transport: PeerSender) -> None:
         if data_directory_of(self._replica.storage) is None:  # it need not be thread-safe

@@ -14,14 +14,17 @@ from functools import partial
 from types import GeneratorType
 from typing import Final
 
+from replog.client.client import ReplogClient
 from replog.config import KIB, MIB
-from replog.errors import CallerError, DeadlineExceeded, ReplogError
+from replog.errors import CallerError, DeadlineExceeded, QueryFailed, ReplogError, UnknownCall
 from replog.net.scheduling import TaskBudget
+from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
 from replog.replica.application.queries import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
+from replog.types import Index
 
 PORTION_MAX: Final = 128
 """Queries per call of the state machine; fewer if recent results were large."""
@@ -76,6 +79,23 @@ class SessionQueries:
                 yield answers, True
                 answers, answers_bytes = [], 0
 
+    async def answers_of_peer(self, query: pb.Query) -> AsyncIterator[tuple[list[bytes | Exception], bool, Index]]:
+        """As `answers`, through `ForwardedReads`, and with the index that `query` may ask for.
+
+        The requests that remain in `query` are left to the local state.
+        """
+        while query.requests:
+            await self._until_drained()
+            count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
+            ask = partial(_ask_peer, requests=query.requests[:count], wants_index=query.wants_index)
+            read = self._group.forwarded_reads.read(ask, may_be_stale=query.consistency == pb.STALE)
+            if (found := await within(query.wanted_ms / 1000 or None, read, reads=True)) is None:
+                return
+            answers = [answer for answer, _ in found]
+            self._answer_bytes = _bytes_of(answers) // len(answers) + 1
+            del query.requests[:count]
+            yield answers, bool(query.requests), found[-1][1]
+
     async def _answered(self, requests: list[bytes]) -> tuple[list[bytes | Exception], int]:
         """Answer as many of `requests` as time allows. Returns the results and their size."""
         answers: list[bytes | Exception] = []
@@ -105,6 +125,20 @@ class SessionQueries:
             if isinstance(error, ReplogError) and not isinstance(error, CallerError):
                 raise
             return error
+
+
+async def _ask_peer(
+    peer: ReplogClient, requests: Sequence[bytes], *, wants_index: bool
+) -> list[tuple[bytes | Exception, Index]]:
+    async def ask(request: bytes) -> tuple[bytes | Exception, Index]:
+        try:
+            return await peer.query_with_index(request) if wants_index else (await peer.query(request), 0)
+        except QueryFailed as failure:
+            if failure.kind == UnknownCall.__name__:  # this node's code may have it
+                raise
+            return failure, 0
+
+    return await asyncio.gather(*map(ask, requests))
 
 
 def _bytes_of(answers: Sequence[bytes | Exception]) -> int:

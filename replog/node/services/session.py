@@ -20,6 +20,7 @@ from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
+from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.services.open_requests import OpenRequests
@@ -374,11 +375,19 @@ class ServedStream:
         self._replies.open(0)
 
     async def _barrier(self, request_id: int, timeout_ms: int) -> None:
-        self._group.gate.admit()
-        index = await self._group.read_barrier(timeout=_read_seconds(timeout_ms))
+        seconds, forwarded, index = _read_seconds(timeout_ms), self._group.forwarded_reads, None
+        if forwarded.address() is not None:
+            index = await within(seconds, forwarded.read(lambda peer: peer.read_barrier()), reads=True)
+        if index is None:
+            self._group.gate.admit()
+            index = await self._group.read_barrier(timeout=seconds)
         self._replies.reply({"id": request_id, "barrier": {"index": index}})
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
+        if self._group.forwarded_reads.address(may_be_stale=True) is not None:
+            self._end_long_poll()  # the client repeats a poll that ends early, after a backoff
+            await self._query(request_id, query, 0)
+            return
         try:
             await self._confirm(query)
             async with self._group.gate.guard():
@@ -403,6 +412,12 @@ class ServedStream:
 
     async def _query(self, request_id: int, query: pb.Query, size: int) -> None:
         try:
+            # A peer could not check the rights that a bound caller has in the state.
+            if self._group.forwarded_reads.address() is not None and not self._is_bound:
+                async for answers, more, index in self._queries.answers_of_peer(query):
+                    self._replies.reply_results(request_id, answers, QueryFailed, 0, more=more, index=index)
+                    if not more:
+                        return
             await self._confirm(query)
             await self._answer(request_id, query)
         finally:
@@ -430,9 +445,12 @@ class ServedStream:
 
     async def _follow(self, request_id: int, follow: pb.Follow) -> None:
         try:
-            async with self._group.gate.guard():
-                await self._group.gate.enter(GATE_SECONDS_MAX)
+            if self._group.forwarded_reads.address(may_be_stale=True) is not None:
                 page = await self._page(follow)
+            else:
+                async with self._group.gate.guard():
+                    await self._group.gate.enter(GATE_SECONDS_MAX)
+                    page = await self._page(follow)
             self._shared.answers.check(self._client)
         finally:
             self._end_long_poll()

@@ -115,7 +115,7 @@ class Announcer:
         is_settled &= version < VERSION_5 or self.history() is not None  # the term's first entry mints it
         # A version that this node has logged before may only be waiting to be applied.
         if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
-            self._log(encode_cluster_version(version, self.history()))
+            self._log(encode_cluster_version(version, self.history(), self._application.code_version))
             self._raised_to = version
         if (machine := self._application.versioned) is not None:
             members = core.membership.nodes

@@ -93,6 +93,10 @@ class Application:
         self.is_built_in = self.hooks is state_machine
         self.may_change = not self.hooks._replog_has_fixed_rules
         """Whether the application's code decides what a command does."""
+        self.code_version = ""
+        """The version of that code (`replog.replica.rollout`); empty if it is fixed or unknown."""
+        self.checks_code = True
+        """False if the operator has turned comparisons off, and so accepts any outcome."""
         self.compares_results = self.hooks._replog_compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
@@ -109,6 +113,12 @@ class Application:
     def quiet(cls, state_machine: StateMachine) -> Application:
         """An instance with no logging and a frozen clock."""
         return cls(state_machine, Failures("", lambda: 0.0, logs=False), lambda: 0.0)
+
+    @property
+    def has_other_code(self) -> bool:
+        """Whether the code in force at the applied index is known not to be this node's."""
+        in_force = self.sessions.code.version
+        return in_force != self.code_version and bool(in_force and self.code_version) and self.checks_code
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -356,12 +366,15 @@ class Application:
         """False if the hook fails."""
         return self._try("frees_space", None, lambda: self.state_machine.frees_space(command)) is True
 
-    def digest(self, index: Index, sweep: int) -> Generator[None, None, Digest]:
-        """See `BuiltInStateMachine._replog_digest`. A `state_digest` that fails is left out."""
+    def digest(self, index: Index, sweep: int | None) -> Generator[None, None, Digest]:
+        """See `BuiltInStateMachine._replog_digest`. A `state_digest` that fails is left out.
+
+        Without a `sweep`, the digest covers the whole state.
+        """
         own = self._try("state_digest", index, self.state_machine.state_digest, b"")
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
-        found = yield from self.hooks._replog_digest(sweep)
+        found = yield from self.hooks._replog_whole_digest() if sweep is None else self.hooks._replog_digest(sweep)
         if own and isinstance(own, bytes):
             return found._replace(parts={"the state digest": crc32(own), **found.parts})
         return found
@@ -369,7 +382,7 @@ class Application:
     def frozen_sessions(self, index: Index) -> SnapshotWriter:
         return self.sessions.freeze(index, with_tally=self.cluster_version >= VERSION_6)
 
-    def snapshot(self, index: Index, *, may_be_empty: bool = True) -> SnapshotWriter:
+    def snapshot(self, index: Index, *, may_be_empty: bool = True) -> _Writer:
         """A view of the current state. It and its `write` raise `StateMachineFailed`."""
         began = self.now()
         writer = self._call("snapshot", index, self.state_machine.snapshot)
@@ -377,6 +390,10 @@ class Application:
         if not callable(getattr(writer, "write", None)):
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
         return _Writer(self, index, writer, may_be_empty=may_be_empty)
+
+    def state_writer(self, index: Index) -> Callable[[BinaryIO], None]:
+        """As `snapshot`, without the session table."""
+        return self.snapshot(index)._write_state
 
     def check_snapshot(self, source: BinaryIO) -> None:
         """Raise `FormatUnknown` if a newer release wrote this body. `restore` reports the rest."""

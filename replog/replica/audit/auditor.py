@@ -11,24 +11,28 @@ An audit *point* is an index at which every node computes its parts. Points foll
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
+
+from msgspec import structs
 
 from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure, ReplayDiverged
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester, boundary
+from replog.replica.audit.provisional import CodeStanding
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.records import AuditRecords
-from replog.replica.audit.replay import Replay, recorded
+from replog.replica.audit.replay import Replay, code_remedy, recorded
 from replog.replica.audit.rules import Phase, may_replace
 from replog.replica.audit.trust import StateTrust
 from replog.replica.clock import idle_ticks
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Observe, Send, StateDiverged
-from replog.replica.messages import AuditReport, Point, SnapshotChunk, StateReport
+from replog.replica.messages import AuditReport, CodeReport, Point, SnapshotChunk, StateReport
+from replog.replica.sessions.code import CodeSwitch
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import Digest
 from replog.storage.outcomes import Mark
@@ -41,6 +45,8 @@ logger = named_logger("replog")
 _IDLE_MS: Final = 2_000
 """The interval between the points of an idle node."""
 _POINTS_PER_REPORT: Final = 16
+_READ_WAIT_SECONDS_MAX: Final = 1.0
+"""Reads of a provisional state wait for the next digest, if those are at most this far apart."""
 
 
 class _IdlePoint(NamedTuple):
@@ -57,6 +63,13 @@ class Auditor(Audit):
         self.is_enabled = bool(cluster.state_digest_entries)
         self.is_blocked = False
         """The next entry cannot be applied, and waits for a snapshot that covers it."""
+        self.standing = CodeStanding(context, applier, records)
+        self.code_report: Callable[[], CodeReport] = CodeReport
+        self.is_accepted = False
+        """An operator has chosen this node's state, and the cluster has yet to adopt it."""
+        self._accepted_at: Index = 0
+        self._sent_code = CodeReport()
+        self._directory = context.config.directory
         self._node_id = node_id
         self._cluster = cluster
         self._core = context.core
@@ -75,7 +88,7 @@ class Auditor(Audit):
         self._events: list[StateDiverged] = []
         self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
         """The last verdict that was reported."""
-        self._has_digest = application.is_built_in
+        self.has_digest = application.is_built_in
         self._sent_tick = -cluster.heartbeat_ticks
         self._quiet: tuple[Index, int] = (-1, 0)
         """The applied index at the last tick, and the tick since which it has been there."""
@@ -91,12 +104,13 @@ class Auditor(Audit):
             if repair.outvoted_index:
                 logger.warning("%s: serves a state that was outvoted, because state_digest_entries is 0", node_id)
             repair.cancel()  # without reports it could wait forever, for peers that are outvoted too
-        self._replay = Replay(application, self._recall(), applier.applied_index)
-        stored_index = max(applier.applied_index, self._replay.last_index)
+        self.replay = Replay(application, self._recall(), applier.applied_index)
+        stored_index = max(applier.applied_index, self.replay.last_index)
         self.trust = StateTrust(
             node_id, cluster, context.core, repair, records, stored_index, may_change=application.may_change
         )
         self.trust.on_refuted = self._on_refuted
+        self.poll_acceptance()
         self._plan()
 
     def _recall(self) -> list[Mark]:
@@ -113,8 +127,10 @@ class Auditor(Audit):
     def _plan(self) -> None:
         """Tell the applier where to call this object next."""
         interval, trust = self._cluster.state_digest_entries or INDEX_MAX, self.trust
-        self.stop = min(self._replay.stop, (self._applier.applied_index // interval + 1) * interval)
-        self.barrier = INDEX_MAX if trust.is_live and not (trust.is_held or trust.error) else self._replay.last_index
+        self.stop = min(self.replay.stop, (self._applier.applied_index // interval + 1) * interval)
+        self.barrier = INDEX_MAX if trust.is_live and not (trust.is_held or trust.error) else self.replay.last_index
+        if not self.standing.decides:
+            self.barrier = 0
 
     # -- state ------------------------------------------------------------------------------------
 
@@ -124,17 +140,20 @@ class Auditor(Audit):
 
     @property
     def is_replaying(self) -> bool:
-        return self._replay.stop != INDEX_MAX
+        return self.replay.stop != INDEX_MAX
 
     @property
     def is_unverified(self) -> bool:
-        return self.trust.is_held or self._replay.stop != INDEX_MAX
+        return self.trust.is_held or self.replay.stop != INDEX_MAX
 
     @property
     def may_store(self) -> bool:
         """Whether the state may be written, where it would outlive the code that has built it."""
         is_held = self.trust.is_held and self.trust.may_change
-        return not (is_held or self.is_replaying or self.trust.error or self._repair.wrong_since)
+        return (
+            not (is_held or self.is_replaying or self.trust.error or self._repair.wrong_since)
+            and self.standing.may_store
+        )
 
     @property
     def _needs_digest(self) -> bool:
@@ -147,14 +166,16 @@ class Auditor(Audit):
     @property
     def readable_index(self) -> Index:
         """The applied index, or -1 while reads must wait for its verification."""
-        is_held = self.barrier != INDEX_MAX and (self.is_unverified or self._repair.wrong_since is not None)
-        return -1 if is_held else self._applier.applied_index
+        if self.barrier == INDEX_MAX:
+            return self._applier.applied_index
+        is_held = self.is_unverified or self._repair.wrong_since is not None
+        return -1 if is_held else min(self._applier.applied_index, self.standing.readable_index)
 
     @property
     def may_announce(self) -> bool:
         """A new leader may not have applied the commands yet that will turn out to be late."""
         is_known = self.trust.is_live or not self._found.last_index
-        return not self.trust.may_change or (is_known and not self.is_unverified)
+        return not self.trust.may_change or (is_known and not (self.is_unverified or self.standing.is_provisional))
 
     def caught_up(self) -> None:
         """The node applies the following commands at the same time as its peers."""
@@ -165,21 +186,78 @@ class Auditor(Audit):
     # -- for the applier --------------------------------------------------------------------------
 
     def may_apply(self, first: Index, last: Index) -> bool:
-        if self._repair.wrong_since is None and not self.trust.is_live:
+        if not self.standing.decides:
+            return self.standing.may_apply(first, last)
+        if self._repair.wrong_since is None and not (self.trust.is_live or self.is_accepted):
             self.trust.applies_late(first, last)
             # A state machine that stores each command itself must wait for the record of that.
             return not (self._application.is_durable and self._records.queued)
         return not (self.trust.is_held and self._core.is_leader)
 
     def at_stop(self, index: Index, time: Time) -> None:
-        if index == self._replay.stop:
+        if index == self.replay.stop and not self.standing.decides:
+            self._replay_with_other_code(index, time)
+        elif index == self.replay.stop:
             try:
-                self._replay.at_stop(index, time)
+                self.replay.at_stop(index, time)
             except ReplayDiverged as error:
-                self.trust.refuted_index = self._replay.last_index  # a snapshot must cover the whole record
+                self.trust.refuted_index = self.replay.last_index  # a snapshot must cover the whole record
                 self.trust.refute(error, self.trust.refuted_index)
         if index % self._cluster.state_digest_entries == 0:
             self._audit(index // self._cluster.state_digest_entries, with_digest=self._digester.is_spare())
+        self._plan()
+
+    def _replay_with_other_code(self, index: Index, time: Time) -> None:
+        """Check a mark of the code in force. Raises `ReplayDiverged` without peers."""
+        replay, standing = self.replay, self.standing
+        if not standing.is_provisional:  # only the way of computing the digest can have changed
+            replay.skip_to(index)
+            return
+        replay.remedy = code_remedy(standing.record.needed_version, self._node_id, self._directory)
+        try:
+            replay.at_stop(index, time)
+        except ReplayDiverged:
+            if self._core.membership.members.keys() == {self._node_id}:
+                raise
+            replay.skip_to(INDEX_MAX)
+            standing.contradicted(replay.last_index, f"the replay differs from this node's record at index {index}")
+
+    def may_switch(self, index: Index, switch: CodeSwitch) -> bool:
+        standing = self.standing
+        is_compared = switch.parts is not None and (standing.is_provisional or switch.is_adopted)
+        if not (is_compared and self.is_enabled) or self._repair.diverged_since is not None:
+            return True
+        self._digester.cancel()
+        if (matches := standing.matches(index, switch)) is None:
+            return False
+        if switch.is_accepted and index > self._accepted_at and self.is_accepted:
+            self.end_acceptance()
+        if switch.is_adopted:  # it settles all earlier differences
+            self._comparison, self.disputes = Comparison(), Disputes(self._cluster.tick_ms)
+            self._recent.clear()
+            self._unsent.clear()
+        if matches:
+            standing.confirmed()
+            self.trust.confirmed()
+            return True
+        if 0 < switch.unverified_from <= self._decided_index or (switch.is_accepted and self.trust.is_live):
+            standing.is_overruled = True
+            if not switch.is_accepted:
+                right = tuple(sorted(self._core.membership.all_voters - {self._node_id}))
+                part = f"the outcome of the entries from {switch.unverified_from} on, which other code has replayed"
+                self._report(
+                    PartVerdict(index=index, part=part, right=right, wrong=(self._node_id,), has_majority=True)
+                )
+        standing.contradicted(index, f"the state differs from the leader's at index {index}")
+        return True
+
+    @property
+    def _decided_index(self) -> Index:
+        """The last entry whose outcome this node may have returned or served."""
+        provisional_from = self.standing.record.provisional_from
+        return max(self.replay.last_index, provisional_from - 1 if provisional_from else self._applier.applied_index)
+
+    def after_switch(self) -> None:
         self._plan()
 
     def before_period(self, before: Time, after: Time) -> None:
@@ -197,10 +275,14 @@ class Auditor(Audit):
 
     def after_turn(self) -> None:
         """Record the outcomes before they are returned, with a digest if that is cheap."""
-        if self._applier.last_command <= self._marked or not self._records.keeps_marks or not self.may_store:
+        if self._applier.last_command <= self._marked or not self._records.keeps_marks:
+            return
+        if (
+            self.barrier != INDEX_MAX or self._repair.wrong_since or self.replay.stop != INDEX_MAX
+        ) and not self._may_record():
             return
         mark, digester = self._new_mark(), self._digester
-        if self._has_digest and self.trust.may_change and digester.is_spare() and self._applier.is_at_rest:
+        if self.has_digest and self.trust.may_change and digester.is_spare() and self._applier.is_at_rest:
             digester.begin(mark.index, mark.index, partial(self._mark, mark, sweep=mark.index))
         if mark.index > self._marked:  # a digest that has finished has written it
             self._marked = mark.index
@@ -219,23 +301,53 @@ class Auditor(Audit):
         return True
 
     def _on_refuted(self, error: ApplicationOutdated, index: Index) -> None:
-        self._replay.skip_to(INDEX_MAX)
+        self.replay.skip_to(INDEX_MAX)
         self._digester.cancel()
         self._repair.divergences += isinstance(error, ReplayDiverged)
         self._events.append(StateDiverged(index=index, right=(), wrong=(self._node_id,), cause=str(error)))
+
+    # -- the operator's choice --------------------------------------------------------------------
+
+    def poll_acceptance(self) -> None:
+        """Follow `replog accept`, after which nothing that this node has recorded counts."""
+        was_accepted, self.is_accepted = self.is_accepted, self._records.is_accepted()
+        if self.is_accepted and not was_accepted:
+            logger.warning("%s: an operator has accepted this node's state", self._node_id)
+            self._accepted_at = self._core.committed_index
+            self.replay = Replay(self._application, (), self._applier.applied_index)
+            self._records.clear_marks()
+            self.trust.confirmed()
+            self._plan()
+
+    def end_acceptance(self) -> None:
+        self.is_accepted = False
+        self._records.end_acceptance()
+
+    @property
+    def _awaits_adoption(self) -> bool:
+        """Whether an operator's choice is about to settle all differences."""
+        return self.is_accepted or any(each.code and each.code.is_accepted for each in self.trust.reports().values())
 
     # -- snapshots of peers -----------------------------------------------------------------------
 
     def accepts(self, chunk: SnapshotChunk) -> bool:
         """A late state never replaces a record that this code fails to replay, or may yet fail."""
         is_undecided = self.is_replaying and bool(self._applier.unapplied_entries) and not self._applier.is_stalled
-        return may_replace(chunk.late_from, self._replay.last_index if is_undecided else self.trust.refuted_index)
+        return may_replace(chunk.late_from, self.replay.last_index if is_undecided else self.trust.refuted_index)
 
     def reason_to_keep(self, chunk: SnapshotChunk) -> Reason | None:
         """Why the state that this snapshot replaces may be the last right one, or None."""
         trust = self.trust
         if not self.is_enabled:
             return None
+        if self.standing.is_overruled:
+            return Reason.DIVERGED
+        sender = trust.reports().get(chunk.source, StateReport()).code or CodeReport()
+        if (
+            self.standing.record.unverified_from != sender.unverified_from
+            and 0 < sender.unverified_from <= self._decided_index
+        ):
+            return Reason.UNCOMPARED
         if self._repair.wrong_since is not None:
             # The others have only replayed the log on an empty disk, or their code cannot change.
             is_first_hand = self._repair.outvoted_index or trust.refuted_index
@@ -248,7 +360,7 @@ class Auditor(Audit):
 
     @property
     def _first_hand_upto(self) -> Index:
-        known = max(self._applier.applied_index, self._replay.last_index)
+        known = max(self._applier.applied_index, self.replay.last_index)
         return self.trust.late_from - 1 if self.trust.phase is Phase.HELD else known
 
     def before_copy(self, chunk: SnapshotChunk) -> None:
@@ -267,16 +379,17 @@ class Auditor(Audit):
     def restored(self, index: Index) -> None:
         """Another node's snapshot has replaced the state. Call it before `StateRepair.restored`."""
         if self._repair.wrong_since is not None:
-            self._replay = Replay(self._application, (), index)
+            self.replay = Replay(self._application, (), index)
             self._records.clear_marks()
         self._comparison.forget(self._node_id)  # those points say nothing of this state
         self._recent.clear()
         self._unsent.clear()
         self._loaded_tick = self.trust.now_ticks
-        self._replay.skip_to(index)
+        self.replay.skip_to(index)
         self._digester.cancel()
         self.is_blocked = False
         self._marked = self._marked_digest = self._loaded_index = index
+        self.standing.restored()
         self.trust.restored(index)
         self.trust.is_live |= not self.is_enabled
         self._plan()
@@ -284,7 +397,7 @@ class Auditor(Audit):
     # -- this node's parts ------------------------------------------------------------------------
 
     def _may_record(self) -> bool:
-        return self._records.keeps_marks and self.may_store
+        return self._records.keeps_marks and self.standing.decides and self.may_store
 
     def _new_mark(self) -> Mark:
         applier = self._applier
@@ -304,6 +417,9 @@ class Auditor(Audit):
         index, tally = self._applier.applied_index, self._applier.sessions.tally
         if not (self.is_enabled and index) or self.is_replaying or self._repair.wrong_since is not None:
             return
+        if self.standing.record.differs_at or self.standing.whole_digest.is_busy:
+            return
+        decides = self.standing.decides
         results = {f"results after {tally.window_since}": tally.window}
         all_results = {f"all results after {tally.since}": tally.total}
         late_from, has_served = self.trust.reported_late_from, self.trust.phase.has_served
@@ -316,11 +432,14 @@ class Auditor(Audit):
                 if digest.is_corrupt and self._core.membership.all_voters == {self._node_id}:  # no peer can outvote it
                     raise LocalFailure("stored data has changed in memory; check the machine, and restart the node")
             # The state outlives a difference in results. Without a digest, only their total does.
-            self._has_digest |= bool(parts)
+            self.has_digest |= bool(parts)
             if mark is not None and self._may_record():
                 self._mark(mark, digest, sweep=sweep)
-            own = {**results, **({} if self._has_digest else all_results), **parts}
+            own = {**results, **({} if self.has_digest else all_results), **parts}
             point = Point(index, own, late_from, digest is not None, self.trust.doubt, has_served)
+            if not decides:
+                self._compare_provisionally(self._node_id, point)
+                return
             if self._recent and self._recent[-1].index == index and point.is_digest:
                 self._recent.pop()
             self._recent.append(point)
@@ -357,10 +476,12 @@ class Auditor(Audit):
         self.trust.receive(source, report)
         if report.needs_digest:
             self._urgent_until = self.trust.now_ticks + 3 * self._cluster.heartbeat_ticks
-        if report.verified_index == 0:
+        if report.verified_index == 0 or (report.code is not None and report.code.is_changing):
             self._asking.add(source)
         for point in report.points:
             self._compare(source, point)
+            if not self.standing.decides:
+                self._compare_provisionally(source, point)
         if report.wanted_index:
             self._comparison.forget(source)
         self._review()
@@ -371,8 +492,14 @@ class Auditor(Audit):
         """The index that the log must reach before a peer can be repaired."""
         return max((report.wanted_index for report in self.trust.reports().values()), default=0)
 
+    def _compare_provisionally(self, node: NodeId, point: Point) -> None:
+        is_frequent = self._digester.interval_seconds() <= _READ_WAIT_SECONDS_MAX
+        self.standing.compare(node, point, needs_digest=self.has_digest and is_frequent)
+
     def _compare(self, node: NodeId, point: Point) -> None:
         comparison, trust, voters = self._comparison, self.trust, self._core.membership.all_voters
+        if point.index < self.standing.record.since or self._awaits_adoption:
+            return
         comparison.add(node, point)
         if self._repair.wrong_since is not None:
             return
@@ -422,7 +549,8 @@ class Auditor(Audit):
         self._events.append(event)
 
     def _review(self) -> None:
-        self.trust.tick()
+        if not (self.trust.is_held and self._awaits_adoption):
+            self.trust.tick()
         self._plan()
 
     def events(self) -> Iterator[Effect]:
@@ -456,9 +584,12 @@ class Auditor(Audit):
 
     def _send(self, now_ticks: int, snapshot_index: Index, *, has_state: bool) -> Iterator[Effect]:
         wrong_since, applied_index = self._repair.wrong_since, self._applier.applied_index
-        is_waiting = self.is_unverified or wrong_since is not None
+        is_waiting = self.is_unverified or wrong_since is not None or self.standing.is_provisional
         is_due = now_ticks - self._sent_tick >= self._cluster.heartbeat_ticks
-        if not (self._unsent or (is_due and (self._asking or is_waiting))):
+        code, before = self.code_report(), self._sent_code
+        self._sent_code = structs.replace(code, applied_index=0)
+        is_news = bool(self._unsent) or (self._sent_code != before and bool(code.since))
+        if not (is_news or (is_due and (self._asking or is_waiting or code.is_changing))):
             return
         members = self._core.membership.nodes
         self._comparison.keep_only(members)
@@ -472,6 +603,7 @@ class Auditor(Audit):
             refuted_index=self.trust.refuted_index,
             wanted_index=self._repair.wanted_index(snapshot_index),
             is_disputed=self.disputes.since is not None,
+            code=code,
         )
         # While in doubt, repeat the points: the peers' connections may be new.
         news, recent = report(points=tuple(self._unsent)), report(points=tuple(self._recent))

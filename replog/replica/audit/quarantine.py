@@ -32,6 +32,8 @@ class StateRepair:
     def __init__(self, node_id: NodeId, core: RaftCore, records: AuditRecords, applied_index: Index) -> None:
         self.wrong_since: Index | None = None
         """The index at which this node's divergence was detected, or None if it is healthy."""
+        self.is_for_rollout = False
+        """The state is wrong only because other code has built it, which is routine."""
         self.divergences = 0
         """The number of divergences detected, on any node."""
         self.repaired = 0
@@ -46,6 +48,11 @@ class StateRepair:
         else:
             self.acquit()
 
+    @property
+    def diverged_since(self) -> Index | None:
+        """As `wrong_since`, but only for a fault."""
+        return None if self.is_for_rollout else self.wrong_since
+
     def _store(self, index: Index) -> None:
         if index != self.outvoted_index:
             self._records.store_outvoted(index)
@@ -58,9 +65,14 @@ class StateRepair:
 
     def diverged(self, index: Index, right: tuple[NodeId, ...]) -> None:
         """Repair the state from one of the nodes `right`, once there is one."""
-        self.donors = right
+        self.donors, self.is_for_rollout = right, False
         if self.wrong_since is None:
             self.wrong_since = index
+
+    def fetch_for_rollout(self, index: Index, donors: tuple[NodeId, ...]) -> None:
+        """As `diverged`, without a quarantine or an alert."""
+        self.diverged(index, donors)
+        self.is_for_rollout = True
 
     def cancel(self) -> None:
         """Serve again, since no peer is known to have a better state. This one stays outvoted."""
@@ -77,7 +89,7 @@ class StateRepair:
 
     def restored(self, index: Index) -> Iterator[Effect]:
         """The state was replaced by a snapshot at `index`."""
-        was_wrong = self.wrong_since is not None
+        was_wrong = self.diverged_since is not None
         self.acquit()
         if was_wrong:
             self.repaired += 1
@@ -90,6 +102,8 @@ class Quarantine:
         """Why the state machine could not restore the last snapshot that it was given."""
         self.state_ahead: Index = 0
         """The index of a durable state machine that waits for its log to be rebuilt, or 0."""
+        self.blocked = ""
+        """Why a change of code cannot continue without an operator; empty if it can."""
         self._node_id = node_id
         self._core = core
         self._state_repair = state_repair
@@ -101,6 +115,10 @@ class Quarantine:
         """Leadership transfers started during this quarantine."""
         self._hand_over_tick = 0
 
+    @property
+    def has_usable_state(self) -> bool:
+        return self.restore_error is None and not self.state_ahead and self._state_repair.diverged_since is None
+
     def reason(self) -> Unavailable | None:
         """Why the state here must not be used; None while it may be."""
         if self.restore_error is not None:
@@ -108,12 +126,12 @@ class Quarantine:
         if self.state_ahead:
             return Unavailable(f"{self._node_id} is repairing its log up to index {self.state_ahead}; use another node")
         wrong_since = self._state_repair.wrong_since
-        if wrong_since is not None:
+        if wrong_since is not None and not self._state_repair.is_for_rollout:
             return Unavailable(
                 f"the state of {self._node_id} diverged from the majority's at or before index {wrong_since}; "
                 "it is being repaired, use another node"
             )
-        return None
+        return Unavailable(self.blocked) if self.blocked else None
 
     def await_snapshot(self, problem: str) -> None:
         """The node has started without its state."""
@@ -150,7 +168,7 @@ class Quarantine:
         Refusing to lead would not do: this node may be the only one with the whole log.
         """
         core, repair = self._core, self._state_repair
-        donors = repair.donors if repair.wrong_since is not None else ()
+        donors = repair.donors if repair.diverged_since is not None else ()
         if self.restore_error is None and not donors:
             self._hand_overs = self._hand_over_tick = 0
             return

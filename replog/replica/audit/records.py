@@ -11,9 +11,9 @@ from collections.abc import Callable
 from functools import partial
 
 from replog.storage.data_directory import DiskStorage
-from replog.storage.outcomes import Mark
+from replog.storage.outcomes import Mark, Standing
 from replog.storage.replaced import Reason
-from replog.types import Index
+from replog.types import Index, Term
 
 
 class AuditRecords:
@@ -24,6 +24,7 @@ class AuditRecords:
         self._files = files
         self._outcomes = files._replog_outcomes if files is not None and is_enabled else None
         self.keeps_marks = self._outcomes is not None
+        self._standing = self._outcomes.standing() if self._outcomes is not None else Standing()
         if files is not None and not is_enabled:  # the operator has accepted whatever the replay does
             self.queued.append(files._replog_outcomes.clear)
 
@@ -44,11 +45,39 @@ class AuditRecords:
             self.queued.append(self._outcomes.clear_marks)
 
     def standing(self) -> tuple[Index, bool]:
-        return self._outcomes.standing() if self._outcomes is not None else (0, False)
+        return self._standing.late_from, self._standing.is_copy
 
     def store_standing(self, late_from: Index, *, is_copy: bool, syncs: bool) -> None:
         if self._outcomes is not None:
-            self.queued.append(partial(self._outcomes.store_standing, late_from, is_copy=is_copy, syncs=syncs))
+            self._store(self._standing._replace(late_from=late_from, is_copy=is_copy), syncs=syncs)
+
+    @property
+    def led_term(self) -> Term:
+        return self._standing.led_term
+
+    def store_led_term(self, term: Term) -> None:
+        if term != self._standing.led_term:
+            self._store(self._standing._replace(led_term=term), syncs=False)
+
+    @property
+    def provisional_from(self) -> Index:
+        return self._standing.provisional_from
+
+    def store_provisional_from(self, index: Index) -> None:
+        if index != self._standing.provisional_from:
+            self._store(self._standing._replace(provisional_from=index), syncs=True)
+
+    def _store(self, standing: Standing, *, syncs: bool) -> None:
+        self._standing = standing
+        if self._outcomes is not None:
+            self.queued.append(partial(self._outcomes.store_standing, standing, syncs=syncs))
+
+    def is_accepted(self) -> bool:
+        return self._files is not None and self._files._replog_acceptance.exists()
+
+    def end_acceptance(self) -> None:
+        if self._files is not None:
+            self.queued.append(self._files._replog_acceptance.remove)
 
     def outvoted_index(self) -> Index:
         return self._files.suspects.load() if self._files is not None else 0

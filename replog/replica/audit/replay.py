@@ -20,10 +20,16 @@ from replog.replica.apply import Audit
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import Parts, finish
 from replog.storage.outcomes import PARTS_MAX, Mark
-from replog.types import INDEX_MAX, Index, Time
+from replog.text.escaping import quote
+from replog.types import INDEX_MAX, Index, NodeId, Time
 
 _LOCATING_SECONDS: Final = 0.2
 """Digests before the last one only narrow down the entry, so they may take this long in total."""
+_REMEDY: Final = (
+    "Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again. If the"
+    " code is unchanged, it is not deterministic; to continue with the state of one node, run `replog accept DATA_DIR`"
+    " there, and start all nodes"
+)
 
 
 def recorded(parts: Parts) -> dict[int, int]:
@@ -36,16 +42,25 @@ def _key(name: str) -> int:
     return crc32(name.encode(errors="replace"))
 
 
-def refusal(first: Index, last: Index, difference: str, *, is_certain: bool = True) -> ReplayDiverged:
+def refusal(
+    first: Index, last: Index, difference: str, *, is_certain: bool = True, remedy: str = _REMEDY
+) -> ReplayDiverged:
     """The error for a node whose code gives these entries another meaning."""
     entries = f"the log entry {last}" if first == last else f"one of the log entries {first} to {last}"
     return ReplayDiverged(
         f"this code {'does' if is_certain else 'may'} not replay {entries} as it was first applied: {difference}."
-        " Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again. If"
-        " the code is unchanged, it is not deterministic; to accept the new outcome, start once with"
-        " state_digest_entries=0",
+        f" {remedy}",
         first,
         last,
+    )
+
+
+def code_remedy(needed_version: str, node: NodeId, directory: str) -> str:
+    """The ways out if only the code version `needed_version` can rebuild the acknowledged state."""
+    return (
+        f"Nothing was changed. To keep the outcomes, restart the nodes with code version {needed_version} until the"
+        f" cluster serves, and then deploy again. To accept the new outcomes, run `replog accept {quote(directory)}`"
+        f" on {node}"
     )
 
 
@@ -58,6 +73,9 @@ class Replay(Audit):
         self.last_index = self._marks[-1].index if self._marks else 0
         """The end of the record."""
         self._last_digest = max((mark.index for mark in self._marks if mark.parts), default=0)
+        self.same_digest_index: Index = 0
+        """The last mark whose digest the replay has reproduced."""
+        self.remedy = _REMEDY
         self._seconds = 0.0
         self.skip_to(applied_index)
 
@@ -82,7 +100,7 @@ class Replay(Audit):
         then, now = Tally.after(mark.index, mark.tally), self._application.sessions.tally
         if then.since == now.since and then.total != now.total:
             outcome = "result" if self._application.compares_results else "outcome"
-            raise refusal(self._same_outcomes + 1, mark.index, f"a command has another {outcome}")
+            raise refusal(self._same_outcomes + 1, mark.index, f"a command has another {outcome}", remedy=self.remedy)
         self._same_outcomes = mark.index
 
     def _check_state(self, mark: Mark) -> None:
@@ -92,5 +110,7 @@ class Replay(Audit):
         self._seconds += application.now() - began
         for name, value in parts.items():
             if mark.parts.get(_key(name), value) != value:
-                raise refusal(self._same_state + 1, mark.index, f"{name!r:.200} differs afterwards")
+                raise refusal(self._same_state + 1, mark.index, f"{name!r:.200} differs afterwards", remedy=self.remedy)
         self._same_state = mark.index
+        if any(_key(name) in mark.parts for name in parts):
+            self.same_digest_index = mark.index

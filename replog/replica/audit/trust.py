@@ -88,7 +88,7 @@ class StateTrust:
         self.takes_part: Callable[[NodeId], bool | None] = lambda _: None
         """Whether a peer sends reports; None if it is not connected."""
         self.now_ticks = 0
-        self._patience_ticks = max(_PATIENCE_MS_MIN // cluster.tick_ms, 2 * cluster.election_timeout_ticks_max)
+        self.patience_ticks = max(_PATIENCE_MS_MIN // cluster.tick_ms, 2 * cluster.election_timeout_ticks_max)
         self._node_id = node_id
         self._core = core
         self._repair = repair
@@ -143,7 +143,7 @@ class StateTrust:
         self._records.store_standing(self.reported_late_from, is_copy=self.is_copy, syncs=syncs)
 
     def _wait(self) -> None:
-        self._deadline = self.now_ticks + self._patience_ticks
+        self._deadline = self.now_ticks + self.patience_ticks
 
     # -- events -----------------------------------------------------------------------------------
 
@@ -155,7 +155,7 @@ class StateTrust:
 
     def reports(self) -> dict[NodeId, StateReport]:
         """The last one of each member, if it is recent."""
-        members, since = self._core.membership.members, self.now_ticks - self._patience_ticks
+        members, since = self._core.membership.members, self.now_ticks - self.patience_ticks
         self._reports = {node: each for node, each in self._reports.items() if node in members and each[1] >= since}
         return {node: report for node, (report, _) in sorted(self._reports.items())}
 
@@ -174,6 +174,12 @@ class StateTrust:
         self._repair.diverged(index, ())
         self._wait()
         self.on_refuted(error, index)
+
+    def confirmed(self) -> None:
+        """The log or an operator has declared this state to be the right one."""
+        self.error, self.refuted_index = None, 0
+        self._enter(Phase.TRUSTED, 0)
+        self._repair.acquit()
 
     def outvoted(self, index: Index, right: tuple[NodeId, ...]) -> None:
         self._enter(Phase.RELEASED, self.late_from)
@@ -194,7 +200,7 @@ class StateTrust:
 
     def restored(self, index: Index) -> None:
         """That snapshot has replaced the state."""
-        self.is_live &= not self._repair.wrong_since
+        self.is_live &= self._repair.diverged_since is None
         self.error, self.refuted_index, self._has_own_state = None, 0, False
         self._late_upto, self._late_sweep.pending = index, None
         self._enter(Phase.RELEASED, self._snapshot_late_from if self._snapshot_late_from <= index else 0)
@@ -212,8 +218,8 @@ class StateTrust:
 
     def tick(self) -> None:
         """Raises `ApplicationOutdated` if the node cannot continue, and no peer can repair it."""
-        if self._repair.wrong_since:
-            self._choose_donors(self._repair.wrong_since, self.reports())
+        if self._repair.diverged_since:
+            self._choose_donors(self._repair.diverged_since, self.reports())
         elif self.is_held:
             awaited = self._awaited(self.reports())
             is_final = not awaited or self.now_ticks >= self._deadline
@@ -302,6 +308,8 @@ class StateTrust:
             if outvoted >= voters:  # each at another index, so none is known to be better
                 self._repair.cancel()
                 return
+            provisional = {node for node, each in reports.items() if each.code and each.code.provisional_from}
+            voters -= provisional
             healthy = sorted(node for node in voters - outvoted if not reports.get(node, StateReport()).wanted_index)
             donors = tuple(node for node in self._repair.donors if node in healthy) or tuple(healthy)
         self._repair.diverged(index, donors)
@@ -316,6 +324,8 @@ class StateTrust:
 
     def _is_awaited(self, node: NodeId, report: StateReport | None) -> bool:
         if node == self._node_id:
+            return False
+        if report is not None and report.code is not None and report.code.is_changing:
             return False
         if report is not None:
             return not report.wanted_index and (self.may_change or not report.replaying_index)

@@ -67,10 +67,18 @@ class Entries(EntrySource):
         """Called when an entry cannot be read. True: that is corruption, and will be repaired."""
 
     def encode(
-        self, first_index: Index, term: Term, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS
+        self,
+        first_index: Index,
+        term: Term,
+        kind: EntryKind,
+        payloads: Sequence[bytes],
+        numbers: Numbers = NO_NUMBERS,
+        time: Time | None = None,
     ) -> EntryFrames:
         """Frame and checksum a batch. This happens once, on the leader."""
-        return self.codec.encode(first_index, term, kind, payloads, self.clock.now(term), numbers)
+        return self.codec.encode(
+            first_index, term, kind, payloads, self.clock.now(term) if time is None else time, numbers
+        )
 
     def prepare_write(self, ready: Ready) -> LogWrite | None:
         """The `LogWrite` for `ready`, or None if it has nothing to persist.

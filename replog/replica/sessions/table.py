@@ -28,6 +28,7 @@ from operator import itemgetter
 from typing import BinaryIO, Final, NamedTuple
 
 from replog.errors import Busy, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.replica.sessions.code import CodeRecord
 from replog.replica.sessions.format import SessionChange, SessionOperation, Table, read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.session import Result, Session, size_of
@@ -84,6 +85,7 @@ class Sessions:
         self.without_effect = Ranges()
         """The indexes of duplicate, refused and failed commands, which the change feed omits."""
         self.tally = Tally()
+        self.code = CodeRecord()
         self.limits = limits
         self._result_bytes = 0
         self._leader: Term = 0
@@ -355,13 +357,15 @@ class Sessions:
         """A cheap copy-on-write view of the table, for a snapshot at `index`.
 
         A placeholder session with the unused id 0 carries `without_effect` as its missing numbers,
-        and from cluster version 6 on the tally as its only result. This keeps the format readable
-        by older nodes, which simply let that session expire.
+        and from cluster version 6 on the tally as its first result. From version 9 on, the
+        `CodeRecord` may follow. This keeps the format readable by older nodes, which simply let
+        that session expire.
         """
         self._freezes += 1
         noted = Session(0, acknowledged=self.without_effect.complete_from, highest=index)
         noted.missing = self.without_effect.pairs()
-        noted.results = [(0, [self.tally.pack()])] if with_tally else []
+        code = [self.code.pack()] if self.code.since else []
+        noted.results = [(0, [self.tally.pack(), *code])] if with_tally else []
         return Table(self.time, self._leader, self._ended_leader, self._drawn_min, {**self._sessions, _NOTED: noted})
 
     def restore(self, source: BinaryIO, index: Index = 0) -> None:
@@ -371,9 +375,10 @@ class Sessions:
         noted = self._sessions.pop(_NOTED, None)
         if noted is not None and noted.highest == index:
             self.without_effect = Ranges(noted.acknowledged, noted.missing)
-            self.tally = Tally.after(index, next((each for _, run in noted.results for each in run), None))
+            notes = (each for _, run in noted.results for each in run)
+            self.tally, self.code = Tally.after(index, next(notes, None)), CodeRecord.unpack(next(notes, None))
         else:  # written by an older node, without the placeholder
-            self.without_effect, self.tally = Ranges(index), Tally.after(index)
+            self.without_effect, self.tally, self.code = Ranges(index), Tally.after(index), CodeRecord()
         self._expires = self._freezes = 0
         self.result_count = sum([held.result_count for held in self._sessions.values()])
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])

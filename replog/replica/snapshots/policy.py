@@ -60,6 +60,7 @@ class Snapshots:
         self._quarantine = quarantine
         self._timeline = context.log.timeline
         self._auditor = auditor
+        auditor.standing.whole_digest.may_snapshot = lambda: not self.is_writing
         self.is_writing = False
         """A snapshot is being written."""
         self.is_replaying = False
@@ -115,6 +116,10 @@ class Snapshots:
     def has_state(self) -> bool:
         """False while the state is undefined, during a restore or after a failed one."""
         return self.restoring is None and self._quarantine.restore_error is None
+
+    @property
+    def are_periodic(self) -> bool:
+        return bool(self._config.snapshot_entries or self._config.snapshot_bytes)
 
     @property
     def is_lost(self) -> bool:
@@ -238,6 +243,8 @@ class Snapshots:
             yield from self._answer_waiters(
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
+            return
+        if not self._auditor.standing.may_store:
             return
         # A full write buffer cannot wait for the verification. Waiters are served at a later tick.
         if not (self._auditor.may_store or (self._auditor.trust.is_held and self._application.needs_checkpoint())):
@@ -450,6 +457,8 @@ class Snapshots:
             return
         if self._application.disk_machine is None:
             yield from self.take()
+            if self.is_writing and self._taken_index >= request.snapshot_index and self.last_error is None:
+                self._requests[request.source] = request  # writes may be waiting for this transfer
         elif self._applier.applied_index >= request.snapshot_index and not self.streams.is_sending(request.source):
             self._requests[request.source] = request
             yield from self.take_soon()

@@ -1,0 +1,175 @@
+"""Tracks whether this node's state is the one that the code in force has built.
+
+===========  =============================================  ======================================
+the state    if                                             the node
+===========  =============================================  ======================================
+exact        the code in force has applied every command    *decides* if its own code is in force
+             since a whole digest last confirmed the state
+provisional  other code has applied a command               returns no results, and reads locally
+                                                            only what it has compared
+differs      it is provisional, and a deciding peer or      reads nothing locally
+             this node's own record contradicts it
+===========  =============================================  ======================================
+
+A node whose state differs keeps applying entries. Its state is useless, but it still follows the
+membership and the announcements, compacts its log, and has a state that an operator could accept.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replog.replica.apply import Applier
+from replog.replica.audit.comparison import Comparison
+from replog.replica.audit.records import AuditRecords
+from replog.replica.audit.whole_digest import WholeDigest
+from replog.replica.context import ReplicaContext
+from replog.replica.messages import Point
+from replog.replica.sessions.code import CodeRecord, CodeSwitch
+from replog.replica.sessions.tally import Tally
+from replog.text.loggers import named_logger
+from replog.types import INDEX_MAX, Index, NodeId, Term
+
+logger = named_logger("replog")
+
+_READING_TICKS: Final = 10
+"""How long a snapshot that was fetched for local reads is left unchanged."""
+
+
+class CodeStanding:
+    def __init__(self, context: ReplicaContext, applier: Applier, records: AuditRecords) -> None:
+        self.whole_digest = WholeDigest(context.agenda, applier)
+        self.now_ticks = 0
+        self.has_exact_peer = False
+        """A running peer has the exact state, so this node may store a provisional one."""
+        self.compared_index: Index = 0
+        """The last index at which a deciding peer had the same checksums."""
+        self.last_command: Index = 0
+        """The last command that this process has applied provisionally."""
+        self.is_overruled = False
+        """The cluster has adopted outcomes that contradict this node's, so its state is kept."""
+        self.authored: tuple[Term, Index] | None = None
+        """The last switch entry that describes this very state."""
+        self._node_id = context.node_id
+        self._core = context.core
+        self._applier = applier
+        self._application = application = applier.application
+        self._records = records
+        self._points = Comparison()
+        self._differs_from = ""
+        """The code version that has given other outcomes than this node's code."""
+        self._frozen_until = 0
+        stored_from = records.provisional_from
+        if not context.cluster.state_digest_entries:
+            application.checks_code = False
+            self.confirmed()
+        elif application.is_durable and 0 < stored_from <= applier.applied_index:
+            self.record.set_provisional_from(stored_from)
+
+    @property
+    def record(self) -> CodeRecord:
+        return self._application.sessions.code
+
+    @property
+    def is_provisional(self) -> bool:
+        return bool(self.record.provisional_from)
+
+    @property
+    def decides(self) -> bool:
+        """Whether the outcome of the next command here is the one that callers get."""
+        return not (self.record.provisional_from or self._application.has_other_code)
+
+    @property
+    def differs(self) -> bool:
+        """Code that has differed once is expected to do so again, also after a snapshot."""
+        record = self.record
+        return bool(record.differs_at or (record.provisional_from and record.version == self._differs_from != ""))
+
+    @property
+    def readable_index(self) -> Index:
+        """The highest read index that the local state may answer; -1 for none."""
+        if not self.is_provisional:
+            return INDEX_MAX
+        return -1 if self.differs or self.compared_index < self.record.provisional_from else self.compared_index
+
+    @property
+    def may_store(self) -> bool:
+        """A stored provisional state ends this node's ability to replay with the previous code."""
+        return (self.has_exact_peer or not self.is_provisional) and not self.whole_digest.is_writing
+
+    # -- applying ---------------------------------------------------------------------------------
+
+    def may_apply(self, first: Index, last: Index) -> bool:
+        """Called before commands whose outcome this node does not decide. False: they wait."""
+        if self._applier.pending.runs or self.now_ticks < self._frozen_until:
+            return False  # the callers must first be sent to a node that decides
+        self.last_command = last
+        self._set_provisional_from(self.record.provisional_from or first)
+        # A state machine that stores each command itself must wait for the record of that.
+        return not (self._application.is_durable and self._records.queued)
+
+    def _set_provisional_from(self, index: Index) -> None:
+        self.record.set_provisional_from(index)
+        if self._application.is_durable:
+            self._records.store_provisional_from(index)
+
+    def contradicted(self, index: Index, difference: str) -> None:
+        """The right state at `index` is not this node's."""
+        record, application = self.record, self._application
+        if not self.differs and application.has_other_code:
+            text = "%s: code version %s has other outcomes than %s, which is in force: %s. Reads are forwarded"
+            logger.info(text, self._node_id, application.code_version, record.version, difference)
+        self._set_provisional_from(record.provisional_from or index)
+        record.differs_at = record.differs_at or index
+        self._differs_from = record.version if application.has_other_code else ""
+
+    def matches(self, index: Index, switch: CodeSwitch) -> bool | None:
+        """Whether the state is the one that the entry at `index` describes; None until known."""
+        if self.authored == (self._core.term_at(index), index):
+            return True
+        theirs, own = Tally.after(index, switch.tally), self._application.sessions.tally
+        if not switch.parts or (theirs.since == own.since and theirs.total != own.total):
+            return False
+        if (parts := self.whole_digest.get()) is None:
+            return None
+        shared = parts.keys() & switch.parts.keys()
+        return bool(shared) and all(parts[name] == switch.parts[name] for name in shared)
+
+    def confirmed(self) -> None:
+        """A whole digest has shown that the state is exact."""
+        self._set_provisional_from(0)
+        self.record.differs_at = 0
+        self._points = Comparison()
+
+    def restored(self) -> None:
+        """A peer's snapshot has replaced the state, together with its `record`."""
+        if not self._application.checks_code:
+            self.confirmed()
+        self._set_provisional_from(self.record.provisional_from)
+        self.whole_digest.discard()
+        self._points = Comparison()
+        self.compared_index, self.is_overruled, self.authored = 0, False, None
+        if self._differs_from:
+            self._frozen_until = self.now_ticks + _READING_TICKS
+
+    # -- comparing --------------------------------------------------------------------------------
+
+    def compare(self, node: NodeId, point: Point, *, needs_digest: bool) -> None:
+        """Add a point of this node or of a deciding peer.
+
+        With `needs_digest`, equal results alone do not make the state readable.
+        """
+        if point.index < self.record.since or self.record.differs_at:
+            return
+        self._points.add(node, point)
+        points = self._points.at(point.index)
+        own = points.pop(self._node_id, None)
+        if own is None:
+            return
+        for peer, each in points.items():
+            for name, value in each.parts.items():
+                if own.parts.get(name, value) != value:
+                    self.contradicted(point.index, f"{name!r:.200} differs from that of {peer} at index {point.index}")
+                    return
+            if not needs_digest or (own.is_digest and each.is_digest):
+                self.compared_index = max(self.compared_index, point.index)

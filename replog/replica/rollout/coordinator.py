@@ -1,0 +1,371 @@
+"""`Rollout`: reports this node's code to its peers, and takes its part in a change of code."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from replog.cluster_version import VERSION_9
+from replog.errors import ReplayDiverged, ReplogError
+from replog.replica.audit.replay import code_remedy
+from replog.replica.context import ReplicaContext
+from replog.replica.effects import Effect
+from replog.replica.messages import CodeReport
+from replog.replica.proposals import Proposals
+from replog.replica.rollout.rules import Adoption, ProvisionalRange, best_provisional, judge, wanted_version
+from replog.replica.sessions.code import CodeSwitch
+from replog.replica.state import ReplicatedState
+from replog.storage.repairs import RepairKind, name_entries
+from replog.text.loggers import named_logger
+from replog.types import Index, NodeId, Term
+
+logger = named_logger("replog")
+
+_Reports = Mapping[NodeId, CodeReport]
+_POLL_MS: Final = 500
+_SUCCESSOR_MS: Final = 20_000
+"""How long writes wait for the new code while no snapshot is on its way. It doubles each time."""
+_RETRY_WAITS: Final = 15
+"""After such a failure, the old code stays in force for this many times as long."""
+
+
+class Rollout:
+    def __init__(self, context: ReplicaContext, state: ReplicatedState, proposals: Proposals) -> None:
+        self.is_stopping = False
+        self.is_draining = False
+        """The node is about to stop, and appends nothing, so that it can apply its whole log."""
+        self.reader: NodeId | None = None
+        """The peer that answers this node's reads, while only that peer's code is in force."""
+        self._node_id = context.node_id
+        self._directory = context.config.directory
+        self._cluster = context.cluster
+        self._core = context.core
+        self._journal = context.journal
+        self._state = state
+        self._application = state.application
+        self._applier = state.applier
+        self._auditor = state.auditor
+        self._standing = state.auditor.standing
+        self._proposals = proposals
+        mark = context.storage.recovered.applied
+        self._has_stopped_cleanly = mark is not None and mark.is_final
+        self._received: dict[NodeId, tuple[CodeReport, int]] = {}
+        self._now_ticks = self._polled_tick = 0
+        self._recent_index = self._polled_index = state.applier.applied_index
+        """The applied index at the last two polls."""
+        self._term: Term = 0
+        self._waiting_since = 0
+        """The tick since which this leader has made no progress towards taking commands."""
+        self._switching_at: Index = 0
+        self._logged: Index = 0
+        """The last switch entry of this term."""
+        self._successor_ticks = _SUCCESSOR_MS // context.cluster.tick_ms
+        self._failed: tuple[str, int] = ("", 0)
+        """The code version that did not take over, and the tick at which it is tried again."""
+        self._fetching_since = self._next_fetch_tick = 0
+        self._snapshot_due: Index = 0
+        state.auditor.code_report = self.report
+
+    # -- reports ----------------------------------------------------------------------------------
+
+    def report(self) -> CodeReport:
+        state, auditor, record = self._state, self._auditor, self._standing.record
+        return CodeReport(
+            version=self._application.code_version,
+            in_force=record.version,
+            since=record.since,
+            unverified_from=record.unverified_from,
+            applied_index=self._applier.applied_index,
+            provisional_from=record.provisional_from,
+            differs_at=record.differs_at,
+            recorded_index=auditor.replay.last_index,
+            verified_index=auditor.replay.same_digest_index,
+            led_term=state.records.led_term,
+            has_stopped_cleanly=self._has_stopped_cleanly,
+            has_state=state.quarantine.has_usable_state,
+            is_unverified=auditor.is_unverified,
+            is_stopping=self.is_stopping,
+            is_accepted=auditor.is_accepted,
+            switching_at=self._switching_at,
+            blocked=state.quarantine.blocked if self._core.is_leader else "",
+        )
+
+    def receive(self, node: NodeId, report: CodeReport | None) -> None:
+        if report is not None and node in self._core.membership.members:
+            self._received[node] = report, self._now_ticks
+
+    def _peers(self) -> dict[NodeId, CodeReport]:
+        """The recent reports of the connected members."""
+        trust, members = self._auditor.trust, self._core.membership.members
+        for node, (report, tick) in list(self._received.items()):
+            # A node sends nothing while it restores the snapshot that it needs.
+            ticks_max = self._successor_ticks if report.differs_at else trust.patience_ticks
+            if self._now_ticks - tick > ticks_max or node not in members or not trust.takes_part(node):
+                del self._received[node]
+        return {node: report for node, (report, _) in sorted(self._received.items())}
+
+    def _unheard_voters(self, peers: _Reports) -> list[NodeId]:
+        """The voters that are connected, and whose first report has yet to arrive."""
+        takes_part = self._auditor.trust.takes_part
+        return [node for node in self._core.membership.all_voters if node not in peers and takes_part(node)]
+
+    def describe(self) -> str:
+        """A sentence on the rollout for the status; empty if all known members run one version."""
+        own, peers = self.report(), self._peers()
+        if self._state.quarantine.blocked:
+            return f"blocked: {self._state.quarantine.blocked}"
+        reports = sorted({**peers, self._node_id: own}.items())
+        others = [
+            f"{node} runs {each.version}{', with other outcomes' if each.differs_at else ''}"
+            if each.version != own.in_force
+            else f"{node} waits for {'a snapshot' if each.differs_at else 'a comparison'}"
+            for node, each in reports
+            if own.in_force and (each.version != own.in_force or each.provisional_from)
+        ]
+        return "; ".join([f"code version {own.in_force} is in force", *others]) if others else ""
+
+    # -- every node -------------------------------------------------------------------------------
+
+    def tick(self, now_ticks: int) -> Iterator[Effect]:
+        """Raises `ReplayDiverged` if this is the only voter, and it cannot continue."""
+        core, state, standing = self._core, self._state, self._standing
+        self._now_ticks = standing.now_ticks = now_ticks
+        if (now_ticks - self._polled_tick) * self._cluster.tick_ms >= _POLL_MS:
+            self._poll()
+        if self._application.cluster_version < VERSION_9:
+            return
+        peers = self._peers()
+        exact = {node: each for node, each in peers.items() if each.is_exact and each.since >= standing.record.since}
+        standing.has_exact_peer = any(each.decides for each in exact.values())
+        self._choose_reader(exact)
+        self._switching_at, blocked = 0, ""
+        self._proposals.is_paused = False
+        if core.is_leader:
+            blocked = self._lead(peers)
+        elif (leader := peers.get(core.leader or "")) is not None and standing.is_provisional:
+            blocked = leader.blocked
+            if leader.switching_at == self._applier.applied_index and state.quarantine.has_usable_state:
+                standing.whole_digest.get()  # beside the leader's, which halves the pause
+        if blocked and not state.quarantine.blocked:
+            logger.error("%s: %s", self._node_id, blocked)
+        state.quarantine.blocked = blocked
+        self._fetch_snapshot(exact)
+        if state.snapshots.index < self._snapshot_due <= self._applier.applied_index and not state.snapshots.is_writing:
+            self._snapshot_due = 0
+            yield from state.snapshots.take_soon()
+
+    def _poll(self) -> None:
+        self._polled_tick = self._now_ticks
+        self._recent_index, self._polled_index = self._polled_index, self._applier.applied_index
+        auditor, core = self._auditor, self._core
+        auditor.poll_acceptance()
+        can_lead = self._application.cluster_version >= VERSION_9 and core.membership.is_voter(self._node_id)
+        if auditor.is_accepted and self._state.fresh_tick is not None and not (can_lead and auditor.is_enabled):
+            text = "%s: the state is accepted here only; to replace others it takes a voter at cluster version 9"
+            logger.warning(text, self._node_id)
+            auditor.end_acceptance()
+
+    def _choose_reader(self, exact: _Reports) -> None:
+        readers = [node for node, each in exact.items() if each.decides and not each.is_stopping]
+        if self._standing.decides or not readers:
+            self.reader = None
+        else:
+            self.reader = self._core.leader if self._core.leader in readers else readers[0]
+
+    def _fetch_snapshot(self, exact: _Reports) -> None:
+        """Replace a state that differs, if the new one will last or a local read waits for it."""
+        state, standing, repair = self._state, self._standing, self._state.repair
+        if repair.wrong_since is not None and not repair.is_for_rollout:
+            return
+        if self._fetching_since and repair.wrong_since is None:  # local reads must not keep a peer busy
+            self._next_fetch_tick, self._fetching_since = 2 * self._now_ticks - self._fetching_since, 0
+        since, index = standing.record.since, 0
+        if standing.differs and not self._application.has_other_code:
+            index = since
+        elif standing.differs and self._now_ticks >= self._next_fetch_tick:
+            index = state.reads.highest_index
+        if self._core.is_leader and standing.is_provisional and self._core.membership.all_voters.isdisjoint(exact):
+            index = self._applier.applied_index  # a learner cannot take over
+        # A peer that is past a later switch may yet confirm this state, with that entry's digest.
+        donors = tuple(node for node, each in exact.items() if each.since == since and each.applied_index >= since)
+        if index and donors and not self._auditor.is_accepted:
+            repair.fetch_for_rollout(max(index, since), donors)
+            self._fetching_since = self._fetching_since or self._now_ticks
+        else:
+            repair.cancel()
+
+    # -- the leader -------------------------------------------------------------------------------
+
+    def _lead(self, peers: _Reports) -> str:
+        """Take the next step towards a leader that decides. Returns why an operator must act."""
+        core, standing, applied_index = self._core, self._standing, self._applier.applied_index
+        if self._term != core.term:
+            self._term, self._logged, self._waiting_since = core.term, 0, self._now_ticks
+        if standing.decides:
+            self._waiting_since = self._now_ticks
+            if self._application.may_change:
+                self._state.records.store_led_term(core.term)
+        own = self.report()
+        voters = {node: each for node, each in peers.items() if core.membership.is_voter(node)} | {self._node_id: own}
+        accepted = min((node for node, each in voters.items() if each.is_accepted and each.has_state), default=None)
+        if applied_index < self._logged:
+            self._proposals.is_paused = True
+        elif accepted is not None and accepted != self._node_id:
+            self._hand_over([accepted])
+        elif core.term_at(applied_index) != core.term or not own.has_state or own.is_unverified:
+            pass  # the end of the log may change the code in force, or the state awaits a repair
+        elif accepted is not None:
+            first = own.provisional_from or 1
+            self._switch(CodeSwitch(version=own.version, is_adopted=True, is_accepted=True, unverified_from=first))
+        elif own.provisional_from:
+            return self._lead_provisionally(own, peers, voters)
+        elif own.version:
+            self._lead_exactly(own, peers, voters)
+        return ""
+
+    def _lead_exactly(self, own: CodeReport, peers: _Reports, voters: _Reports) -> None:
+        if not (own.in_force and self._auditor.is_enabled):
+            if own.in_force != own.version:
+                self._switch(CodeSwitch(version=own.version), with_digest=False)
+            return
+        if not own.decides and self._unheard_voters(peers) and not self._has_waited(1):
+            return
+        membership = self._core.membership
+        version = wanted_version(self._node_id, voters, len(membership.all_voters) // 2 + 1, self._recent_index)
+        if self._state.snapshots.progress() and self._state.snapshots.last_error is None:
+            self._waiting_since = self._now_ticks
+        elif self._now_ticks - self._waiting_since > self._successor_ticks and not self._standing.whole_digest.is_busy:
+            text = "%s: no node with code version %s has taken over; see their logs. Continuing with %s"
+            logger.error(text, self._node_id, own.in_force, own.version)
+            self._failed = own.in_force, self._now_ticks + _RETRY_WAITS * self._successor_ticks
+            self._successor_ticks *= 2
+        if version == self._failed[0] and self._now_ticks < self._failed[1] and not self.is_stopping:
+            version = own.version
+        # A node that has restarted with the code in force may have stored a provisional state.
+        is_digest_wanted = any(
+            each.needs_whole_digest and each.since == own.since and each.applied_index >= self._recent_index
+            for each in peers.values()
+        )
+        if version != own.in_force or is_digest_wanted:
+            self._switch(CodeSwitch(version=version), with_digest=len(membership.members) > 1)
+        elif not own.decides:
+            self._hand_over(self.successors())
+
+    def _lead_provisionally(self, own: CodeReport, peers: _Reports, voters: _Reports) -> str:
+        current = {node: each for node, each in peers.items() if each.applied_index >= own.applied_index}
+        exact = [node for node, each in current.items() if each.is_exact]
+        if successors := self.successors() or exact:
+            self._hand_over(successors)
+            return ""
+        if any(each.has_state and (node not in current or each.is_unverified) for node, each in peers.items()):
+            return ""  # that peer may still turn out to be exact, or to contradict this state
+        if self._unheard_voters(peers) and not self._has_waited(1):
+            return ""
+        if (best := best_provisional(self._node_id, voters)) != self._node_id:
+            self._hand_over([best])
+            return ""
+        commands, absent = self._provisional_range(), sorted(self._core.membership.all_voters - voters.keys())
+        adoption = judge(own, commands, [own, *peers.values()], is_complete=not absent)
+        # Nodes can run different versions for weeks, and one failure must not stop them meanwhile.
+        if adoption is Adoption.AWAITED and commands.has_agreed and self._has_waited(1):
+            adoption = Adoption.UNVERIFIED
+        if adoption in (Adoption.CERTAIN, Adoption.UNVERIFIED):
+            first = own.provisional_from if adoption is Adoption.UNVERIFIED else 0
+            self._switch(CodeSwitch(version=own.version, is_adopted=True, unverified_from=first))
+            return ""
+        problem = self._problem(adoption, own, commands, absent)
+        if len(self._core.membership.members) == 1:
+            raise ReplayDiverged(problem, own.provisional_from, commands.last_command)
+        return problem if not absent or self._has_waited(2) else ""
+
+    def _has_waited(self, periods: int) -> bool:
+        return self._now_ticks - self._waiting_since >= periods * self._auditor.trust.patience_ticks
+
+    def _provisional_range(self) -> ProvisionalRange:
+        standing, first = self._standing, self._standing.record.provisional_from
+        # A state that was stored while it was provisional has commands from before this process.
+        last = standing.last_command if standing.last_command >= first else self._applier.applied_index
+        term, replay = self._core.term_at(first), self._auditor.replay
+        is_covered = not self._auditor.has_digest and replay.last_index >= last
+        return ProvisionalRange(
+            last_command=last,
+            term=term if term == self._core.term_at(last) else None,
+            is_restored=self._applier.restored_at > first and not is_covered,
+            has_agreed=standing.compared_index >= standing.record.since and not standing.differs,
+        )
+
+    def _problem(self, adoption: Adoption, own: CodeReport, commands: ProvisionalRange, absent: list[NodeId]) -> str:
+        entries = name_entries(own.provisional_from, max(own.provisional_from, commands.last_command))
+        cause = {
+            Adoption.CONTRADICTED: "gives other outcomes",
+            Adoption.AWAITED: "cannot be compared with them",
+            Adoption.RESTORED: "cannot be verified against the backup",
+        }[adoption]
+        start = f"Start {', '.join(absent)}, which may have them. " if absent else ""
+        remedy = code_remedy(self._standing.record.needed_version, self._node_id, self._directory)
+        return (
+            f"no running node has the outcomes of the log {entries}, and the replay with code version {own.version}"
+            f" {cause}. {start}{remedy}"
+        )
+
+    def _switch(self, switch: CodeSwitch, *, with_digest: bool = True) -> None:
+        """Hold commands back, and log `switch` once the state at the log's end is digested."""
+        core, standing = self._core, self._standing
+        self._proposals.is_paused, self._switching_at = True, core.last_index
+        if self._applier.applied_index < core.last_index:
+            return
+        if with_digest:
+            if (parts := standing.whole_digest.get()) is None:
+                return
+            switch = replace(switch, tally=self._application.sessions.tally.pack(), parts=parts)
+        self._state.quarantine.blocked = ""
+        with suppress(ReplogError):  # a transfer of leadership is in progress
+            self._logged = self._proposals.announce(switch.encode(), self._applier.applied_time).index
+            standing.authored, self._waiting_since = (core.term, self._logged), self._now_ticks
+            if switch.is_adopted and self._state.snapshots.are_periodic:
+                self._snapshot_due = self._logged  # no replay can be relied on to build this state again
+            if switch.unverified_from and not switch.is_accepted:
+                text = (
+                    f"continues with code version {switch.version} after a crash of the previous one. No"
+                    f" difference was found, but the outcomes of {name_entries(switch.unverified_from, self._logged)}"
+                    " could not all be verified. If those commands have changed, check their effects."
+                )
+                self._journal.report(RepairKind.STATE_REBUILT, text)
+
+    def successors(self) -> list[NodeId]:
+        """The voters that could lead now, because they decide."""
+        since, membership = self._standing.record.since, self._core.membership
+        return [
+            node
+            for node, each in self._peers().items()
+            if each.decides and each.since == since and not each.is_stopping and membership.is_voter(node)
+        ]
+
+    def best_of(self, nodes: Collection[NodeId]) -> NodeId | None:
+        """The active voter among `nodes` that has the longest log."""
+        peers = [each for each in self._core.status().peers if each.node in nodes and not each.is_learner]
+        active = [each for each in peers if each.recently_active and each.match_index]
+        return max(active, key=lambda each: each.match_index).node if active else None
+
+    def _hand_over(self, nodes: Collection[NodeId]) -> None:
+        self._proposals.is_paused = self._standing.decides
+        if self._core.status().transfer_target is None and (target := self.best_of(nodes)) is not None:
+            with suppress(ReplogError):
+                self._core.transfer_leadership(target)
+
+    # -- stopping ---------------------------------------------------------------------------------
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the other voters could continue without this node, but lack its exact state."""
+        peers, voters = self._peers(), self._core.membership.all_voters
+        staying = [each for node, each in peers.items() if node in voters and each.has_state and not each.is_stopping]
+        return (
+            self.report().is_exact
+            and any(each.provisional_from or each.has_other_code for each in staying)
+            and len(staying) + len(self._unheard_voters(peers)) > len(voters) // 2
+            and not self.successors()
+        )

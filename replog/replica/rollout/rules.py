@@ -1,0 +1,88 @@
+"""The leader's decisions during a change of code. `reports` includes the leader's own."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from replog.replica.messages import CodeReport
+from replog.types import Index, NodeId, Term
+
+
+def wanted_version(leader: NodeId, voters: Mapping[NodeId, CodeReport], quorum: int, recent_index: Index) -> str:
+    """The code version that should be in force, given the reports of the reachable voters.
+
+    The majority's code takes over as soon as possible, since until then one failure could take the
+    only exact state. A node counts once it has applied `recent_index`, or writes would wait for it.
+    """
+    own = voters[leader]
+    staying = [each for each in voters.values() if each.has_state and each.version and not each.is_stopping]
+    for version, count in Counter(each.version for each in staying if each.applied_index >= recent_index).items():
+        if count >= quorum:
+            return version
+    versions = Counter(each.version for each in staying)
+    if own.in_force in versions or (own.is_stopping and len(staying) < quorum):
+        return own.in_force
+    return versions.most_common(1)[0][0] if own.is_stopping else own.version
+
+
+def best_provisional(leader: NodeId, voters: Mapping[NodeId, CodeReport]) -> NodeId:
+    """The voter whose state was exact or verified for longest. The leader wins a tie."""
+
+    def rank(node: NodeId) -> tuple[bool, bool, Index, bool]:
+        report = voters[node]
+        return report.has_state and not report.is_stopping, not report.differs_at, report.right_upto, node == leader
+
+    return max(voters, key=rank)
+
+
+class Adoption(Enum):
+    """Whether a provisional state may become the cluster's."""
+
+    CERTAIN = auto()
+    """It has every acknowledged outcome."""
+    UNVERIFIED = auto()
+    """Nothing contradicts it, and no further evidence is to be had."""
+    AWAITED = auto()
+    """A voter that may have acknowledged its commands is not running."""
+    CONTRADICTED = auto()
+    """A command is known to have had another outcome."""
+    RESTORED = auto()
+    """It comes from a backup, which has no checksums for its last commands."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProvisionalRange:
+    """What a node knows about the commands that it has applied provisionally."""
+
+    last_command: Index
+    term: Term | None
+    """The term of all these commands; None if they have several."""
+    is_restored: bool
+    """They come from a backup, whose checksums do not cover them."""
+    has_agreed: bool
+    """This process has run beside the code in force, and has had the same checksums."""
+
+
+def judge(
+    own: CodeReport, commands: ProvisionalRange, reports: Collection[CodeReport], *, is_complete: bool
+) -> Adoption:
+    """Judge the best provisional state. `is_complete` says that every voter has reported."""
+    if own.differs_at or any(each.differs_at > own.right_upto for each in reports):
+        return Adoption.CONTRADICTED
+    if own.right_upto >= commands.last_command:
+        return Adoption.CERTAIN
+    if commands.is_restored:
+        return Adoption.RESTORED
+    # Only the leader of a term returns its results. A later leader answers a retry only through a
+    # command in its own term.
+    witnesses = [each for each in reports if each.led_term == commands.term]
+    if not witnesses and not is_complete:
+        return Adoption.AWAITED
+    # The usual case after a stop of all nodes: the log ends with commands that nobody has applied.
+    # After a crash that is not certain, since a power failure can lose the end of a record.
+    is_unapplied = all(each.recorded_index <= own.right_upto for each in reports)
+    is_certain = is_unapplied and all(each.has_stopped_cleanly for each in witnesses or reports)
+    return Adoption.CERTAIN if is_certain else Adoption.UNVERIFIED

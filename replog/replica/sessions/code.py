@@ -1,0 +1,80 @@
+"""The record of which code decides what commands do, in snapshots and in the log.
+
+Both are msgpack maps, and exist from cluster version 9 on. `replog.replica.rollout` has the rules.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+import msgspec
+
+from replog.codec import SystemEntry
+from replog.errors import MalformedMessage
+from replog.types import Index
+
+_T = TypeVar("_T")
+CODE_SWITCH: Final = bytes((SystemEntry.CODE_SWITCH,))
+"""The prefix of a SYSTEM entry whose remainder is a `CodeSwitch`."""
+
+
+class CodeRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """Which code is in force at a state's index, and whether other code has built that state.
+
+    It is stored with the state, so a provisional state stays so across restarts and transfers.
+    """
+
+    version: str = ""
+    """The code version in force. It is empty if the log has not recorded one."""
+    since: Index = 0
+    """The index of the entry that has recorded `version` most recently."""
+    unverified_from: Index = 0
+    """The latest `CodeSwitch.unverified_from` that was not 0."""
+    provisional_from: Index = 0
+    """The first entry that other code has applied and no digest has confirmed; 0 for none."""
+    needed_version: str = ""
+    """The code version that was in force at `provisional_from`."""
+    differs_at: Index = 0
+    """An index at which the provisional state is known to be wrong; 0 for none."""
+
+    def set_provisional_from(self, index: Index) -> None:
+        if index != self.provisional_from:
+            self.provisional_from, self.needed_version = index, self.version if index else ""
+
+    def pack(self) -> bytes:
+        return msgspec.msgpack.encode(self)
+
+    @classmethod
+    def unpack(cls, packed: object) -> CodeRecord:
+        """Return an empty record unless `packed` is bytes. Raises `MalformedMessage`."""
+        return _decode(packed, cls) if isinstance(packed, bytes) else cls()
+
+
+class CodeSwitch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Puts a code version in force, and describes the leader's state directly before this entry."""
+
+    version: str
+    tally: bytes = b""
+    parts: dict[str, int] | None = None
+    """A digest of the whole state. It is None if none was needed, and empty if none is possible."""
+    is_adopted: bool = False
+    """The leader's state replaces any other, even one that the code in force has built."""
+    is_accepted: bool = False
+    """An operator has chosen that state."""
+    unverified_from: Index = 0
+    """The first command that may have been acknowledged with another outcome; 0 for none."""
+
+    def encode(self) -> bytes:
+        return CODE_SWITCH + msgspec.msgpack.encode(self)
+
+    @classmethod
+    def decode(cls, payload: bytes) -> CodeSwitch:
+        """Raises `MalformedMessage`."""
+        return _decode(payload[len(CODE_SWITCH) :], cls)
+
+
+def _decode(data: bytes, kind: type[_T]) -> _T:
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (ValueError, msgspec.DecodeError, RecursionError) as error:
+        raise MalformedMessage(f"record of the code version: {error}") from None
