@@ -15,7 +15,7 @@ from replog.sqlite.statements import may_recurse, without_prefix
 from replog.sqlite.virtual_tables import Definition, find_hazards
 
 _DEFINITIONS: Final = """
-    SELECT iif(type = 'table' AND NOT rootpage, 'virtual', type), name, tbl_name, sql
+    SELECT CASE WHEN type = 'table' AND NOT rootpage THEN 'virtual' ELSE type END, name, tbl_name, sql
     FROM (SELECT * FROM main.sqlite_master UNION ALL SELECT * FROM sqlite_temp_master) WHERE sql NOT NULL ORDER BY 2, 1
 """
 _MATTERS: Final = "SELECT 1 FROM main.sqlite_master WHERE NOT rootpage AND (type = 'table' OR sql LIKE '%UNION%')"

@@ -573,6 +573,8 @@ class Database:
 
     def _is_ignored(self, action: int, first: str, second: str) -> bool:
         """Whether SQLite is to skip the action, or to read NULL."""
+        if action == sqlite3.SQLITE_REINDEX and first.startswith(f"sqlite_autoindex_{PROBE}"):
+            return True  # a bare REINDEX covers attached databases too
         if self._mode != "command" or self._cluster_version < VERSION_6:
             return not self._mode and action == sqlite3.SQLITE_INSERT and first == IGNORED_TABLE
         if action == sqlite3.SQLITE_PRAGMA and first in KEY_PRAGMAS and second in BOOLEANS:

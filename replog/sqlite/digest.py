@@ -22,7 +22,7 @@ import msgspec
 from replog.cluster_version import VERSION_6, VERSION_7
 from replog.sqlite.database import RECORD_TABLE
 from replog.sqlite.failures import suggests_corruption
-from replog.sqlite.rowids import quoted, rowid_of
+from replog.sqlite.rowids import clustered_index, quoted, rowid_of
 from replog.statemachine import Digest, Parts
 
 BLOCK_ROWS: Final = 256
@@ -157,7 +157,8 @@ def _selects(connection: sqlite3.Connection, table: str, *, with_rowid: bool) ->
     columns = [quoted(name) for (name,) in names]
     if rowid := rowid_of(connection, table) if with_rowid else None:
         columns.append(rowid)
-    keys = connection.execute("SELECT name, coll, desc FROM pragma_index_xinfo(?) WHERE key", [table]).fetchall()
+    index = clustered_index(connection, table)
+    keys = connection.execute("SELECT name, coll, desc FROM pragma_index_xinfo(?) WHERE key", [index]).fetchall()
     order = ", ".join(f"{quoted(key)} COLLATE {quoted(collation)}{' DESC' * desc}" for key, collation, desc in keys)
     source = f"main.{quoted(table)} {f'ORDER BY {order}' if order else 'NOT INDEXED'}"
     select = f"SELECT {', '.join(columns)} FROM {source}"  # noqa: S608 - quoted

@@ -86,6 +86,10 @@ class DatabaseFile:
 
     def open(self) -> bytes | None:
         """Return the record of the last checkpoint. A new database gets the schema."""
+        if sqlite3.sqlite_version_info < (3, 26):  # it has no `PRAGMA table_xinfo`
+            raise LocalFailure(
+                f"SQLite {sqlite3.sqlite_version} is too old; run this node on a Python with SQLite 3.26 or newer"
+            )
         with as_local_failure(self.path):
             for leftover in self.path.parent.glob("*.tmp*"):
                 leftover.unlink()

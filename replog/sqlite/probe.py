@@ -19,11 +19,24 @@ _SCHEMA: Final = f"""
     ATTACH ':memory:' AS {PROBE};
     CREATE TABLE {PROBE}.{PROBE}_ignored (x);
     CREATE TABLE {PROBE}.{PROBE}_rowid (x);
+"""
+_CHILD_WITH_FUNCTION: Final = f"""
     CREATE TABLE {PROBE}.{PROBE}_parent (id INTEGER PRIMARY KEY);
     CREATE TABLE {PROBE}.{PROBE}_child (
         x, parent AS ({PROBE}(x)) REFERENCES {PROBE}_parent DEFERRABLE INITIALLY DEFERRED
     );
     INSERT INTO {PROBE}.{PROBE}_child VALUES (1);
+"""
+_CHILD_WITH_COLLATION: Final = f"""
+    CREATE TABLE {PROBE}.{PROBE}_parent (id TEXT COLLATE {PROBE} PRIMARY KEY);
+    CREATE TABLE {PROBE}.{PROBE}_child (parent TEXT REFERENCES {PROBE}_parent DEFERRABLE INITIALLY DEFERRED);
+    PRAGMA foreign_keys = OFF;
+    INSERT INTO {PROBE}.{PROBE}_child VALUES ('orphan');
+    PRAGMA foreign_keys = ON;
+"""
+"""SQLite before 3.31 has no generated columns, so a collation reports the scan of the child table.
+
+Later versions cannot use it too: it takes other steps, and those count against a command's budget.
 """
 
 
@@ -40,8 +53,12 @@ class Probe:
 
     def attach(self) -> None:
         """Call it before the first transaction."""
-        self._connection.create_function(PROBE, 1, self._on_scan, deterministic=True)
-        self._connection.executescript(_SCHEMA)
+        if sqlite3.sqlite_version_info >= (3, 31):
+            self._connection.create_function(PROBE, 1, self._on_scan, deterministic=True)
+            self._connection.executescript(_SCHEMA + _CHILD_WITH_FUNCTION)
+        else:
+            self._connection.create_collation(PROBE, self._on_comparison)
+            self._connection.executescript(_SCHEMA + _CHILD_WITH_COLLATION)
         for (sql,) in self._connection.execute("SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type = 'table'"):
             self.note_table(sql.decode("latin-1"))
 
@@ -52,6 +69,10 @@ class Probe:
 
     def _on_scan(self, _: object) -> None:
         self._is_scanned = True
+
+    def _on_comparison(self, left: str, right: str) -> int:
+        self._is_scanned = True
+        return (left > right) - (left < right)
 
     def has_violations(self) -> bool:
         """Whether a deferred foreign key would fail a commit, in constant time.

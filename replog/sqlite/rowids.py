@@ -13,6 +13,7 @@ ROWID_MAX: Final = 2**63 - 2**40
 """The largest rowid that a command may choose. The rest is left for SQLite to count up."""
 TOO_LARGE: Final = f"a rowid above {ROWID_MAX}: SQLite would run out of them; use another column"
 _NAMES: Final = ("_rowid_", "rowid", "oid")
+_ROWID_COLUMN: Final = -1
 _UNGUARDED: Final = r"""
     SELECT name FROM main.sqlite_master AS t
     WHERE type = 'table' AND rootpage AND name NOT LIKE 'sqlite\_%' ESCAPE '\'
@@ -47,7 +48,8 @@ def unguard_rowids(connection: sqlite3.Connection) -> None:
 
 def rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
     """A name for the table's rowid, or None if commands have none."""
-    if connection.execute(f"PRAGMA index_info({quoted(table)})").fetchall():  # a view could hide `pragma_index_info`
+    # This is a statement, because a view could hide the function `pragma_index_info`.
+    if connection.execute(f"PRAGMA index_info({quoted(clustered_index(connection, table))})").fetchall():
         return None  # WITHOUT ROWID
     described = connection.execute(f"PRAGMA table_xinfo({quoted(table)})").fetchall()
     columns = [(name, kind.upper(), is_key) for _, name, kind, _, _, is_key, _ in described]
@@ -56,6 +58,19 @@ def rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
     if free:
         return free[0]
     return quoted(keys[0][0]) if len(keys) == 1 and keys[0][1] == "INTEGER" else None
+
+
+def clustered_index(connection: sqlite3.Connection, table: str) -> str:
+    """The name under which the index pragmas describe the key of a table WITHOUT ROWID.
+
+    For any other table they return no rows. SQLite 3.30 and later accept the table's own name.
+    """
+    if sqlite3.sqlite_version_info < (3, 30):
+        for _, index, _, origin, _ in connection.execute(f"PRAGMA index_list({quoted(table)})").fetchall():
+            columns = connection.execute(f"PRAGMA index_xinfo({quoted(index)})").fetchall()
+            if origin == "pk" and all(number != _ROWID_COLUMN for _, number, *_ in columns):
+                return str(index)
+    return table
 
 
 def quoted(name: str) -> str:

@@ -17,6 +17,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+from replog.sqlite.probe import PROBE
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import tokens
 
@@ -138,6 +139,10 @@ class IndexSettings:
 def reload_schema(connection: sqlite3.Connection) -> None:
     """Make the virtual tables drop their cached settings and statements."""
     connection.execute("SAVEPOINT reload")  # the indexes flush their buffered rows at a savepoint
+    if sqlite3.sqlite_version_info < (3, 37):
+        # These versions ignore RESET, but they reload all schemas when a change of one is undone.
+        connection.execute(f"CREATE TABLE {PROBE}.{PROBE}_undone (x)")
+        connection.execute("ROLLBACK TO reload")
     connection.execute("RELEASE reload")
     connection.execute("PRAGMA writable_schema = RESET")
 
