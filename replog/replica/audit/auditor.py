@@ -236,19 +236,19 @@ class Auditor(Audit):
             self._comparison, self.disputes = Comparison(), Disputes(self._cluster.tick_ms)
             self._recent.clear()
             self._unsent.clear()
+        # The others have continued without this node, which knows other outcomes than theirs.
+        is_known_wrong = not matches or standing.record.differs_at >= switch.unverified_from
+        is_overruled = is_known_wrong and 0 < switch.unverified_from <= self._decided_index
+        if is_overruled and not switch.is_accepted:
+            right = tuple(sorted(self._core.membership.all_voters - {self._node_id}))
+            part = f"the outcome of the entries from {switch.unverified_from} on, which other code has replayed"
+            self._report(PartVerdict(index=index, part=part, right=right, wrong=(self._node_id,), has_majority=True))
         if matches:
             standing.confirmed()
             self.trust.confirmed()
-            return True
-        if 0 < switch.unverified_from <= self._decided_index or (switch.is_accepted and self.trust.is_live):
-            standing.is_overruled = True
-            if not switch.is_accepted:
-                right = tuple(sorted(self._core.membership.all_voters - {self._node_id}))
-                part = f"the outcome of the entries from {switch.unverified_from} on, which other code has replayed"
-                self._report(
-                    PartVerdict(index=index, part=part, right=right, wrong=(self._node_id,), has_majority=True)
-                )
-        standing.contradicted(index, f"the state differs from the leader's at index {index}")
+        else:
+            standing.is_overruled |= is_overruled or (switch.is_accepted and self.trust.is_live)
+            standing.contradicted(index, f"the state differs from the leader's at index {index}")
         return True
 
     @property

@@ -176,14 +176,14 @@ class Rollout:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
 
     def _fetch_snapshot(self, exact: _Reports) -> None:
-        """Replace a state that differs, if the new one will last or a local read waits for it."""
+        """Replace a state that differs. While other code is in force, that needs a reason."""
         state, standing, repair = self._state, self._standing, self._state.repair
         if repair.wrong_since is not None and not repair.is_for_rollout:
             return
         if self._fetching_since and repair.wrong_since is None:  # local reads must not keep a peer busy
             self._next_fetch_tick, self._fetching_since = 2 * self._now_ticks - self._fetching_since, 0
         since, index = standing.record.since, 0
-        if standing.differs and not self._application.has_other_code:
+        if standing.differs and (standing.is_overruled or not self._application.has_other_code):
             index = since
         elif standing.differs and self._now_ticks >= self._next_fetch_tick:
             index = state.reads.highest_index

@@ -1,0 +1,73 @@
+"""A node whose code is not in force serves every kind of read, with the acknowledged outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from replog.testing.shell import run
+from tests.simulation.disks.support import virtual
+from tests.simulation.rollout.shop import SHOP, Shops, as_object
+
+
+async def with_canary(cluster, version):
+    leader, canary, _ = await cluster.by_role()
+    await cluster.roll(version, canary)
+    await asyncio.sleep(0.5)
+    return cluster.nodes[leader], cluster.nodes[canary], cluster.addresses[canary]
+
+
+@pytest.mark.parametrize("version", ["fixed", "refactored"])
+@pytest.mark.parametrize("is_embedded", [True, False])
+@virtual
+async def test_queries_waits_and_the_feed_need_no_snapshot(version, is_embedded):
+    async with Shops(as_object) as cluster:
+        leader, canary, address = await with_canary(cluster, version)
+        async with cluster.client([address], follow_leader=False) as client, asyncio.timeout(20):
+            reader = canary if is_embedded else client
+            last = asyncio.create_task(reader.wait_for(30, SHOP.has, 4))
+            for number in (2, 3, 4):
+                waiting = asyncio.create_task(reader.wait_for(5, SHOP.has, number))
+                page = asyncio.create_task(reader.follow(leader.applied_index))
+                await asyncio.sleep(0.1)
+                await cluster.order(leader)
+                assert await cluster.orders(reader) == await cluster.orders(reader, "lease") == cluster.seen
+                assert await reader.read_with_index(SHOP.all) == (cluster.seen, leader.applied_index)
+                assert await waiting
+                assert len((await page).commands) == 1
+                await asyncio.sleep(1)
+                assert await cluster.orders(reader, "stale") == cluster.seen
+            assert await last
+            assert not await reader.wait_for(0.3, SHOP.has, 5)
+        assert not cluster.transfers
+        assert not canary.not_ready_reason()
+        assert f"{canary.config.node_id} runs {version}" in leader.status().rollout
+
+
+async def direct_reads(version="fixed"):
+    async with Shops(as_object) as cluster:
+        leader, canary, _ = await with_canary(cluster, version)
+        for _ in range(3):
+            await cluster.order(leader)
+            await canary.read_barrier(timeout=2)
+            assert canary.state_machine.own_objects[0].orders == cluster.seen
+        assert bool(cluster.transfers) == (version == "fixed")
+
+
+@pytest.mark.parametrize("version", ["fixed", "refactored"])
+def test_a_direct_read_after_a_barrier_has_the_acknowledged_outcomes(version):
+    run(direct_reads(version), seed=1)
+
+
+@virtual
+async def test_a_canary_with_other_outcomes_still_compacts_its_log():
+    async with Shops(as_object, snapshot_entries=20) as cluster:
+        leader, canary, _ = await with_canary(cluster, "fixed")
+        for _ in range(80):
+            await cluster.order(leader)
+            await asyncio.sleep(0.02)
+        assert canary.status().snapshot_index > 60
+        assert not cluster.transfers
+        await cluster.roll("old", canary.config.node_id)
+        await cluster.check("old")
