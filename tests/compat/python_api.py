@@ -42,6 +42,16 @@ def public_paths(package, tree):
     return sorted(path for path in paths | _mentioned(tree) if _find(package, path) is not None)
 
 
+def public_object_filter(tree):
+    """Return a function that tells whether a dotted path leads to a public object of `tree`.
+
+    The path itself may be internal: tests often import a public class from its defining module.
+    """
+    package = load(tree)
+    public = {_find(package, path).path for path in public_paths(package, tree)}
+    return lambda path: (found := _find(package, path)) is not None and found.path in public
+
+
 def _mentioned(tree):
     paths = set()
     pages = [tree / "README.md", *tree.glob("docs/**/*.md")]
