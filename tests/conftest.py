@@ -20,6 +20,7 @@ from pytest_asyncio import is_async_test
 
 from replog.errors import ConfigError
 from replog.text import loggers
+from tests import ROOT, steps
 from tests.own_clock import own_the_clock
 from tests.stall_free_clock import StallFreeClock
 
@@ -127,17 +128,41 @@ def pytest_timeout_set_timer() -> Generator[None, object, object]:
     return result
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--step", choices=list(steps.PREFIXES), help="run the tests of this step of .ci/run; overrides -m")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("step"):
+        config.option.markexpr = ""
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if (step := config.getoption("step")) and collection_path.is_file():
+        file = collection_path.relative_to(ROOT).as_posix().removeprefix("tests/")
+        if not steps.may_hold_tests_of(step, file):
+            return True
+    return None  # False would overrule pytest's own reasons to ignore a path
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.parent in _LONG:
         item.add_marker("long")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if step := config.getoption("step"):
+        config.hook.pytest_deselected(items=[item for item in items if step_of(item) != step])
+        items[:] = [item for item in items if step_of(item) == step]
     if hasattr(config, "workerinput"):  # several processes share the tests, and the machine
         # Slow ones first, so that no worker is left alone with one at the end.
         slow = [item for item in items if item.get_closest_marker("slow") is not None]
         quick = [item for item in items if item.get_closest_marker("slow") is None]
         items[:] = [*in_turns(slow), *in_turns(quick)]
+
+
+def step_of(item: pytest.Item) -> str | None:
+    return steps.step_of(item.nodeid.removeprefix("tests/"), {marker.name for marker in item.iter_markers()})
 
 
 def has_real_nodes(item: pytest.Item) -> bool:

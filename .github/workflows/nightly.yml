@@ -10,13 +10,9 @@ permissions:
 
 jobs:
   checks:
-    strategy:
-      fail-fast: false
-      matrix:
-        step: [sweeps, long, exhaustive, hypothesis, install, procedures]
     uses: ./.github/workflows/steps.yml
     with:
-      steps: ${{ matrix.step }}
+      steps: full
       seed: ${{ github.run_id }} # a rerun repeats the seeds
       seconds: "120"
 

@@ -10,12 +10,9 @@ permissions:
 
 jobs:
   checks:
-    strategy:
-      matrix:
-        steps: ["", install]
     uses: ./.github/workflows/steps.yml
     with:
-      steps: ${{ matrix.steps }}
+      steps: full
 
   build:
     runs-on: ubuntu-24.04

@@ -1,13 +1,13 @@
-# Runs steps of .ci/run for the other workflows.
+# Runs steps of .ci/run for the other workflows, each as a job of its own.
 name: Steps
 
 on:
   workflow_call:
     inputs:
       steps:
-        description: Names of steps, separated by spaces. Empty means the usual ones.
+        description: Names of steps, separated by spaces, or "gate" or "full"
         type: string
-        default: ""
+        default: gate
       seed:
         description: The first seed of each search
         type: string
@@ -21,9 +21,32 @@ permissions:
   contents: read
 
 jobs:
-  run:
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        env:
+          STEPS: ${{ inputs.steps }}
+        run: |
+          read -ra steps <<<"$STEPS"
+          names=$(.ci/run --list "${steps[@]}")
+          echo "names=[\"${names//$'\n'/\",\"}\"]" >>"$GITHUB_OUTPUT"
+
+  run:
+    name: ${{ matrix.step }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.list.outputs.names) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
@@ -35,12 +58,11 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - name: .ci/run ${{ inputs.steps }}
+      - name: .ci/run ${{ matrix.step }}
         env:
-          STEPS: ${{ inputs.steps }}
+          STEP: ${{ matrix.step }}
           SEED: ${{ inputs.seed }}
           DURATION: ${{ inputs.seconds }}
         # Root installs packages and creates network namespaces.
         run: |
-          read -ra steps <<<"$STEPS"
-          sudo env CI=true "PATH=$PATH" "REPLOG_SWEEP_SEED=$SEED" "REPLOG_SWEEP_SECONDS=$DURATION" .ci/run "${steps[@]}"
+          sudo env CI=true "PATH=$PATH" "REPLOG_SWEEP_SEED=$SEED" "REPLOG_SWEEP_SECONDS=$DURATION" .ci/run "$STEP"

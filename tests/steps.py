@@ -1,0 +1,93 @@
+"""Assigns each test to one step of `.ci/run`. `pytest --step NAME` runs the tests of a step.
+
+A test's markers select a section of `STEPS`. Within the section, the longest prefix of the test's
+id decides. A new file therefore runs with its folder, and one more line moves it into the gate.
+"""
+
+STEPS = {
+    "default": {"tests": [""]},
+    "long": {
+        # The first two steps are part of the merge gate, which has a budget: measure what you add.
+        "gate-simulations": [
+            # Raft's safety properties under every fault profile.
+            "simulation/test_gate.py::test_all_properties_hold",
+            # The rules that keep a cluster from splitting, or from deleting the last good copy.
+            "simulation/disks/test_one_history.py",
+            "simulation/disks/test_replaced_disks.py",
+            "simulation/repair/",
+            "simulation/restore/",
+            "simulation/sequences/test_sequences.py::test_a_former_defect",
+            # Divergence between replicas, and changes of the application's code.
+            "simulation/audit/test_divergence.py",
+            "simulation/audit/test_kept_states.py",
+            "simulation/audit/test_routine.py",
+            # Crashes at each disk operation.
+            "unit/storage/test_storage_crashes.py",
+            "unit/wal/recovery/test_torn_write.py",
+            # Released logs give the same results, and released names still exist.
+            "compat/test_cluster_version.py",
+            "compat/test_golden_replay.py",
+            "compat/test_pinned_",
+            "compat/test_python_api.py::test_the_api_of_a_release_is_still_there[37cadf2]",
+            "compat/test_python_api.py::test_the_api_of_a_release_is_still_there[latest]",
+            "test_ci.py",
+        ],
+        "gate-processes": [
+            "fault/operations/test_application_upgrade.py",
+            "fault/operations/test_operations_recovery.py",
+            "fault/operations/test_restored_directories.py",
+            "fault/operations/test_rolling_upgrade.py::test_an_upgrade_node_by_node_costs_no_write[latest]",
+            "fault/test_divergence.py",
+            "fault/test_exactly_once.py",
+            "fault/test_kills.py",
+            "fault/test_sql_service.py",
+            "test_doc_samples.py",
+            "test_documentation.py",
+        ],
+        "units": ["unit/", "property/", "fuzz/", "performance/"],
+        "simulations": ["simulation/"],
+        "model": ["model/"],
+        "integration": ["integration/"],
+        "programs": ["integration/programs/", "test_"],
+        "faults": ["fault/"],
+        "compatibility": [
+            "compat/",
+            "fault/operations/test_objects_of_earlier_releases.py",
+            "fault/operations/test_rolling_upgrade.py",
+            "fault/operations/test_sqlite_upgrade.py",
+        ],
+        "third-party": ["deployment/", "fault/programs/", "fault/test_backup_s3.py"],
+    },
+    "exhaustive": {
+        "more-seeds": ["simulation/", "unit/", "property/"],
+        "more-bounds": ["model/"],
+        "more-processes": ["compat/", "fault/", "integration/"],
+    },
+    "containers": {
+        "containers": ["containers/"],
+        "kubernetes": ["deployment/"],
+    },
+    "exhaustive containers": {
+        "compose-guide": ["containers/"],
+        "memory-limits": ["containers/test_memory_limit.py", "containers/test_sql_memory.py"],
+        "kubernetes-guide": ["deployment/"],
+    },
+}
+PREFIXES = {step: prefixes for section in STEPS.values() for step, prefixes in section.items()}
+
+
+def step_of(test, markers):
+    """Return the step of a test, whose id is relative to `tests/`, or None if it has no step."""
+    if "containers" in markers:
+        section = "exhaustive containers" if "exhaustive" in markers else "containers"
+    elif "long" in markers:
+        section = "exhaustive" if "exhaustive" in markers else "long"
+    else:
+        section = "default"
+    matches = {prefix: step for step in STEPS[section] for prefix in PREFIXES[step] if test.startswith(prefix)}
+    return matches[max(matches, key=len)] if matches else None
+
+
+def may_hold_tests_of(step, file):
+    """Return whether a step must import `file`. Importing all test files takes half a minute."""
+    return any(file.startswith(prefix.partition("::")[0]) for prefix in PREFIXES[step])
