@@ -48,7 +48,7 @@ STEPS = {
         "simulations": ["simulation/"],
         "model": ["model/"],
         "integration": ["integration/"],
-        "programs": ["integration/programs/", "test_"],
+        "programs": ["integration/programs/", "test_", "test_doc_samples.py::test_the_state_machine_checks"],
         "faults": ["fault/"],
         "compatibility": [
             "compat/",

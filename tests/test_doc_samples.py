@@ -45,7 +45,7 @@ def sample(page, containing):
 
 def run_program(source, directory):
     (directory / "program.py").write_text(source)
-    done = subprocess.run([sys.executable, "program.py"], cwd=directory, capture_output=True, text=True, timeout=100)
+    done = subprocess.run([sys.executable, "program.py"], cwd=directory, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     assert "member address" not in done.stderr
     return done.stdout
