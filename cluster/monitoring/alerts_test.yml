@@ -497,6 +497,34 @@ tests:
               summary: "n1 has found that the nodes' states differ, and none has a majority."
               runbook: docs/monitoring.md#replogstatedisputed
       - {eval_time: 4m, alertname: ReplogStateDisputed}
+  - name: "RolloutBlocked: an ordinary rollout does not count"
+    interval: 1m
+    input_series:
+      - series: replog_rollout_state{job="replog", instance="n1"}
+        values: 0 1 2 2 2 0
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ReplogRolloutBlocked}
+      - eval_time: 4m
+        alertname: ReplogRolloutBlocked
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: critical}
+            exp_annotations:
+              summary: "n1 cannot continue with its code version until an operator acts."
+              runbook: docs/monitoring.md#replogrolloutblocked
+  - name: "RolloutUnfinished: an ordinary rollout does not count"
+    interval: 1m
+    input_series:
+      - series: replog_rollout_state{job="replog", instance="n1"}
+        values: 0 1x70
+    alert_rule_test:
+      - {eval_time: 50m, alertname: ReplogRolloutUnfinished}
+      - eval_time: 65m
+        alertname: ReplogRolloutUnfinished
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, severity: warning}
+            exp_annotations:
+              summary: "n1 has seen different code versions for an hour."
+              runbook: docs/monitoring.md#replogrolloutunfinished
   - name: "StateMachineFailing: the first failure creates the series; a rejected command does not count"
     interval: 1m
     input_series:

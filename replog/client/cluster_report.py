@@ -72,6 +72,8 @@ class NodeRow:
     cluster_version_max: int | None = None
     """The newest cluster version that it supports."""
     replog_version: str | None = None
+    code_version: str = ""
+    """Empty for the key-value store, and for a node of an earlier release."""
     disk_stalls: bool = False
     failure: str | None = None
 
@@ -89,6 +91,7 @@ class ClusterReport:
     epoch: int | None = None
     cluster_version: int | None = None
     """The highest one that a node has applied."""
+    code_version_in_force: str = ""
     membership_index: int | None = None
     joint: bool = False
     voters: tuple[str, ...] = ()
@@ -130,6 +133,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         term=(witness or best)["term"],
         epoch=membership["epoch"],
         cluster_version=max(status["cluster_version"] for status in by_node.values()),
+        code_version_in_force=best["code_version_in_force"],
         membership_index=best["membership_index"],
         joint=bool(membership["voters_outgoing"]),
         voters=tuple(membership["voters"]),
@@ -274,7 +278,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     ]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("disk_low"))]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("memory_low"))]
-    notes += _divergence_notes(by_node)
+    notes += _rollout_notes(best, by_node) + _divergence_notes(by_node)
     silent = {row.node for row in rows if not row.answers}
     fenced = {row.node for row in rows if row.fenced_by_epoch or row.fenced}
     for node, status in by_node.items():
@@ -296,6 +300,13 @@ def _expiry_notes(status: Status) -> list[str]:
     verb = "expires" if left > timedelta() else "expired"
     advice = "rotate it (`replog cert rotate`)" if expiring == "CA" else "renew it (`replog cert renew`)"
     return [f"{status['node_id']}: its {expiring} {verb} {remaining(left)}: {advice}"] if expiring else []
+
+
+def _rollout_notes(best: Status, by_node: _ByNode) -> list[str]:
+    """Every node describes the same rollout, so only one is quoted: a blocked one, or `best`."""
+    reports = [status["rollout"] for status in (best, *by_node.values()) if status["rollout"]]
+    blocked = [f"the rollout is {each}" for each in reports if each.startswith("blocked:")]
+    return blocked[:1] or [f"a rollout is in progress: {each}" for each in reports[:1]]
 
 
 def _divergence_notes(by_node: _ByNode) -> list[str]:
@@ -373,7 +384,9 @@ def _different_machines(by_node: _ByNode) -> list[str]:
 
 
 def _different_sqlite(by_node: _ByNode) -> list[str]:
-    """A note if the nodes' SQLite libraries differ by more than a patch."""
+    """A note if the SQLite libraries differ by more than a patch, and no rollout covers it."""
+    if any(status["code_version_in_force"] for status in by_node.values()):
+        return []  # SQLite is part of the code version
     versions = {node: status["sqlite_version"] for node, status in by_node.items() if status["sqlite_version"]}
     if len({version.rpartition(".")[0] for version in versions.values()}) < 2:
         return []

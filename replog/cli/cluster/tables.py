@@ -36,6 +36,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
     _print_versions(console, report)
+    _print_code_versions(console, report)
     if report.backup is not None and report.backup["index"]:
         backup = report.backup
         age = duration(backup["age_seconds"] or 0.0)
@@ -88,6 +89,16 @@ def _print_versions(console: Console, report: ClusterReport) -> None:
         console.print(styled(f"replog {distinct.pop()}"))
     elif versions:
         console.print(styled("replog " + ", ".join(f"{version} on {node}" for node, version in versions.items())))
+
+
+def _print_code_versions(console: Console, report: ClusterReport) -> None:
+    nodes: dict[str, list[str]] = {}
+    for row in report.nodes:
+        if row.answers:
+            nodes.setdefault(row.code_version, []).append(row.node)
+    for version, names in nodes.items() if any(nodes) else ():
+        in_force = " (in force)" if version and version == report.code_version_in_force else ""
+        console.print(styled(f"code {version or 'unknown'} on {', '.join(names)}{in_force}"))
 
 
 def _print_notes(console: Console, report: ClusterReport) -> None:

@@ -105,6 +105,11 @@ METRICS: tuple[MetricRow, ...] = (
         lambda s, _: s.cluster_version_max,
     ),
     GaugeRow(
+        "replog_rollout_state",
+        "1 during a change of the code version, 2 while that waits for an operator, and otherwise 0",
+        lambda s, _: 2 if s.rollout.startswith("blocked:") else bool(s.rollout),
+    ),
+    GaugeRow(
         "replog_peers_with_other_settings",
         "Members whose cluster settings differ from this node's, as during a rolling change",
         lambda _, c: len(c.owner.replica.peers.settings.differing),

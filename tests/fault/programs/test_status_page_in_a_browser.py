@@ -86,6 +86,7 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
     evil = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
     row = {"node": evil, "address": '"><script>alert(1)</script>', "member": "voter", "answers": True, "role": evil}
     row |= dict.fromkeys(("term", "last_index", "lag", "staleness_seconds", "silent_seconds", "log_bytes"), 1)
+    row["code_version"] = evil
     report = {"cluster_id": evil, "leader": evil, "term": 1, "nodes": [row], "notes": [evil]}
     sample = {"page": "", "node": "n1", "report": report, "commands_per_second": None, "bytes_per_second": 1.5}
 
@@ -101,6 +102,7 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
         await asyncio.to_thread(tab.open, f"http://{address}/")
         text = (await shown(tab, r"Needs attention(?s:.*)"))[0]
         assert text.count(evil) >= 3
+        assert f"Code {evil} on {evil}" in text
         assert await asyncio.to_thread(tab.evaluate, "document.querySelectorAll('img, b, main script').length") == 0
         assert await asyncio.to_thread(tab.evaluate, "document.title") == f"(!) leader {evil} - {evil}"
         assert not await asyncio.to_thread(too_wide_for_a_telephone, tab)

@@ -12,6 +12,7 @@ from rich.console import Console
 
 from replog.cli.cluster.tables import print_members, print_status
 from replog.client.cluster_report import members, report_of
+from replog.node.metrics.definitions import METRICS
 from replog.node.status import HookFailures, NodeStatus
 from replog.raft.status import PeerStatus
 from replog.storage.repairs import Repair
@@ -376,3 +377,33 @@ def test_a_report_needs_no_field_that_an_earlier_release_lacks(later: tuple[str,
     old = {address: {name: each[name] for name in (*FIELDS_OF_FORMAT_1, *later)} for address, each in found.items()}
 
     assert "n1 leads" in shown(old)
+
+
+def test_code_versions_are_listed_and_a_rollout_is_described_once() -> None:
+    rollout: dict[str, Any] = {"code_version_in_force": "v1", "rollout": "n2 runs v2"}
+    found = answers(
+        replace(LEADER, code_version="v1", sqlite_version="3.40.1", **rollout),
+        status("n2", code_version="[red]v2\x1b", sqlite_version="3.46.1", **rollout),
+        status("n3", code_version="v1", **rollout),
+    )
+
+    assert "code v1 on n1, n3 (in force)\ncode [red]v2\\x1b on n2\n" in shown(found)
+    assert report_of(found).notes == ("a rollout is in progress: n2 runs v2",)
+    found["10.0.0.3:7000"]["rollout"] = "blocked: start n4"
+    assert report_of(found).notes == ("the rollout is blocked: start n4",)
+
+
+def test_a_node_of_an_earlier_release_has_no_code_version() -> None:
+    found = answers(LEADER, status("n2", code_version="v1"))
+    for name in ("code_version", "code_version_in_force", "rollout"):
+        del found["10.0.0.1:7000"][name]
+
+    assert "code unknown on n1\ncode v1 on n2\n" in shown(found)
+    assert "code" not in shown(answers(LEADER, status("n2")))
+
+
+@pytest.mark.parametrize(("rollout", "value"), [("", 0), ("n2 runs v2", 1), ("blocked: start n2", 2)])
+def test_the_gauge_tells_a_blocked_rollout_from_one_in_progress(rollout, value):
+    (gauge,) = (each for each in METRICS if each.name == "replog_rollout_state")
+
+    assert gauge.value(status("n1", rollout=rollout), None) == value

@@ -256,6 +256,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found that the nodes' states differ, and none has a majority."
           runbook: docs/monitoring.md#replogstatedisputed
+      - alert: ReplogRolloutBlocked
+        expr: replog_rollout_state == 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot continue with its code version until an operator acts."
+          runbook: docs/monitoring.md#replogrolloutblocked
+      - alert: ReplogRolloutUnfinished
+        expr: replog_rollout_state == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has seen different code versions for an hour."
+          runbook: docs/monitoring.md#replogrolloutunfinished
       - alert: ReplogStateMachineFailing
         expr: |-
           increase(replog_application_failures_total{hook!~"apply|query"}[1h]) > 0
