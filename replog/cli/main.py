@@ -32,6 +32,7 @@ MODULES: Final = (
     "replog.cli.serve",
     "replog.cli.up",
     "replog.cli.check",
+    "replog.cli.accept",
     "replog.cli.config",
     "replog.cli.cert",
     "replog.cli.kv",

@@ -12,6 +12,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from replog.client.old_status import completed
+from replog.cluster_version import VERSION_9
 from replog.config import MIB
 from replog.deprecated import attributes
 from replog.objects.evolution.versions import are_alike
@@ -316,10 +317,12 @@ def _divergence_notes(by_node: _ByNode) -> list[str]:
         if (index := status.get("diverged_since"))
     ]
     if disputed := [index for status in by_node.values() if (index := status.get("disputed_since"))]:
+        remedy = "run `replog accept DATA_DIR` there"
+        if max(status["cluster_version"] for status in by_node.values()) < VERSION_9:
+            remedy = "reset the others (`replog reset DATA_DIR --yes`)"
         notes.append(
             f"the nodes' states differ since index {min(disputed)}, and none has a majority, so reads depend on the"
-            " node: their logs name what differs. Choose one to keep, and reset the others"
-            " (`replog reset DATA_DIR --yes`)"
+            f" node: their logs name what differs. Choose one to keep, and {remedy}"
         )
     return notes
 

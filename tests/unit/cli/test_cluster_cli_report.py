@@ -407,3 +407,8 @@ def test_the_gauge_tells_a_blocked_rollout_from_one_in_progress(rollout, value):
     (gauge,) = (each for each in METRICS if each.name == "replog_rollout_state")
 
     assert gauge.value(status("n1", rollout=rollout), None) == value
+
+
+@pytest.mark.parametrize(("version", "command"), [(8, "replog reset"), (9, "replog accept")])
+def test_the_remedy_for_a_dispute_is_one_that_the_cluster_supports(version, command):
+    assert command in report_of(answers(replace(LEADER, disputed_since=5, cluster_version=version))).notes[-1]

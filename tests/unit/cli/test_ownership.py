@@ -65,6 +65,7 @@ def test_every_offline_command_keeps_the_owner(replog):
         "snapshot export service/n1 service/saved.snap",
         "snapshot import service/empty service/saved.snap --node-id n1 --cluster-id replog",
         "recover service/n1 --yes",
+        "accept service/n1",
         "wal init service/new-log --preallocate 0",
         "wal repair service/log --yes",
         "wal rewrite service/log service/rewritten",
