@@ -12,8 +12,9 @@ from replog.cli.exit_codes import EXIT_FAILURE
 from replog.cli.groups import Commands
 from replog.cli.options import Request
 from replog.cli.output import Form, emit, say
-from replog.errors import WrongClass
+from replog.errors import ReplogError, Unavailable, WrongClass
 from replog.server.state_machine import MACHINE_HELP, load_application
+from replog.statemachine import StateMachine, internal_hooks
 
 app = Commands()
 
@@ -30,22 +31,39 @@ def check(
         ),
     ] = None,
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for warnings too.")] = False,
+    label: Annotated[
+        str,
+        typer.Option(
+            "--code-version", envvar="REPLOG_CODE_VERSION", help="The new `code_version`, if your nodes set one."
+        ),
+    ] = "",
     request: Request = Request(),
 ) -> None:
-    """Check that new code for replicated objects can be deployed. Nothing is changed.
+    """Check that new application code can be deployed. Nothing is changed.
 
-    Against a data directory, it restores the snapshot, replays the log and completes the upgrade in
-    memory. Against a cluster, it compares schemas. Exits with 1 if a change can stop a node or
-    change stored data.
+    For replicated objects and a data directory, it restores the snapshot, replays the log and
+    completes the upgrade in memory. Against a cluster, it compares schemas. Exits with 1 if a
+    change can stop a node or change stored data.
+
+    For any state machine, a note says if behaviour may change because the code version differs.
+    Notes go to standard error, and never affect the exit code.
     """
     from replog.objects.evolution.compatibility import UpgradeFinding
     from replog.server.upgrade_check import check_cluster, check_directory, trial_machine
 
+    label = label.strip()
     try:
-        code = trial_machine(load_application(",".join(machine)))
+        loaded = load_application(",".join(machine))
+        if isinstance(loaded, StateMachine) and not internal_hooks(loaded)._replog_has_fixed_rules:
+            _print_notes(_version_notes(loaded, label, data_dir, request))
+            if not request.as_json:
+                say("only the code version was compared, because a StateMachine has no schema")
+            return
+        code = trial_machine(loaded)
     except WrongClass as error:
         findings = [UpgradeFinding(str(error))]
     else:
+        code.code_label = label
         if data_dir is not None:
             findings = check_directory(code, data_dir)
         else:
@@ -54,6 +72,12 @@ def check(
                 code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=request.timeout
             )
             findings = asyncio.run(checking)
+        if not any(each.is_error for each in findings):  # the notes say how to deploy
+            try:
+                notes = code.notes or _version_notes(code, label, data_dir, request)
+            except (ReplogError, OSError) as error:
+                notes = [f"the code version in force cannot be read: {error}"]
+            _print_notes(notes)
     errors = sum(each.is_error for each in findings)
     if request.as_json:
         emit(
@@ -66,3 +90,22 @@ def check(
         say(f"{'incompatible' if errors else 'compatible'} (errors: {errors}, warnings: {len(findings) - errors})")
     if errors or (strict and findings):
         raise typer.Exit(EXIT_FAILURE)
+
+
+def _version_notes(machine: StateMachine, label: str, data_dir: str | None, request: Request) -> list[str]:
+    from replog.cli.cluster.calls import ask
+    from replog.client.cluster_report import report_of
+    from replog.node.code_version import code_version
+    from replog.server.code_check import version_in_directory, version_notes
+
+    if data_dir is not None:
+        return version_notes(code_version(machine, label), version_in_directory(data_dir))
+    report = report_of(ask(request, lambda calls: calls.statuses()))
+    if report.cluster_id is None:
+        raise Unavailable("; ".join(report.notes))
+    return version_notes(code_version(machine, label), report.code_version_in_force)
+
+
+def _print_notes(notes: list[str]) -> None:
+    for each in notes:
+        say(f"note: {each}", stderr=True)

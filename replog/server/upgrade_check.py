@@ -20,11 +20,13 @@ from replog.errors import (
     IncompatibleSchema,
     LocalFailure,
     QueryFailed,
+    ReplayDiverged,
     SnapshotCorrupt,
     StateMachineFailed,
     UnknownCall,
 )
 from replog.filesystem import OS_FILE_SYSTEM, join
+from replog.node.code_version import code_version
 from replog.objects.binding import name_in_cluster, named
 from replog.objects.calls import EXACT, encode, tag_of
 from replog.objects.encoding.conversion import Keeps, if_rounded, never
@@ -41,16 +43,17 @@ from replog.replica.audit.replay import Replay
 from replog.replica.log.entries import EntrySource
 from replog.replica.start import preview_log
 from replog.security.discovery import Tls
+from replog.server.running import is_running
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
-from replog.storage.outcomes import OutcomesFile
+from replog.storage.outcomes import Mark, OutcomesFile
 from replog.storage.snapshots import files
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.text.escaping import readable
-from replog.types import CommandError, EntryFrames, Index, Membership, Term, Time
+from replog.types import INDEX_MAX, CommandError, EntryFrames, Index, Membership, Term, Time
 
 _FS: Final = OS_FILE_SYSTEM
 _UNRECORDED: Final = (
@@ -58,6 +61,10 @@ _UNRECORDED: Final = (
     " checked, so check a node that has a snapshot"
 )
 
+_DEPLOYABLE: Final = (
+    "A clean restart of each node deploys it, and keeps the acknowledged results. To check types and migrations"
+    " against those results too, run `replog snapshot take` and check again"
+)
 _DEPENDS_ON_DATA: Final = "This depends on the data, so check the data directory of each node instead"
 
 
@@ -71,6 +78,10 @@ class TrialMachine(ObjectMachine):
         """For each command, its first call that failed as if from a bug, and has no record."""
         self.recorded_index: Index = 0
         self.restored: Snapshot | None = None
+        self.code_label = ""
+        """The setting `code_version` that this code will run with."""
+        self.notes: list[str] = []
+        """Changes of behaviour, which are no obstacle to the deployment."""
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
@@ -188,9 +199,34 @@ def _replay(machine: TrialMachine, directory: str) -> None:
     if log.last_index > index:
         preview_log(machine, log, index + 1, log.last_index)
         applier = Applier(application, log, index, Membership())
-        applier.audit = replay = Replay(application, marks, index)
+        applier.audit = replay = _TrialReplay(application, marks, index, machine, directory)
         machine.recorded_index = replay.last_index
         applier.replay(log.last_index)
+
+
+class _TrialReplay(Replay):
+    """Notes other outcomes, and continues, if a rollout would keep the acknowledged ones.
+
+    That takes a running node, whose clean stop saves its state, and another code version.
+    """
+
+    def __init__(
+        self, application: Application, marks: Iterable[Mark], index: Index, machine: TrialMachine, directory: str
+    ) -> None:
+        super().__init__(application, marks, index)
+        self._machine = machine
+        self._directory = directory
+        application.code_version = code_version(machine, machine.code_label)
+
+    def at_stop(self, index: Index, time: Time) -> None:
+        try:
+            super().at_stop(index, time)
+        except ReplayDiverged as error:
+            if not (self._application.has_other_code and is_running(self._directory)):
+                raise
+            self._machine.notes.append(f"behaviour changes: {str(error).removesuffix(self.remedy)}{_DEPLOYABLE}")
+            self._machine.recorded_index = INDEX_MAX  # later commands may fail as a consequence
+            self.skip_to(INDEX_MAX)
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import shutil
 from dataclasses import dataclass
 
@@ -135,13 +136,19 @@ class Counting(Store):
 
 
 @pytest.mark.parametrize(("cls", "says"), [("Refusing", "another outcome"), ("Counting", "'Store.visits' differs")])
-async def test_the_command_exits_with_1_for_a_body_that_replays_differently(node, capsys, cls, says):
+async def test_a_body_that_replays_differently_needs_a_clean_stop_and_a_new_version(node, tmp_path, capsys, cls, says):
     record, index = OutcomesFile(OS_FILE_SYSTEM, node.config.directory), node.applied_index
     await until(lambda: any(mark.parts and mark.index >= index for mark in record.load()))
     objects = f"Store={__name__}:{cls}", "post=replog.objects:Queue[str]"
 
-    assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", node.config.directory]) == 1
-    assert says in " ".join(capsys.readouterr().out.split())
+    running, crashed = node.config.directory, str(shutil.copytree(node.config.directory, tmp_path / "crashed"))
+
+    assert await asyncio.to_thread(run, ["check", *objects, "--strict", "--data-dir", running]) == 0
+    assert re.match(f"note: behaviour changes: .*{says}.*A clean restart", capsys.readouterr().err)
+    assert check_upgrade(",".join(objects), data_dir=running) == []
+    for arguments in ([crashed], [running, "--code-version", node.status().code_version.split()[0]]):
+        assert await asyncio.to_thread(run, ["check", *objects, "--data-dir", *arguments]) == 1
+        assert says in capsys.readouterr().out
 
 
 async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_is(node, tmp_path):

@@ -1,0 +1,53 @@
+"""`replog check` notes another code version, for every kind of state machine."""
+
+import asyncio
+
+import pytest
+
+import replog
+from replog.cli.main import run
+from replog.config import TEST_MIN
+from replog.server.state_machine import load_application
+from tests.integration.cluster_of_nodes import free_ports, until
+
+OBJECTS = "tests.unit.objects.releases:Store,sales=replog.objects:Queue[tests.unit.objects.releases.Sale]"
+
+
+@pytest.mark.parametrize("app", [OBJECTS, "sql", "examples.counter:Counter"])
+async def test_only_another_code_version_is_noted(app, tmp_path, capsys):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    live, stored = ("--endpoints", address), ("--data-dir", str(tmp_path))
+
+    def node_with(label):
+        config = replog.NodeConfig(
+            node_id="n1", data_dir=tmp_path, bind_address=address, code_version=label, **TEST_MIN
+        )
+        return replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, load_application(app))
+
+    async def notes(*arguments):
+        capsys.readouterr()
+        assert await asyncio.to_thread(run, ["check", app, "--strict", "--json", *arguments]) == 0
+        printed = capsys.readouterr()
+        assert printed.out == ""
+        return printed.err
+
+    async with node_with("") as node:
+        await until(lambda: node.status().code_version_in_force)
+        await asyncio.gather(node.propose(b"1"), return_exceptions=True)
+        assert await notes(*live) == await notes(*stored) == ""
+    async with node_with("v2") as node:
+        await until(lambda: node.status().code_version_in_force.startswith("v2 "))
+        for target in (live, stored):
+            assert (await notes(*target)).startswith("note: behaviour may change")
+            assert await notes(*target, "--code-version", "v2") == ""
+        switched_at = node.applied_index
+        async with asyncio.timeout(60):
+            while node.status().first_index <= switched_at:
+                await asyncio.gather(*(node.propose(bytes(500)) for _ in range(20)), return_exceptions=True)
+    before = sorted(tmp_path.rglob("*"))
+    assert await notes(*stored, "--code-version", "v2") == ""
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_wrong_directory_is_refused(tmp_path):
+    assert run(["check", "sql", "--data-dir", str(tmp_path)]) == 2
