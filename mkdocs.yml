@@ -19,6 +19,7 @@ nav:
   - Guides:
       - Choosing an API: choosing.md
       - Replicated objects: embedding.md
+      - Deploying code: deploying-code.md
       - Evolving objects: evolution.md
       - State machines: state-machines.md
       - SQL service: sql.md
