@@ -88,11 +88,9 @@ class ChangeFeed:
             await self._share.wait()
             replica = self._group.running().replica
             if replica.state.auditor.standing.is_provisional:  # other commands may have failed here
-                if (page := await self._group.forwarded_reads.read(lambda peer: peer.follow(since))) is not None:
+                page = await self._group.forwarded_reads.read(lambda peer: peer.follow(since))
+                if page is not None:
                     return page
-                if replica.refusal() is None and not replica.rollout.is_stopping:
-                    await asyncio.sleep(_STALL_SECONDS)
-                    continue
             await self._group.running().gate.wait()
             owner = self._group.running()
             if since < owner.replica.applied_index:

@@ -1,6 +1,7 @@
 """Sends reads to a peer while this node's code is not the one in force.
 
-Its own state may then contradict acknowledged results (`replog.replica.rollout`).
+Its own state may then contradict acknowledged results (`replog.replica.rollout`), and a comparison
+of samples cannot rule that out. So a read that can be forwarded waits for a peer that decides.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from replog.client.client import ReplogClient
-from replog.errors import ClientClosed, NodeStopped, QueryFailed, TryLater, UnknownCall
+from replog.errors import ClientClosed, NodeStopped, QueryFailed, TryLater, Unavailable, UnknownCall
 from replog.replica.replica import Replica
 
 _T = TypeVar("_T")
+_Ask = Callable[[ReplogClient], Awaitable[_T]]
 
 
 class ForwardedReads:
@@ -24,43 +26,56 @@ class ForwardedReads:
         self._connect = connect
         self._clients: dict[str, ReplogClient] = {}
 
-    async def read(self, ask: Callable[[ReplogClient], Awaitable[_T]], *, may_be_stale: bool = False) -> _T | None:
-        """Return the result of `ask` at a peer, or None if the local state is to be read.
-
-        A read that `may_be_stale` is local for as long as the state has shown no difference.
-        """
-        while (replica := self.replica) and (address := self.address(may_be_stale=may_be_stale)):
-            if address not in self._clients:
-                self._clients[address] = self._connect(address)
-            tick_seconds = replica.config.cluster.tick_ms / 1000
-            asking = asyncio.ensure_future(ask(self._clients[address]))
-            try:
-                while not asking.done() and self.address(may_be_stale=may_be_stale) == address:
-                    await asyncio.wait([asking], timeout=replica.config.cluster.heartbeat_ticks * tick_seconds)
-                if asking.done():
-                    return asking.result()
-            except QueryFailed as failure:
-                # The peer's code may lack this query, and a local one raises the original error.
-                if failure.kind == UnknownCall.__name__ or not replica.state.auditor.standing.differs:
-                    return None
-                raise
-            except (TryLater, NodeStopped, ClientClosed):
-                await asyncio.sleep(tick_seconds)
-            finally:
-                asking.cancel()
-        return None
-
-    def address(self, *, may_be_stale: bool = False) -> str | None:
-        """The address of the peer that answers such a read, if any."""
+    def are_needed(self, *, may_be_stale: bool = False) -> bool:
+        """A read that `may_be_stale` is local for as long as the state has shown no difference."""
         replica = self.replica
-        if replica is None or (reader := replica.rollout.reader) is None:
-            return None
-        if replica.rollout.is_stopping or replica.refusal() is not None:
-            return None
-        if may_be_stale and replica.state.auditor.standing.readable_index >= 0:
-            return None
-        member = replica.core.membership.members.get(reader)
-        return member.address if member is not None else None
+        if replica is None or replica.state.auditor.barrier:  # it is 0 unless the node decides
+            return False
+        standing, rollout = replica.state.auditor.standing, replica.rollout
+        if standing.decides or rollout.is_stopping or replica.refusal() is not None:
+            return False
+        return not may_be_stale or (rollout.reader is not None and standing.readable_index < 0)
+
+    async def read_or_confirm(self, ask: _Ask[_T], confirm: Callable[[], Awaitable[object]]) -> _T | None:
+        """As `read`, but before it returns None, `confirm` brings the local state up to date."""
+        while (found := await self.read(ask)) is None:
+            has_peer_failed = self.are_needed()
+            await confirm()
+            if has_peer_failed or not self.are_needed():  # the code in force may have changed meanwhile
+                break
+        return found
+
+    async def read(self, ask: _Ask[_T], *, may_be_stale: bool = False) -> _T | None:
+        """Return the result of `ask` at a peer, or None if the local state is to be read."""
+        leaderless_ticks = 0
+        while (replica := self.replica) is not None and self.are_needed(may_be_stale=may_be_stale):
+            cluster, reader = replica.config.cluster, replica.rollout.reader
+            if (member := replica.core.membership.members.get(reader or "")) is not None:
+                if member.address not in self._clients:
+                    self._clients[member.address] = self._connect(member.address)
+                asking = asyncio.ensure_future(ask(self._clients[member.address]))
+                try:
+                    while not asking.done() and replica.rollout.reader == reader and self.are_needed():
+                        await asyncio.wait([asking], timeout=cluster.heartbeat_ticks * cluster.tick_ms / 1000)
+                        if replica.core.leader is None:
+                            leaderless_ticks += cluster.heartbeat_ticks
+                            break
+                    if asking.done():
+                        return asking.result()
+                except QueryFailed as failure:
+                    # The peer may lack this query, and a local one raises the original error.
+                    if failure.kind == UnknownCall.__name__ or not replica.state.auditor.standing.differs:
+                        return None
+                    raise
+                except (TryLater, NodeStopped, ClientClosed):
+                    pass
+                finally:
+                    asking.cancel()
+            leaderless_ticks = leaderless_ticks + 1 if replica.core.leader is None else 0
+            if leaderless_ticks > 2 * cluster.election_timeout_ticks_max:
+                raise Unavailable("no leader is known, and this node's code is not in force; try again")
+            await asyncio.sleep(cluster.tick_ms / 1000)
+        return None
 
     async def close(self) -> None:
         while self._clients:

@@ -56,6 +56,7 @@ from replog.node.status import machine_name
 from replog.objects.machine import ObjectMachine, no_object
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures, guarded
+from replog.replica.application.queries import start_answers
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Result, Waiter
 from replog.replica.inputs import Inputs
@@ -219,6 +220,7 @@ class Group:
         self.forwarded_reads.replica = replica
         self.owner.propose_again = self._retry_each
         self.queries = EmbeddedQueries(self.state_machine, inbox, self.owner.gate.wait)
+        self.queries.forward = lambda: self.query_anywhere if self.forwarded_reads.are_needed() else None
         if (waiters := self.query_waiters) is not None:
             waiters.joined, waiters.left = self.owner.commit_waiters.join, self.owner.commit_waiters.leave
             self.owner.after_restore = waiters.poll
@@ -564,6 +566,20 @@ class Group:
         return await self._request(
             lambda inputs, waiter: (inputs.lease_reads if by_lease else inputs.reads).append(waiter)
         )
+
+    async def query_anywhere(self, request: bytes) -> bytes:
+        """Run a linearizable query while this node's code may not be in force."""
+        response = await self.forwarded_reads.read_or_confirm(lambda peer: peer.query(request), self.confirm_state)
+        answer = start_answers(self.state_machine, [request])[0] if response is None else response
+        if isinstance(answer, Exception):
+            raise answer
+        assert self.queries is not None
+        return answer if isinstance(answer, bytes) else await self.queries.finish(answer)
+
+    async def confirm_state(self) -> None:
+        """Wait until the local state is up to date, and may be read."""
+        await self.read_barrier()
+        await self.running().gate.wait()
 
     def read_for(self, waiter: Waiter, *, by_lease: bool = False) -> Index | None:
         """Like `read_barrier`, with a waiter. It does not wait for an election.

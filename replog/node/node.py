@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from threading import get_ident
 from types import TracebackType
@@ -424,14 +424,15 @@ class Node(ObjectAccess):
             return max(0.0, ends - group.clock())
 
         while True:  # a local wait ends early when the node begins to forward its reads
-            found = await group.forwarded_reads.read(
-                lambda peer: peer.wait_for(left(), method, *args, **kwargs), may_be_stale=True
-            )
-            if found is not None:
-                return found
+            with suppress(Unavailable):  # a wait outlasts an election
+                found = await group.forwarded_reads.read(
+                    lambda peer: peer.wait_for(left(), method, *args, **kwargs), may_be_stale=True
+                )
+                if found is not None:
+                    return found
             if await group.query_until_true(request, left()):
                 return True
-            if not left() or group.forwarded_reads.address(may_be_stale=True) is None:
+            if not left() or not group.forwarded_reads.are_needed(may_be_stale=True):
                 return False
 
     # -- change feed ------------------------------------------------------------------------------
@@ -444,12 +445,13 @@ class Node(ObjectAccess):
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable query, and return the response with the log index of its state."""
         check_bytes("request", request)
-        self._group.running()
-        forwarded = self._group.forwarded_reads.read(lambda peer: peer.query_with_index(request))
+        group = self._group
+        group.running()
+        forwarded = group.forwarded_reads.read_or_confirm(
+            lambda peer: peer.query_with_index(request), group.confirm_state
+        )
         if (found := await within(timeout, forwarded, reads=True)) is not None:
             return found
-        await self._group.read_barrier(timeout=timeout)
-        await self._group.running().gate.wait()
         answer = answers_of(self._group.state_machine, [request])[0]
         if isinstance(answer, Exception):
             raise answer

@@ -179,7 +179,8 @@ class NodeObjects:
             return
         clock = asyncio.get_running_loop().time
         began = clock()
-        if not may_read and self._owner.replica.rollout.reader is not None:
+        replica = self._owner.replica
+        if not may_read and replica.rollout.reader is not None and replica.state.auditor.standing.readable_index < 0:
             for future in self._waiting:  # their callers ask that peer
                 if not future.done():
                     future.set_result(None)

@@ -130,15 +130,13 @@ def _moves(changes: Sequence[MembershipChange], membership: Membership, node: No
 
 async def first_query(group: Group, request: bytes) -> bytes:
     """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
-    replica = group.running().replica
-    if replica.rollout.reader is not None:
-        response = await group.forwarded_reads.read(lambda peer: peer.query(request))
-        if response is not None:
-            return response
-    if replica.core.leader is None:
+    core = group.running().replica.core
+    assert group.queries is not None
+    if group.forwarded_reads.are_needed():
+        return await group.query_anywhere(request)
+    if core.leader is None:
         await group.until_leader_known()
     group.writable().gate.admit(is_embedded=True)
-    assert group.queries is not None
     return await group.queries.ask(request)
 
 
@@ -152,15 +150,16 @@ async def query(
     if not group.reads_here % _READS_BETWEEN_PAUSES:
         # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
-    owner = group.running()
-    if owner.replica.rollout.reader is not None:
-        forwarded = group.forwarded_reads.read(
-            lambda peer: peer.query(request, consistency, max_age), may_be_stale=consistency == "stale"
-        )
-        if (response := await within(timeout, forwarded, reads=True)) is not None:
-            return response
+    owner, forwarded = group.running(), group.forwarded_reads
     if consistency == "lease":
-        await group.read_barrier(timeout=timeout, by_lease=True)
+        if not forwarded.are_needed():
+            await group.read_barrier(timeout=timeout, by_lease=True)
+        if forwarded.are_needed():
+            return await within(timeout, group.query_anywhere(request), reads=True)
+    elif owner.replica.rollout.reader is not None:
+        read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
+        if (response := await within(timeout, read, reads=True)) is not None:
+            return response
     gate = owner.gate
     if consistency == "stale" and max_age is not None:
         await within(timeout, bound_age(group, max_age, gate.wait), reads=True)

@@ -10,7 +10,7 @@ first half's next round is then in flight while the second half runs.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from threading import get_ident
 from typing import Final
 
@@ -38,6 +38,8 @@ class EmbeddedQueries:
         """`pass_gate` returns when the state may be read, or raises."""
         self._state_machine = state_machine
         self._pass_gate = pass_gate
+        self.forward: Callable[[], Callable[[bytes], Coroutine[None, None, bytes]] | None] = lambda: None
+        """Returns how to run a query if the node's code is no longer in force."""
         self._inbox = inbox
         self._loop, self._thread = asyncio.get_running_loop(), get_ident()
         self._create_future = self._loop.create_future
@@ -56,6 +58,10 @@ class EmbeddedQueries:
 
     def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
         """The read is confirmed and its index applied: run the queries."""
+        if (forward := self.forward()) is not None:
+            for request, future in zip(requests, futures, strict=True):
+                pass_on(self._tasks.start(forward(request)), future)
+            return
         if len(requests) > 1 and forwarded_hook(self._state_machine, "_queries_on_loop"):
             self._tasks.start(self._answer_in_portions(requests, futures))
             return

@@ -88,7 +88,9 @@ class SessionQueries:
             await self._until_drained()
             count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
             ask = partial(_ask_peer, requests=query.requests[:count], wants_index=query.wants_index)
-            read = self._group.forwarded_reads.read(ask, may_be_stale=query.consistency == pb.STALE)
+            read = self._group.forwarded_reads.read(
+                ask, may_be_stale=query.consistency == pb.STALE and not query.staleness_max_ms
+            )
             if (found := await within(query.wanted_ms / 1000 or None, read, reads=True)) is None:
                 return
             answers = [answer for answer, _ in found]

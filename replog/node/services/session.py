@@ -376,7 +376,7 @@ class ServedStream:
 
     async def _barrier(self, request_id: int, timeout_ms: int) -> None:
         seconds, forwarded, index = _read_seconds(timeout_ms), self._group.forwarded_reads, None
-        if forwarded.address() is not None:
+        if forwarded.are_needed():
             index = await within(seconds, forwarded.read(lambda peer: peer.read_barrier()), reads=True)
         if index is None:
             self._group.gate.admit()
@@ -384,7 +384,7 @@ class ServedStream:
         self._replies.reply({"id": request_id, "barrier": {"index": index}})
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
-        if self._group.forwarded_reads.address(may_be_stale=True) is not None:
+        if self._group.forwarded_reads.are_needed(may_be_stale=query.consistency == pb.STALE):
             self._end_long_poll()  # the client repeats a poll that ends early, after a backoff
             await self._query(request_id, query, 0)
             return
@@ -413,12 +413,16 @@ class ServedStream:
     async def _query(self, request_id: int, query: pb.Query, size: int) -> None:
         try:
             # A peer could not check the rights that a bound caller has in the state.
-            if self._group.forwarded_reads.address() is not None and not self._is_bound:
+            forwarded = self._group.forwarded_reads
+            if (is_forwarded := forwarded.are_needed()) and not self._is_bound:
                 async for answers, more, index in self._queries.answers_of_peer(query):
                     self._replies.reply_results(request_id, answers, QueryFailed, 0, more=more, index=index)
                     if not more:
                         return
+                is_forwarded = forwarded.are_needed()
             await self._confirm(query)
+            if not is_forwarded and forwarded.are_needed():
+                raise Unavailable(f"the code of {self._shared.node_id} is no longer in force; try again")
             await self._answer(request_id, query)
         finally:
             self._queries_bytes -= size  # before the last reply is written, which wakes the reader
@@ -445,7 +449,7 @@ class ServedStream:
 
     async def _follow(self, request_id: int, follow: pb.Follow) -> None:
         try:
-            if self._group.forwarded_reads.address(may_be_stale=True) is not None:
+            if self._group.forwarded_reads.are_needed(may_be_stale=True):
                 page = await self._page(follow)
             else:
                 async with self._group.gate.guard():

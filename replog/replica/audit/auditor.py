@@ -45,8 +45,6 @@ logger = named_logger("replog")
 _IDLE_MS: Final = 2_000
 """The interval between the points of an idle node."""
 _POINTS_PER_REPORT: Final = 16
-_READ_WAIT_SECONDS_MAX: Final = 1.0
-"""Reads of a provisional state wait for the next digest, if those are at most this far apart."""
 
 
 class _IdlePoint(NamedTuple):
@@ -157,7 +155,8 @@ class Auditor(Audit):
 
     @property
     def _needs_digest(self) -> bool:
-        return self.trust.is_held and (self.trust.is_live or not self._applier.unapplied_entries)
+        is_waiting = self.trust.is_held or self.standing.is_awaited
+        return is_waiting and (self.trust.is_live or not self._applier.unapplied_entries)
 
     @property
     def _is_urgent(self) -> bool:
@@ -438,7 +437,7 @@ class Auditor(Audit):
             own = {**results, **({} if self.has_digest else all_results), **parts}
             point = Point(index, own, late_from, digest is not None, self.trust.doubt, has_served)
             if not decides:
-                self._compare_provisionally(self._node_id, point)
+                self.standing.compare(self._node_id, point, needs_digest=self.has_digest)
                 return
             if self._recent and self._recent[-1].index == index and point.is_digest:
                 self._recent.pop()
@@ -481,7 +480,7 @@ class Auditor(Audit):
         for point in report.points:
             self._compare(source, point)
             if not self.standing.decides:
-                self._compare_provisionally(source, point)
+                self.standing.compare(source, point, needs_digest=self.has_digest)
         if report.wanted_index:
             self._comparison.forget(source)
         self._review()
@@ -491,10 +490,6 @@ class Auditor(Audit):
     def wanted_index(self) -> Index:
         """The index that the log must reach before a peer can be repaired."""
         return max((report.wanted_index for report in self.trust.reports().values()), default=0)
-
-    def _compare_provisionally(self, node: NodeId, point: Point) -> None:
-        is_frequent = self._digester.interval_seconds() <= _READ_WAIT_SECONDS_MAX
-        self.standing.compare(node, point, needs_digest=self.has_digest and is_frequent)
 
     def _compare(self, node: NodeId, point: Point) -> None:
         comparison, trust, voters = self._comparison, self.trust, self._core.membership.all_voters
@@ -569,7 +564,7 @@ class Auditor(Audit):
             return
         self.trust.now_ticks = now_ticks
         if has_state:
-            self._digester.step(is_urgent=self.trust.is_held)
+            self._digester.step(is_urgent=self.trust.is_held or self.standing.is_awaited)
             # A state that was stored inside a long command already has the effects of its time.
             is_fresh = fresh_tick is not None and fresh_tick > self._loaded_tick
             if is_fresh or self._applier.applied_index != self._loaded_index:

@@ -42,6 +42,8 @@ class CodeStanding:
         self.now_ticks = 0
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
+        self.is_awaited = False
+        """A local read waits for the next comparison."""
         self.compared_index: Index = 0
         """The last index at which a deciding peer had the same checksums."""
         self.last_command: Index = 0

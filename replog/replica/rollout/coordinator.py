@@ -140,6 +140,7 @@ class Rollout:
         peers = self._peers()
         exact = {node: each for node, each in peers.items() if each.is_exact and each.since >= standing.record.since}
         standing.has_exact_peer = any(each.decides for each in exact.values())
+        standing.is_awaited = standing.is_provisional and not standing.differs and bool(state.reads.highest_index)
         self._choose_reader(exact)
         self._switching_at, blocked = 0, ""
         self._proposals.is_paused = False
@@ -325,6 +326,7 @@ class Rollout:
         with suppress(ReplogError):  # a transfer of leadership is in progress
             self._logged = self._proposals.announce(switch.encode(), self._applier.applied_time).index
             standing.authored, self._waiting_since = (core.term, self._logged), self._now_ticks
+            logger.info("%s: puts code version %s in force at index %d", self._node_id, switch.version, self._logged)
             if switch.is_adopted and self._state.snapshots.are_periodic:
                 self._snapshot_due = self._logged  # no replay can be relied on to build this state again
             if switch.unverified_from and not switch.is_accepted:

@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
+from replog.replica.audit.digester import Digester
 from replog.testing.shell import run
-from tests.simulation.disks.support import virtual
-from tests.simulation.rollout.shop import SHOP, Shops, as_object
+from tests.simulation.disks.support import virtual, wipe
+from tests.simulation.rollout.shop import SHOP, Shops, as_object, as_opaque
 
 
 async def with_canary(cluster, version):
@@ -71,3 +72,23 @@ async def test_a_canary_with_other_outcomes_still_compacts_its_log():
         assert not cluster.transfers
         await cluster.roll("old", canary.config.node_id)
         await cluster.check("old")
+
+
+@pytest.mark.parametrize("is_embedded", [True, False])
+@pytest.mark.parametrize("is_wiped", [False, True])
+@virtual
+async def test_a_query_directly_after_the_start_is_not_answered_by_a_state_without_a_digest(is_embedded, is_wiped):
+    async with Shops(as_opaque) as cluster:
+        leader, canary, _ = await cluster.by_role()
+        await cluster.stop(canary)
+        await cluster.order(cluster.nodes[leader])
+        if is_wiped:
+            wipe(cluster, canary)
+        await cluster.deploy("fixed", canary)
+        async with cluster.client([cluster.addresses[canary]], follow_leader=False) as client:
+            assert await cluster.orders(cluster.nodes[canary] if is_embedded else client) == {1: 179, 2: 179}
+
+
+def test_a_direct_read_waits_for_a_slow_digest(monkeypatch):
+    monkeypatch.setattr(Digester, "_cost", property(lambda _: 0.1, lambda *_: None), raising=False)
+    run(direct_reads(), seed=1)
