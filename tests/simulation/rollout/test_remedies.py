@@ -40,7 +40,7 @@ async def crash_after_an_order(cluster):
 async def test_a_developer_accepts_an_edit_after_a_kill_and_the_next_kill_needs_nothing(kind):
     async with Shops(kind, 1) as cluster:
         cluster.kill("n1")
-        with pytest.raises(ReplayDiverged, match="run `replog accept .*data` on n1"):
+        with pytest.raises(ReplayDiverged, match=r"run `replog accept .*data` on n1"):
             await cluster.deploy("fixed")
         cluster.accept("n1")
         cluster.seen = {1: 180}
