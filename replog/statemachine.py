@@ -424,6 +424,10 @@ class BuiltInStateMachine(StateMachine):
         """The application's classes that this machine runs, each with a name for its role."""
         return ()
 
+    def _replog_has_timers(self) -> bool | None:
+        """Whether `advance` runs the application's code. None: it does if it is overridden."""
+        return None
+
     def _replog_blank_type(self) -> type[StateMachine] | None:
         """A class whose new instances have this state, if known. Called before the node starts."""
         return None

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from replog.client.client import ReplogClient
 from replog.errors import ClientClosed, NodeStopped, QueryFailed, TryLater, Unavailable, UnknownCall
 from replog.replica.replica import Replica
 
 _T = TypeVar("_T")
+_LOCAL_ONLY: Final = (UnknownCall.__name__, "ResultTooLarge")
 _Ask = Callable[[ReplogClient], Awaitable[_T]]
 
 
@@ -64,7 +65,7 @@ class ForwardedReads:
                         return asking.result()
                 except QueryFailed as failure:
                     # The peer may lack this query, and a local one raises the original error.
-                    if failure.kind == UnknownCall.__name__ or not replica.state.auditor.standing.differs:
+                    if failure.kind in _LOCAL_ONLY or not replica.state.auditor.standing.differs:
                         return None
                     raise
                 except (TryLater, NodeStopped, ClientClosed):

@@ -8,7 +8,7 @@ from typing import Final
 
 from replog.client.requests import CONSISTENCIES, Consistency
 from replog.config import check_choice
-from replog.errors import Busy, MembershipChangePending, ReplogError, Unavailable
+from replog.errors import Busy, MembershipChangePending, MembershipRefused, ReplogError, Unavailable
 from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.services.membership_plans import check_change
@@ -109,6 +109,12 @@ async def change_membership(
     clock = asyncio.get_running_loop().time
     deadline = clock() + (timeout if timeout is not None else 2 * group.election_seconds_max)
     pause = group.cluster.tick_ms / 1000
+    rollout = group.running().replica.rollout
+    removed = [] if force else [change.node for change in changes if isinstance(change, RemoveNode)]
+    while core.is_leader and (objection := rollout.objection_to_removal(removed)):  # a rollout may be ending
+        if clock() + pause >= deadline:
+            raise MembershipRefused(objection)
+        await asyncio.sleep(pause)
     while True:
         seconds = None if timeout is None else max(pause, deadline - clock())
         try:
@@ -160,6 +166,8 @@ async def query(
         read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
         if (response := await within(timeout, read, reads=True)) is not None:
             return response
+        if forwarded.are_needed(may_be_stale=True):  # only this node's code has that query
+            await group.read_barrier(timeout=timeout)
     gate = owner.gate
     if consistency == "stale" and max_age is not None:
         await within(timeout, bound_age(group, max_age, gate.wait), reads=True)

@@ -360,6 +360,10 @@ class ObjectMachine(VersionedStateMachine):
     ) -> None:
         self.code.preview(self.versions, announcements, commands)
 
+    def _replog_has_timers(self) -> bool:
+        own = (lineage for name, lineage in self.code.lineages.items() if name not in _BUILT_IN)
+        return any(each.hosted.advances for lineage in own for each in lineage.generations)
+
     def _replog_has_skipped(self) -> bool:
         skipped, self.__skipped = self.__skipped, False
         return skipped

@@ -52,6 +52,10 @@ class Audit:
         """False: these commands wait."""
         return True
 
+    def may_advance(self, index: Index) -> bool:  # noqa: ARG002 - for subclasses
+        """As `may_apply`, before the entry `index` runs the application's timers."""
+        return True
+
     def before_period(self, before: Time, after: Time) -> None:
         """The next entry advances the cluster time into another period."""
 
@@ -88,7 +92,7 @@ class Applier:
         self.applied_time = application.sessions.time
         """The time of that entry. The state's is later while the next command is paused."""
         self.last_command: Index = 0
-        """The last command that this process has applied."""
+        """The last entry for which this process has run the application's code."""
         self.restored_at: Index = 0
         """The last applied entry that marks the end of a restored backup."""
         self.audit = Audit()
@@ -185,6 +189,11 @@ class Applier:
         if time > before:
             if not self.application.prepare_advance(time):
                 return
+            if self.application.has_timers:
+                if not self.audit.may_advance(self.applied_index + 1):
+                    self.is_stalled = True
+                    return
+                self.last_command = self.applied_index + 1
             if (time ^ before) >> PERIOD_BITS:
                 self.audit.before_period(before, time)
                 self.sessions.tally.begin_window(self.applied_index)

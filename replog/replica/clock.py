@@ -84,6 +84,11 @@ class Clock:
             self._term, self._began, self._began_ms = term, self._newest, self._now_ms + 1
         return self._began + max(0, self._now_ms - self._began_ms)
 
+    @property
+    def newest(self) -> Time:
+        """The time of the log's last entry."""
+        return self._newest
+
     def is_record_due(self, term: Term) -> bool:
         """Whether too much time would be lost if the leader of `term` failed now."""
         now = self.now(term)

@@ -170,6 +170,9 @@ class _Rebuild(Audit):
             code.set_provisional_from(code.provisional_from or first)
         return True
 
+    def may_advance(self, index: Index) -> bool:
+        return self.may_apply(index, index)
+
 
 def _replay(storage: Storage, application: Application, index: Index) -> None:
     """Apply the entries after `index` that the newest snapshot file shows to be committed."""

@@ -86,6 +86,7 @@ class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     unverified_from: _Index = 0
     provisional_from: _Index = 0
     differs_at: _Index = 0
+    needs_snapshot: bool = False
     recorded_index: _Index = 0
     """The end of the record of outcomes that the sender has found at its start."""
     verified_index: _Index = 0
@@ -124,7 +125,7 @@ class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def needs_whole_digest(self) -> bool:
-        return bool(self.provisional_from) and self.has_state and not (self.differs_at or self.has_other_code)
+        return bool(self.provisional_from) and self.has_state and not (self.needs_snapshot or self.has_other_code)
 
     @property
     def right_upto(self) -> Index:

@@ -20,7 +20,7 @@ from replog.replica.effects import Fail
 from replog.replica.inputs import CommandGroup
 from replog.replica.sessions.format import SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
-from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers, Time
+from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
 
 _PAUSE_MS: Final = 1_000
 _HELD_COMMAND_BYTES: Final = 256
@@ -159,9 +159,7 @@ class Proposals:
         """Whether this node has issued these `count` numbers to local proposals."""
         return self._own.session == numbers.session and numbers.first + count <= self._own.first
 
-    def _append(
-        self, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS, time: Time | None = None
-    ) -> ReplogError | None:
+    def _append(self, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS) -> ReplogError | None:
         """None, or why nothing was appended."""
         core = self._core
         if not core.is_leader:
@@ -177,6 +175,8 @@ class Proposals:
             payloads = self.screen(payloads)
             # A copy costs half as much as data in a command, since it is not in the log too.
             unlogged_bytes = self._applier.application.hooks._replog_copied_bytes // 2
+        # No timer may fire between a digest and its entry, or under code that is not in force.
+        time = self._clock.newest if kind is EntryKind.SYSTEM and self.must_hold else None
         frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers, time)
         size_bytes, space = frames.size_bytes + unlogged_bytes, self._space
         if size_bytes <= space.budget_bytes:
@@ -192,9 +192,9 @@ class Proposals:
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
 
-    def announce(self, payload: bytes, time: Time | None = None) -> EntryId:
-        """Append a SYSTEM entry, by default at the current time. Raises why it was refused."""
-        refusal = self._append(EntryKind.SYSTEM, [payload], time=time)
+    def announce(self, payload: bytes) -> EntryId:
+        """Append a SYSTEM entry. Raises why it was refused."""
+        refusal = self._append(EntryKind.SYSTEM, [payload])
         if refusal is not None:
             raise refusal
         return EntryId(self._core.term, self._core.last_index)

@@ -204,6 +204,7 @@ class Replica:
         self.peers.announcer.on_events()
         if not self.core.is_leader:  # every change of role is an event
             yield from self.state.applier.pending.interrupt("leadership was lost before the command was committed here")
+            yield from self._proposals.release()  # before later commands are forwarded
 
     def _observe(self, inputs: Inputs) -> None:
         """Pass on what the driver has measured."""

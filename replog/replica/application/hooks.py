@@ -93,6 +93,11 @@ class Application:
         self.is_built_in = self.hooks is state_machine
         self.may_change = not self.hooks._replog_has_fixed_rules
         """Whether the application's code decides what a command does."""
+        has_timers = self.hooks._replog_has_timers()
+        if has_timers is None:
+            has_timers = type(state_machine).advance is not StateMachine.advance
+        self.has_timers = self.may_change and has_timers
+        """Whether that code also runs when time passes, so that any entry can act as a command."""
         self.code_version = ""
         """The version of that code (`replog.replica.rollout`); empty if it is fixed or unknown."""
         self.checks_code = True

@@ -22,7 +22,7 @@ from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure,
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester, boundary
-from replog.replica.audit.provisional import CodeStanding
+from replog.replica.audit.provisional import CodeStanding, Match
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import Replay, code_remedy, recorded
@@ -193,6 +193,9 @@ class Auditor(Audit):
             return not (self._application.is_durable and self._records.queued)
         return not (self.trust.is_held and self._core.is_leader)
 
+    def may_advance(self, index: Index) -> bool:
+        return self.standing.decides or self.standing.may_apply(index, index)
+
     def at_stop(self, index: Index, time: Time) -> None:
         if index == self.replay.stop and not self.standing.decides:
             self._replay_with_other_code(index, time)
@@ -227,7 +230,7 @@ class Auditor(Audit):
         if not (is_compared and self.is_enabled) or self._repair.diverged_since is not None:
             return True
         self._digester.cancel()
-        if (matches := standing.matches(index, switch)) is None:
+        if (match := standing.match(index, switch)) is None:
             return False
         if switch.is_accepted and index > self._accepted_at and self.is_accepted:
             self.end_acceptance()
@@ -236,18 +239,18 @@ class Auditor(Audit):
             self._recent.clear()
             self._unsent.clear()
         # The others have continued without this node, which knows other outcomes than theirs.
-        is_known_wrong = not matches or standing.record.differs_at >= switch.unverified_from
+        is_known_wrong = match is not Match.SAME or standing.record.differs_at >= switch.unverified_from
         is_overruled = is_known_wrong and 0 < switch.unverified_from <= self._decided_index
         if is_overruled and not switch.is_accepted:
             right = tuple(sorted(self._core.membership.all_voters - {self._node_id}))
             part = f"the outcome of the entries from {switch.unverified_from} on, which other code has replayed"
             self._report(PartVerdict(index=index, part=part, right=right, wrong=(self._node_id,), has_majority=True))
-        if matches:
+        if match is Match.SAME:
             standing.confirmed()
             self.trust.confirmed()
         else:
             standing.is_overruled |= is_overruled or (switch.is_accepted and self.trust.is_live)
-            standing.contradicted(index, f"the state differs from the leader's at index {index}")
+            standing.mismatched(index, match)
         return True
 
     @property

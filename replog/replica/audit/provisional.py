@@ -17,12 +17,13 @@ membership and the announcements, compacts its log, and has a state that an oper
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 from replog.replica.apply import Applier
 from replog.replica.audit.comparison import Comparison
 from replog.replica.audit.records import AuditRecords
-from replog.replica.audit.whole_digest import WholeDigest
+from replog.replica.audit.whole_digest import EMPTY_SNAPSHOT, SNAPSHOT_PART, WholeDigest
 from replog.replica.context import ReplicaContext
 from replog.replica.messages import Point
 from replog.replica.sessions.code import CodeRecord, CodeSwitch
@@ -34,6 +35,13 @@ logger = named_logger("replog")
 
 _READING_TICKS: Final = 10
 """How long a snapshot that was fetched for local reads is left unchanged."""
+
+
+class Match(Enum):
+    SAME = auto()
+    DIFFERENT = auto()
+    UNKNOWN = auto()
+    """There is no digest to compare, or only the bytes of the snapshots differ."""
 
 
 class CodeStanding:
@@ -85,7 +93,11 @@ class CodeStanding:
     def differs(self) -> bool:
         """Code that has differed once is expected to do so again, also after a snapshot."""
         record = self.record
-        return bool(record.differs_at or (record.provisional_from and record.version == self._differs_from != ""))
+        return bool(
+            record.differs_at
+            or record.is_incomparable
+            or (record.provisional_from and record.version == self._differs_from != "")
+        )
 
     @property
     def readable_index(self) -> Index:
@@ -125,22 +137,40 @@ class CodeStanding:
         record.differs_at = record.differs_at or index
         self._differs_from = record.version if application.has_other_code else ""
 
-    def matches(self, index: Index, switch: CodeSwitch) -> bool | None:
-        """Whether the state is the one that the entry at `index` describes; None until known."""
+    def match(self, index: Index, switch: CodeSwitch) -> Match | None:
+        """Compare the state with the one that the entry at `index` describes; None until known."""
         if self.authored == (self._core.term_at(index), index):
-            return True
-        theirs, own = Tally.after(index, switch.tally), self._application.sessions.tally
-        if not switch.parts or (theirs.since == own.since and theirs.total != own.total):
-            return False
+            return Match.SAME
+        sessions, theirs = self._application.sessions, Tally.after(index, switch.tally)
+        has_other_results = theirs.since == sessions.tally.since and theirs.total != sessions.tally.total
+        if has_other_results and switch.parts != EMPTY_SNAPSHOT:
+            return Match.DIFFERENT
+        if not switch.parts:
+            return Match.UNKNOWN
         if (parts := self.whole_digest.get()) is None:
             return None
+        if has_other_results and parts == EMPTY_SNAPSHOT:
+            # Either both states are empty, or `snapshot` is a stub and must not be installed.
+            text = "%s: commands before index %d had other results. Unless the state is empty, implement `snapshot`"
+            logger.warning(text, self._node_id, index)
+            sessions.tally = theirs
         shared = parts.keys() & switch.parts.keys()
-        return bool(shared) and all(parts[name] == switch.parts[name] for name in shared)
+        if shared and all(parts[name] == switch.parts[name] for name in shared):
+            return Match.SAME
+        return Match.DIFFERENT if shared - {SNAPSHOT_PART} else Match.UNKNOWN
+
+    def mismatched(self, index: Index, match: Match) -> None:
+        """The switch at `index` has not confirmed the state, so only a snapshot can replace it."""
+        if match is Match.DIFFERENT:
+            self.contradicted(index, f"the state differs from the leader's at index {index}")
+        else:
+            self._set_provisional_from(self.record.provisional_from or index)
+            self.record.is_incomparable = True
 
     def confirmed(self) -> None:
         """A whole digest has shown that the state is exact."""
         self._set_provisional_from(0)
-        self.record.differs_at = 0
+        self.record.differs_at, self.record.is_incomparable = 0, False
         self._points = Comparison()
 
     def restored(self) -> None:

@@ -59,9 +59,13 @@ def code_remedy(needed_version: str, node: NodeId, directory: str) -> str:
     """The ways out if only the code version `needed_version` can rebuild the acknowledged state."""
     return (
         f"Nothing was changed. To keep the outcomes, restart the nodes with code version {needed_version} until the"
-        f" cluster serves, and then deploy again. To accept the new outcomes, run `replog accept {quote(directory)}`"
-        f" on {node}"
+        f" cluster serves, take a snapshot if those are turned off, and deploy again."
+        f" {acceptance_remedy(node, directory)}"
     )
+
+
+def acceptance_remedy(node: NodeId, directory: str) -> str:
+    return f"To accept the new outcomes, run `replog accept {quote(directory)}` on {node}"
 
 
 class Replay(Audit):
@@ -74,7 +78,7 @@ class Replay(Audit):
         """The end of the record."""
         self._last_digest = max((mark.index for mark in self._marks if mark.parts), default=0)
         self.same_digest_index: Index = 0
-        """The last mark whose digest the replay has reproduced."""
+        """The last mark whose digest covers the whole state, and was reproduced by the replay."""
         self.remedy = _REMEDY
         self._seconds = 0.0
         self.skip_to(applied_index)
@@ -106,11 +110,13 @@ class Replay(Audit):
     def _check_state(self, mark: Mark) -> None:
         application = self._application
         began = application.now()
-        parts = finish(application.digest(mark.index, mark.sweep)).parts
+        digest = finish(application.digest(mark.index, mark.sweep))
+        parts = digest.parts
         self._seconds += application.now() - began
         for name, value in parts.items():
             if mark.parts.get(_key(name), value) != value:
                 raise refusal(self._same_state + 1, mark.index, f"{name!r:.200} differs afterwards", remedy=self.remedy)
         self._same_state = mark.index
-        if any(_key(name) in mark.parts for name in parts):
+        names = digest.all_parts() if digest.all_parts is not None else parts
+        if parts and all(name in parts and _key(name) in mark.parts for name in names):
             self.same_digest_index = mark.index

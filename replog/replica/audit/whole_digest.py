@@ -21,6 +21,10 @@ from replog.replica.inputs import Inputs
 from replog.statemachine import Digest, Parts
 from replog.types import Index, Time
 
+SNAPSHOT_PART: Final = "the snapshot"
+EMPTY_SNAPSHOT: Final = {SNAPSHOT_PART: 0}
+_NO_SNAPSHOT: Final = {"no snapshot": 0}
+"""A program that relies on the replay of its whole log can compare only its results."""
 _STEP_SECONDS: Final = 0.02
 _PARTS_MAX: Final = 64
 """More parts are folded into one, so that the log entry stays small."""
@@ -90,7 +94,7 @@ class WholeDigest:
         try:
             write = self._application.state_writer(self._applier.applied_index)
         except StateMachineFailed:
-            self._parts = {}
+            self._parts = _NO_SNAPSHOT
             return
         begun_at, parts = self._begun_at, Parts()
 
@@ -99,7 +103,7 @@ class WholeDigest:
             with suppress(StateMachineFailed):
                 with BufferedWriter(sink) as buffered:
                     write(cast("BinaryIO", buffered))
-                parts["the snapshot"] = sink.checksum
+                parts[SNAPSHOT_PART] = sink.checksum
 
         def done() -> None:
             self.is_writing = False

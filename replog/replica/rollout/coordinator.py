@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_9
 from replog.errors import ReplayDiverged, ReplogError
-from replog.replica.audit.replay import code_remedy
+from replog.replica.audit.replay import acceptance_remedy, code_remedy
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.messages import CodeReport
@@ -81,6 +81,7 @@ class Rollout:
             applied_index=self._applier.applied_index,
             provisional_from=record.provisional_from,
             differs_at=record.differs_at,
+            needs_snapshot=self._standing.differs,
             recorded_index=auditor.replay.last_index,
             verified_index=auditor.replay.same_digest_index,
             led_term=state.records.led_term,
@@ -102,7 +103,7 @@ class Rollout:
         trust, members = self._auditor.trust, self._core.membership.members
         for node, (report, tick) in list(self._received.items()):
             # A node sends nothing while it restores the snapshot that it needs.
-            ticks_max = self._successor_ticks if report.differs_at else trust.patience_ticks
+            ticks_max = self._successor_ticks if report.needs_snapshot else trust.patience_ticks
             if self._now_ticks - tick > ticks_max or node not in members or not trust.takes_part(node):
                 del self._received[node]
         return {node: report for node, (report, _) in sorted(self._received.items())}
@@ -121,7 +122,7 @@ class Rollout:
         others = [
             f"{node} runs {each.version}{', with other outcomes' if each.differs_at else ''}"
             if each.version != own.in_force
-            else f"{node} waits for {'a snapshot' if each.differs_at else 'a comparison'}"
+            else f"{node} waits for {'a snapshot' if each.needs_snapshot else 'a comparison'}"
             for node, each in reports
             if own.in_force and (each.version != own.in_force or each.provisional_from)
         ]
@@ -156,7 +157,7 @@ class Rollout:
         self._fetch_snapshot(exact)
         if state.snapshots.index < self._snapshot_due <= self._applier.applied_index and not state.snapshots.is_writing:
             self._snapshot_due = 0
-            yield from state.snapshots.take_soon()
+            yield from state.snapshots.take_soon(may_be_empty=False)
 
     def _poll(self) -> None:
         self._polled_tick = self._now_ticks
@@ -261,8 +262,10 @@ class Rollout:
         if successors := self.successors() or exact:
             self._hand_over(successors)
             return ""
-        if any(each.has_state and (node not in current or each.is_unverified) for node, each in peers.items()):
-            return ""  # that peer may still turn out to be exact, or to contradict this state
+        for node, each in peers.items():  # it may still turn out to be exact, or contradict this state
+            if each.has_state and (node not in current or each.is_unverified):
+                text = f"the change of code waits for {node} to apply its log. If {node} makes no progress, stop it"
+                return text if self._now_ticks - self._waiting_since > self._successor_ticks else ""
         if self._unheard_voters(peers) and not self._has_waited(1):
             return ""
         if (best := best_provisional(self._node_id, voters)) != self._node_id:
@@ -307,6 +310,8 @@ class Rollout:
         }[adoption]
         start = f"Start {', '.join(absent)}, which may have them. " if absent else ""
         remedy = code_remedy(self._standing.record.needed_version, self._node_id, self._directory)
+        if self._state.snapshots.index >= own.provisional_from:  # no code can replay what is stored
+            remedy = acceptance_remedy(self._node_id, self._directory)
         return (
             f"no running node has the outcomes of the log {entries}, and the replay with code version {own.version}"
             f" {cause}. {start}{remedy}"
@@ -324,7 +329,7 @@ class Rollout:
             switch = replace(switch, tally=self._application.sessions.tally.pack(), parts=parts)
         self._state.quarantine.blocked = ""
         with suppress(ReplogError):  # a transfer of leadership is in progress
-            self._logged = self._proposals.announce(switch.encode(), self._applier.applied_time).index
+            self._logged = self._proposals.announce(switch.encode()).index
             standing.authored, self._waiting_since = (core.term, self._logged), self._now_ticks
             logger.info("%s: puts code version %s in force at index %d", self._node_id, switch.version, self._logged)
             if switch.is_adopted and self._state.snapshots.are_periodic:
@@ -357,6 +362,18 @@ class Rollout:
         if self._core.status().transfer_target is None and (target := self.best_of(nodes)) is not None:
             with suppress(ReplogError):
                 self._core.transfer_leadership(target)
+
+    def objection_to_removal(self, removed: Collection[NodeId]) -> str:
+        """Say why these members cannot leave now; empty if they can."""
+        reports = {**self._peers(), self._node_id: self.report()}
+        staying = [each for node, each in reports.items() if node not in removed]
+        exact = [node for node in removed if node in reports and reports[node].is_exact]
+        if exact and staying and all(each.needs_snapshot for each in staying):
+            return (
+                f"only {', '.join(exact)} has the acknowledged outcomes, since the other members run other code;"
+                " restart it with their code first, or force the change"
+            )
+        return ""
 
     # -- stopping ---------------------------------------------------------------------------------
 

@@ -36,6 +36,8 @@ class CodeRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
     """The code version that was in force at `provisional_from`."""
     differs_at: Index = 0
     """An index at which the provisional state is known to be wrong; 0 for none."""
+    is_incomparable: bool = False
+    """A switch could neither confirm nor contradict the provisional state."""
 
     def set_provisional_from(self, index: Index) -> None:
         if index != self.provisional_from:

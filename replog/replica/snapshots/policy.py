@@ -15,7 +15,7 @@ from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Fail, Flush, Resolve, TakeSnapshot, Waiter, on_disk
-from replog.replica.messages import SnapshotRequest
+from replog.replica.messages import SnapshotRequest, StateReport
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
 
@@ -229,12 +229,12 @@ class Snapshots:
         """The outcome of a `Flush`, for the next tick. Call it on the replica's thread."""
         self._is_flushing, self._flush_error = False, error
 
-    def take_soon(self) -> Iterator[Effect]:
+    def take_soon(self, *, may_be_empty: bool = True) -> Iterator[Effect]:
         """As `take`, but not during the backoff after a failure."""
         if self._now_ticks >= self._not_before_ticks:
-            yield from self.take()
+            yield from self.take(may_be_empty=may_be_empty)
 
-    def take(self, *, is_early: bool = False) -> Iterator[Effect]:
+    def take(self, *, is_early: bool = False, may_be_empty: bool = True) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
         if self.is_writing or self._is_flushing:
             return
@@ -261,7 +261,7 @@ class Snapshots:
         self._application.replay_seconds = 0.0
         meta = self.describe(index)
         try:
-            writer = self._writer(meta, is_full=is_full)
+            writer = self._writer(meta, is_full=is_full, may_be_empty=may_be_empty)
         except StateMachineFailed as error:
             yield from self.on_done(meta, error)
         else:
@@ -315,10 +315,10 @@ class Snapshots:
         has_checkpoints = application.disk_machine is not None and application.cluster_version >= VERSION_4
         return not has_checkpoints or bool(self._waiters or self._installs or self._requests)
 
-    def _writer(self, meta: SnapshotMeta, *, is_full: bool) -> SnapshotWriter:
+    def _writer(self, meta: SnapshotMeta, *, is_full: bool, may_be_empty: bool = True) -> SnapshotWriter:
         application = self._application
         if application.disk_machine is None:
-            return application.snapshot(meta.index)
+            return application.snapshot(meta.index, may_be_empty=may_be_empty)
         flush = application.checkpoint(meta.index, meta.term)
         return _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
 
@@ -456,7 +456,9 @@ class Snapshots:
         if self.index >= request.snapshot_index and not self._is_checkpoint:
             return
         if self._application.disk_machine is None:
-            yield from self.take()
+            # A peer with other code wants only to read, which is no reason to trust a stub.
+            code = self._auditor.trust.reports().get(request.source, StateReport()).code
+            yield from self.take(may_be_empty=code is None or not code.has_other_code)
             if self.is_writing and self._taken_index >= request.snapshot_index and self.last_error is None:
                 self._requests[request.source] = request  # writes may be waiting for this transfer
         elif self._applier.applied_index >= request.snapshot_index and not self.streams.is_sending(request.source):

@@ -23,7 +23,7 @@ MUTANTS = {
     ),
     "any state matches a switch": (
         partial(rolling, LEADER_LAST._replace(kind=as_opaque)),
-        Edit(_STANDING, "CodeStanding.matches", "parts[name] == switch.parts[name]", "True"),
+        Edit(_STANDING, "CodeStanding.match", "parts[name] == switch.parts[name]", "True"),
     ),
     "a snapshot forgets that it is provisional": (
         partial(rolling, LEADER_LAST._replace(kind=as_opaque)),
