@@ -86,6 +86,8 @@ class Source(Struct, frozen=True, kw_only=True):
     length_encoding: str
     checksum_type: str
     entry_bytes_max: int
+    code_version: str = ""
+    """The one in force when the file was written; empty if the cluster records none."""
 
     def is_same_cluster(self, other: Source) -> bool:
         """Whether both have one log. A restored or recovered cluster does not, whatever its id."""

@@ -191,7 +191,8 @@ def _print_backups(catalog: Catalog) -> None:
     for each in catalog.backups:
         kind = "continuous backup" if each.is_continuous else "backup"
         source, size = each.source, format_size(each.size_bytes)
-        say(f"{each.name}: {kind} of cluster {source.cluster_id} ({source.state_machine}), {size}")
+        code = f", code version {source.code_version}" if source.code_version else ""
+        say(f"{each.name}: {kind} of cluster {source.cluster_id} ({source.state_machine}), {size}{code}")
         for covered in each.ranges:
             say(f"  {covered}")
 
@@ -204,6 +205,7 @@ def _as_json(found: Backup) -> Json:
         "cluster_id": found.source.cluster_id,
         "state_machine": found.source.state_machine,
         "cluster_version": found.source.cluster_version,
+        "code_version": found.source.code_version,
         "size_bytes": found.size_bytes,
         "index": found.ranges[-1].last_index,
         "ranges": [

@@ -1,23 +1,66 @@
-"""Tells the operator which commands of a restore the node cannot verify when it replays them."""
+"""Tells the operator which code a restore needs, and which commands the node cannot verify."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
+from replog.codec import decode_cluster_version, decode_code_version
+from replog.replica.sessions.code import CODE_SWITCH, CodeRecord, CodeSwitch
 from replog.storage.outcomes import Mark
-from replog.types import Index
+from replog.types import EntryFrames, EntryKind, Index
 
 
-def coverage_notes(marks: Sequence[Mark], snapshot_index: Index, last_command: Index) -> tuple[str, ...]:
-    """The warnings for a replay from the snapshot to `last_command`, or 0 if it has none."""
-    results_upto = max((mark.index for mark in marks), default=snapshot_index)
-    state_upto = max((mark.index for mark in marks if mark.parts), default=results_upto)
-    if last_command <= state_upto:
-        return ()
-    if last_command > results_upto:
-        finding = f"{results_upto + 1} to {last_command} is unverified: the backup does not record their outcomes"
-    else:
-        finding = f"{state_upto + 1} to {last_command} is verified by results only: the backup has no digest after them"
-    remedy = "Start the node with the application code, Python and SQLite that wrote the backup"
-    alternative = f", or restore with --to-index {state_upto}" if marks else ""
-    return (f"! the replay of entries {finding}. {remedy}{alternative}",)
+class ReplayedCommands:
+    """The commands between the snapshot of a restore and its point."""
+
+    def __init__(self, snapshot_index: Index, snapshot_code: CodeRecord) -> None:
+        self.last_index: Index = 0
+        """The last command, or 0 if there is none."""
+        self._snapshot_index = snapshot_index
+        self._snapshot_code = snapshot_code
+        self._in_force = snapshot_code.version
+        self.code_version = snapshot_code.version
+        """The one in force at the last command, or else at the snapshot."""
+        self._first_commands: dict[str, Index] = {}
+        """The first command of each code version, in the order of the log."""
+
+    def add(self, frames: EntryFrames) -> None:
+        """Raises `MalformedMessage`."""
+        for index, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), frames.first_index):
+            if kind == EntryKind.COMMAND:
+                self.last_index, self.code_version = index, self._in_force
+                if self._in_force:
+                    self._first_commands.setdefault(self._in_force, index)
+            elif kind == EntryKind.SYSTEM and payload.startswith(CODE_SWITCH):
+                self._in_force = CodeSwitch.decode(payload).version
+            elif kind == EntryKind.SYSTEM and decode_cluster_version(payload, f"log entry {index}"):
+                self._in_force = self._in_force or decode_code_version(payload)
+
+    def warnings(self, marks: Sequence[Mark]) -> tuple[str, ...]:
+        """The lines for the plan."""
+        return (*self._code_notes(), *self._coverage_notes(marks))
+
+    def _code_notes(self) -> Iterator[str]:
+        versions = [*self._first_commands]
+        if len(versions) > 1:
+            yield (
+                f"! the code versions {', '.join(versions)} have applied these entries. If their outcomes differ, no"
+                " version can replay them all: choose a later point, or restore with --to-index"
+                f" {self._first_commands[versions[1]] - 1}"
+            )
+        if first := self._snapshot_code.provisional_from:
+            yield f"! the snapshot is unverified: its node has applied the entries from {first} on with other code"
+
+    def _coverage_notes(self, marks: Sequence[Mark]) -> Iterator[str]:
+        results_upto = max((mark.index for mark in marks), default=self._snapshot_index)
+        state_upto = max((mark.index for mark in marks if mark.parts), default=results_upto)
+        last = self.last_index
+        if last <= state_upto:
+            return
+        if last > results_upto:
+            finding = f"{results_upto + 1} to {last} is unverified: the backup does not record their outcomes"
+        else:
+            finding = f"{state_upto + 1} to {last} is verified by results only: the backup has no digest after them"
+        remedy = "Start the node with the application code, Python and SQLite that wrote the backup"
+        alternative = f", or restore with --to-index {state_upto}" if marks else ""
+        yield f"! the replay of entries {finding}. {remedy}{alternative}"

@@ -12,7 +12,7 @@ from replog.backup.manifest import format_time
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
-from replog.restore.coverage import coverage_notes
+from replog.restore.coverage import ReplayedCommands
 from replog.restore.sources import RestoreSource, open_source
 from replog.restore.times import parse_time
 from replog.storage.entry_frames import cluster_version_in, memberships_in
@@ -47,6 +47,8 @@ class RestorePlan:
     """The size of the largest command to replay."""
     notes: tuple[str, ...]
     """Further facts and advice for the operator."""
+    code_version: str = ""
+    """The code version that applied the last command; empty if the source does not say."""
     _reader: RestoreSource = field(repr=False, compare=False)
     _last: LastEntry = field(repr=False)
     _outcomes: tuple[Mark, ...] = field(default=(), repr=False, compare=False)
@@ -59,6 +61,8 @@ class RestorePlan:
         lines = [f"source: {self.kind} {self.source}{of_cluster}{machine}", f"point: index {self.index}{written}"]
         if self.index > self.snapshot_index:
             lines.append(f"from: the snapshot at index {self.snapshot_index}, and the entries after it")
+        if self.code_version:
+            lines.append(f"code version: {self.code_version}")
         if self.later_entries:
             lines.append(f"left out: entries {self.index + 1} to {self.index + self.later_entries}")
         return "\n".join(map(escape, [*lines, *self.notes]))
@@ -106,10 +110,10 @@ def plan_restore(
         identities=identities,
         allow_unencrypted=allow_unencrypted,
     )
-    last, last_command, command_bytes_max = _verify(reader)
+    last, commands, command_bytes_max = _verify(reader)
     outcomes = tuple(reader.outcomes())
-    warnings = coverage_notes(outcomes, reader.snapshot.index, last_command)
-    if last_command and reader.sqlite_version and not outcomes:
+    warnings = commands.warnings(outcomes)
+    if commands.last_index and reader.sqlite_version and not outcomes:
         from replog.restore.sql_trial import check_other_sqlite  # other restores need no SQLite
 
         warnings += check_other_sqlite(reader)
@@ -123,36 +127,33 @@ def plan_restore(
         snapshot_index=reader.snapshot.index,
         later_entries=reader.later_entries,
         command_bytes_max=command_bytes_max,
-        notes=(*warnings, *reader.notes),
+        notes=(*reader.notes, *warnings),
+        code_version=commands.code_version,
         _reader=reader,
         _last=last,
         _outcomes=outcomes,
     )
 
 
-def _verify(reader: RestoreSource) -> tuple[LastEntry, Index, int]:
-    """Read the whole source. Returns its last entry and command, and its largest command's size."""
+def _verify(reader: RestoreSource) -> tuple[LastEntry, ReplayedCommands, int]:
+    """Read the whole source. Returns its last entry, its commands, and the largest one's size."""
     meta = reader.snapshot
     index, term, time, membership = meta.index, meta.term, reader.verify_snapshot(), meta.membership
-    largest = last_command = 0
+    largest, commands = 0, ReplayedCommands(meta.index, reader.code)
     for frames in reader.entries():
         cluster_version_in(frames, reader.path)  # refuses the entries of a newer release
         try:
             membership = next((found for _, found in reversed(memberships_in(frames))), membership)
+            commands.add(frames)
         except MalformedMessage as error:
             raise BackupCorrupt(f"{reader.path}: the backup is corrupt: {error}") from None
         index, term, time = frames.last_index, frames.terms[-1][1], frames.origins[-1].time
-        if EntryKind.COMMAND in frames.kinds:
-            last_command = frames.first_index + frames.kinds.rindex(EntryKind.COMMAND)
         sizes = (
             len(each) for kind, each in zip(frames.kinds, frames.payloads, strict=True) if kind == EntryKind.COMMAND
         )
         largest = max(largest, max(sizes, default=0))
-    return (
-        LastEntry(index=index, term=term, time=time, membership=membership, digest=reader.digest),
-        last_command,
-        largest,
-    )
+    last = LastEntry(index=index, term=term, time=time, membership=membership, digest=reader.digest)
+    return last, commands, largest
 
 
 def restore_node(

@@ -22,7 +22,9 @@ from replog.kv.etcd.database.bolt import is_bolt
 from replog.kv.etcd.database.importing import EtcdDatabase
 from replog.kv.snapshot import read_magic
 from replog.kv.store import KeyValueStore
-from replog.replica.sessions.format import Table, read_table
+from replog.replica.sessions.code import CodeRecord
+from replog.replica.sessions.format import Table
+from replog.replica.sessions.table import read_sessions
 from replog.storage.outcomes import Mark
 from replog.storage.snapshots import files
 from replog.storage.snapshots import format as snapshot_format
@@ -50,6 +52,8 @@ class RestoreSource:
     digest = ""
     sqlite_version = ""
     """The SQLite that wrote the snapshot, if that is a database. `verify_snapshot` sets it."""
+    code = CodeRecord()
+    """The snapshot's record of the code in force. `verify_snapshot` sets it."""
     notes: tuple[str, ...] = ()
 
     def verify_snapshot(self) -> Time:
@@ -69,7 +73,8 @@ class RestoreSource:
 
     def _verify_body(self, body: BinaryIO) -> Time:
         try:
-            time = read_table(body).time
+            sessions = read_sessions(body, self.snapshot.index)
+            time, self.code = sessions.time, sessions.code
             self.sqlite_version = _sqlite_version_in(read_magic(body) + body.read(_SQLITE_HEADER_BYTES))
         except MalformedMessage as error:
             if self.snapshot.cluster_version != VERSION_2:

@@ -17,7 +17,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from replog.backup.create import BackupExport, ExportBlock
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
-from replog.cluster_version import VERSION_5
+from replog.cluster_version import VERSION_5, VERSION_9
 from replog.config import KIB, MIB
 from replog.errors import HistoryCompacted, SnapshotCorrupt, Unavailable
 from replog.node.backup.outcomes import FileEnd
@@ -28,6 +28,7 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog
 from replog.replica.replica import Replica
+from replog.replica.sessions.table import read_sessions
 from replog.statemachine import StateMachine, internal_hooks
 from replog.types import INDEX_MAX, EntryKind, Index, SnapshotMeta, Term, Time
 
@@ -46,6 +47,8 @@ _FIRST_ENTRIES_MAX: Final = 64
 
 class Exporter:
     """The source of every backup file that this node contributes to."""
+
+    _can_take_snapshot = True
 
     def __init__(self, group: Group, machine: StateMachine | None, wall_clock: WallClock | None = None) -> None:
         self._group = group
@@ -79,20 +82,47 @@ class Exporter:
         """
         gate = self._group.running().gate
         gate.admit()
+        self._check_exact()  # before the barrier too, for which such a node may fetch a snapshot
         await self._group.read_barrier()
         await gate.enter()
+        self._check_exact()
         first = await self._in_turn(self._open_first) if self._blank_type and with_log and not fresh else None
         try:
             meta, checksum, body = first or await self._open_snapshot(fresh=fresh)
         except SnapshotCorrupt:  # it is corrupt, or was just pruned
             meta, checksum, body = await self._open_snapshot(fresh=True)
         with body:
+            await self._check_snapshot_exact(meta, body)
             await gate.enter()
             has_log = with_log and not fresh and self._replica.applied_index > meta.index
             end = await self._file_end(digests_at_any_cost=True) if has_log else None
             last = max(meta.index, end.index) if end is not None else meta.index
+            if meta.index < self.code_since <= last:  # the code has changed during this call
+                last = self.code_since - 1
             manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum, end))
             yield BackupExport(manifest, self._blocks(manifest, body))
+
+    @property
+    def code_since(self) -> Index:
+        """The entry that has put the current code in force; 0 if the log records none."""
+        return self._replica.application.sessions.code.since
+
+    def _check_exact(self) -> None:
+        if self._replica.application.sessions.code.provisional_from:
+            raise self._provisional()
+
+    async def _check_snapshot_exact(self, meta: SnapshotMeta, body: BinaryIO) -> None:
+        if meta.cluster_version >= VERSION_9:
+            sessions = await asyncio.to_thread(read_sessions, body, meta.index)
+            body.seek(0)
+            if sessions.code.provisional_from:
+                raise self._provisional()
+
+    def _provisional(self) -> Unavailable:
+        return Unavailable(
+            f"{self._group.config.node_id} has applied commands with other code than the one in force, so its state"
+            " is not backed up; use the leader, or try again after the rollout"
+        )
 
     async def log_after(self, base: Index, bytes_max: int, upto: Index = INDEX_MAX) -> BackupExport:
         """The applied entries after `base`: at least one, and about `bytes_max` at most."""
@@ -178,7 +208,8 @@ class Exporter:
     async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
         storage = self._replica.storage
         meta = None if fresh else self._usable_snapshot()
-        if meta is None:
+        # The log after an older snapshot could need two versions of the code for its replay.
+        if meta is None or (meta.index < self.code_since and self._can_take_snapshot):
             meta = await self._group.take_snapshot()
         assert meta is not None, "a read barrier has passed, so an entry is applied"
         checksum = storage.snapshot_checksum(meta)
@@ -283,11 +314,14 @@ class Exporter:
             length_encoding=cluster.length_encoding,
             checksum_type=cluster.checksum_type,
             entry_bytes_max=cluster.entry_bytes_max,
+            code_version=replica.application.sessions.code.version,
         )
 
 
 class _StoppedExporter(Exporter):
     """Reads the storage directly. Applied entries are committed, so it needs no quorum."""
+
+    _can_take_snapshot = False
 
     @asynccontextmanager
     async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[BackupExport]:
@@ -296,6 +330,7 @@ class _StoppedExporter(Exporter):
             raise Unavailable("the backup needs a snapshot, and the node has none")
         meta, checksum, body = await self._open_snapshot(fresh=False)
         with body:
+            await self._check_snapshot_exact(meta, body)
             last = max(meta.index, self._replica.applied_index) if with_log else meta.index
             manifest = self._manifest(meta.index, last, meta, checksum, await self._file_end())
             yield BackupExport(manifest, self._blocks(manifest, body))

@@ -54,7 +54,8 @@ class FileEnd:
         replica = self._replica
         auditor, applier = replica.state.auditor, replica.state.applier
         self.index = applier.applied_index
-        if auditor.is_enabled and auditor.may_store and replica.state.quarantine.reason() is None:
+        is_verified = auditor.may_store and auditor.standing.decides and replica.state.quarantine.reason() is None
+        if auditor.is_enabled and is_verified:
             term = replica.core.term_at(self.index) or 0
             self._mark = Mark(self.index, term, applier.applied_time, applier.sessions.tally.pack())
 
@@ -67,9 +68,9 @@ class FileEnd:
     def marks(self, base: Index, last: Index) -> tuple[Mark, ...]:
         """The marks of a file with the entries after `base` and up to `last`."""
         replica = self._replica
-        if self._mark is None or replica.state.quarantine.reason() is not None:
+        if replica.state.quarantine.reason() is not None:
             return ()
-        found = (self._mark, *replica.state.records.marks())
+        found = [*([self._mark] if self._mark is not None else []), *replica.state.records.marks()]
         held = (
             each for each in found if base < each.index <= last and replica.core.holds(EntryId(each.term, each.index))
         )

@@ -164,6 +164,8 @@ class Shipper:
         try:
             while self._group.is_running and self._group.started().replica.core.is_leader == is_leader:
                 self._exporter.sample_clock()
+                if self._tenure is not None:
+                    self._tenure.follow_code()
                 await asyncio.sleep(_POLL_SECONDS)
         finally:
             self._tenure = None
@@ -247,7 +249,7 @@ class _Tenure:
         self._next_timer: tuple[Index, Time | None] = 0, None
         """As of the last upload."""
         self._needs_snapshot = False
-        """The newest point needs a file that is corrupt, or was not written for these keys."""
+        """The newest point needs a file that is corrupt, or is for other keys or other code."""
         self._found_other_keys = False
         """As of `_resume`, an end of its newest chain was not written for these keys."""
         self._found_term: Term = 0
@@ -282,10 +284,22 @@ class _Tenure:
 
     def hurry(self, index: Index) -> bool:
         """Upload now. Returns False if the store has `index`, or is failing."""
-        if self.index >= index or "upload" in self.errors:
+        awaits_snapshot = self._is_snapshot_of_former_code and "snapshot" not in self.errors
+        if (self.index >= index and not awaits_snapshot) or "upload" in self.errors:
             return False
         self._is_due.set()
         return True
+
+    def follow_code(self) -> None:
+        """Upload a snapshot after a change of code, so that the new code alone can restore."""
+        if self._is_snapshot_of_former_code:
+            self._request_snapshot()
+
+    @property
+    def _is_snapshot_of_former_code(self) -> bool:
+        """False on a leader whose own code is not in force: its successor uploads the snapshot."""
+        is_older = "" < self._snapshot < layout.snapshot_name(self._folder, self._exporter.code_since, 0)
+        return is_older and self._group.started().replica.state.auditor.standing.decides
 
     async def extend(self, former: _Tenure, last: Index) -> None:
         """Continue the log of `former` without a listing, which a slow link may not finish in time.
@@ -489,6 +503,8 @@ class _Tenure:
             while self._folder == folder and self.index < export.manifest.last_index:
                 if "upload" in self.errors:
                     return
+                if self._is_snapshot_of_former_code:
+                    self._is_due.set()
                 await asyncio.sleep(_POLL_SECONDS)
             if self._snapshot != newest:  # after a gap, the log does not lead to this one
                 return

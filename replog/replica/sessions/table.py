@@ -384,6 +384,13 @@ class Sessions:
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])
 
 
+def read_sessions(source: BinaryIO, index: Index) -> Sessions:
+    """The table at the start of the snapshot at `index`. Raises `MalformedMessage`."""
+    sessions = Sessions()
+    sessions.restore(source, index)
+    return sessions
+
+
 def _position(origins: Sequence[Origin], index: Index) -> int:
     """Where the origin of `index` is."""
     return bisect_right(origins, index, key=_first) - 1 if len(origins) > 1 else 0

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 
 import pytest
 
@@ -13,7 +14,7 @@ from replog.server.config_file import load
 from tests.compat.test_backup_format import FIXTURE
 from tests.integration.backup.support import PUBLIC, shipped
 from tests.integration.cluster_of_nodes import until
-from tests.integration.restore.clusters import configure, restore_all
+from tests.integration.restore.clusters import configure, replog, restore_all
 
 pytestmark = pytest.mark.slow
 
@@ -38,15 +39,18 @@ class Till(StateMachine):
         return b"%d" % self.total
 
 
-def node_of(config, machine):
+def node_of(config, machine, **settings):
     found = load(str(config), {})
-    return Node(found.cluster, found.node, machine)
+    return Node(found.cluster, replace(found.node, **settings), machine)
 
 
 @asynccontextmanager
 async def started(configs, rounding):
     async with AsyncExitStack() as stack:
-        yield [await stack.enter_async_context(node_of(each, Till(rounding))) for each in configs]
+        yield [
+            await stack.enter_async_context(node_of(each, Till(rounding), code_version=rounding.__name__))
+            for each in configs
+        ]
 
 
 async def totals(configs, rounding):
@@ -77,7 +81,7 @@ async def test_a_replay_with_another_outcome_is_refused_and_the_former_code_star
     new = configure(tmp_path / "new", "a")
     await asyncio.to_thread(restore_all, tmp_path / source, new)
 
-    with pytest.raises(ReplayDiverged):
+    with pytest.raises(ReplayDiverged, match="code version int"):
         await totals(new, round)
 
     assert await totals(new, int) == {6}
@@ -93,6 +97,42 @@ async def test_a_point_between_two_records_is_called_unverified_and_names_a_veri
     assert f"entries {last - 1} to {last - 1} is unverified" in text
     assert f"--to-index {last - 2}" in text
     assert "unverified" not in plan_restore(tmp_path / "continuous", to_index=last - 2).describe()
+
+
+async def test_an_unverified_point_is_served_only_by_the_code_that_wrote_it(tmp_path):
+    last, new = await back_up(tmp_path), configure(tmp_path / "new", "a")
+    await asyncio.to_thread(restore_all, tmp_path / "continuous", new, "--to-index", last - 1)
+
+    with pytest.raises(ReplayDiverged, match="code version int"):
+        await totals(new, round)
+
+    assert await totals(new, int) == {3}
+
+
+@pytest.mark.parametrize("source", ["after", "continuous"])
+async def test_after_a_change_of_code_the_new_code_alone_restores_the_backup(tmp_path, source):
+    await back_up(tmp_path)
+    async with started([tmp_path / "old" / "n1.toml"], round) as (node,):
+        await node.propose(b"0.9")
+        await until(lambda: len([*tmp_path.glob("continuous/*/snapshots/*.rbk")]) > 1)
+        await node.create_backup(tmp_path / "after")
+    new = configure(tmp_path / "new", "a")
+
+    await asyncio.to_thread(restore_all, tmp_path / source, new)
+
+    assert await totals(new, round) == {7}
+    assert "code version round" in replog("backup", "list", tmp_path / source).out
+
+
+async def test_a_point_that_needs_two_code_versions_says_so(tmp_path):
+    await back_up(tmp_path)
+    snapshots = {*tmp_path.glob("continuous/*/snapshots/*")}
+    async with started([tmp_path / "old" / "n1.toml"], round) as (node,):
+        await node.propose(b"0.9")
+    for path in {*tmp_path.glob("continuous/*/snapshots/*")} - snapshots:
+        path.unlink()
+
+    assert "! the code versions int python" in plan_restore(tmp_path / "continuous").describe()
 
 
 def test_the_replay_of_a_backup_without_outcomes_is_called_unverified():
