@@ -26,6 +26,7 @@ from itertools import chain
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from replog.backup import encryption
 from replog.backup.interface import BackupStore, Upload
@@ -193,6 +194,10 @@ class ArchiveReader:
             manifest = msgspec.json.decode(data, type=Manifest)
         except msgspec.DecodeError as error:
             raise self._corrupt(f"invalid manifest: {error}") from None
+        if manifest.snapshot is not None and manifest.snapshot.cluster_version > manifest.source.cluster_version:
+            # A node understates its version to clients before 0.11.0.
+            version = check_supported(manifest.snapshot.cluster_version, self.path)
+            return replace(manifest, source=replace(manifest.source, cluster_version=version))
         return manifest
 
     def _read_record(self) -> tuple[int, bytes]:

@@ -26,7 +26,7 @@ Call = Callable[[str, Message, Message], Awaitable[None]]
 async def download(call: Call, *, fresh: bool) -> AsyncIterator[BackupCopy]:
     """See `replog.backup.create.OpenExport`."""
     begun = pb.BackupBeginReply()
-    await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh), begun)
+    await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh, copies_manifest=True), begun)
     end = pb.BackupEndRequest(id=begun.id)
     try:
         yield BackupCopy(_outline(begun.manifest), _blocks(call, begun.id), begun.manifest)

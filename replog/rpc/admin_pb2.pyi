@@ -97,10 +97,12 @@ class ScrubRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class BackupBeginRequest(_message.Message):
-    __slots__ = ("fresh",)
+    __slots__ = ("fresh", "copies_manifest")
     FRESH_FIELD_NUMBER: _ClassVar[int]
+    COPIES_MANIFEST_FIELD_NUMBER: _ClassVar[int]
     fresh: bool
-    def __init__(self, fresh: bool = ...) -> None: ...
+    copies_manifest: bool
+    def __init__(self, fresh: bool = ..., copies_manifest: bool = ...) -> None: ...
 
 class BackupBeginReply(_message.Message):
     __slots__ = ("failure", "message", "id", "manifest")
