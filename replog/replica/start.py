@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from shutil import copyfileobj
+from typing import BinaryIO, Final, NamedTuple
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import CommittedEntriesLost
+from replog.errors import CommittedEntriesLost, StorageError
 from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
@@ -16,7 +17,9 @@ from replog.replica.log.entries import EntrySource
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.sessions.tally import Tally
 from replog.statemachine import NullMachine, VersionedStateMachine
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
+from replog.storage.replaced import Reason
 from replog.types import EntryKind, Index, Member, Membership
 
 _PREVIEW_BYTES: Final = 1 << 20
@@ -45,6 +48,34 @@ def restore_state(storage: Storage, application: Application) -> None:
     Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
     `CommittedEntriesLost`.
     """
+    _load_state(storage, application)
+    if application.snapshot_mismatch:
+        application.snapshot_mismatch += _keep_snapshot(storage)
+
+
+def _keep_snapshot(storage: Storage) -> str:
+    """Copy the snapshot before later ones supersede it. Returns a sentence for the report."""
+    directory = data_directory_of(storage)
+    if directory is None or not (full := [each for each in directory.snapshots() if not each.is_checkpoint]):
+        return ""
+    kept = directory._replog_replaced
+    try:
+        if not kept.has(Reason.MISMATCHED):  # a later snapshot holds the state after the first loss
+            with storage.open_snapshot(full[-1]) as body:
+                kept.write(Reason.MISMATCHED, full[-1], _CopiedBody(body))
+    except (OSError, StorageError) as error:
+        return f" The snapshot could not be kept: {error}."
+    return f" {kept.describe(Reason.MISMATCHED)}"
+
+
+class _CopiedBody(NamedTuple):
+    body: BinaryIO
+
+    def write(self, sink: BinaryIO) -> None:
+        copyfileobj(self.body, sink)
+
+
+def _load_state(storage: Storage, application: Application) -> None:
     found = storage.recovered
     if application.disk_machine is not None or (found.snapshot is not None and found.snapshot.is_checkpoint):
         load_disk_state(storage, application)

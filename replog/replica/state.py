@@ -21,6 +21,7 @@ from replog.replica.snapshots.requester import SnapshotRequester
 from replog.replica.start import base_membership, membership_at, recall_sessions
 from replog.storage.changes import LogWrite
 from replog.storage.data_directory import data_directory_of
+from replog.storage.repairs import RepairKind
 from replog.types import INDEX_MAX, Index, SnapshotMeta
 
 
@@ -52,6 +53,8 @@ class ReplicatedState:
         if application.is_state_missing:
             self.quarantine.await_snapshot(application.start_problem)
         self.snapshots = Snapshots(context, applier, self.quarantine, self.auditor)
+        self._journal = context.journal
+        self._report_mismatch()
 
     # -- applying ---------------------------------------------------------------------------------
 
@@ -158,12 +161,17 @@ class ReplicatedState:
         yield RestoreState(meta)
         self.snapshots.restoring = None
         if self.quarantine.restore_error is None:
+            self._report_mismatch()
             self.applier.replaced(meta)
             self._log.read_again()
             self._log.clock.restored(self.application.sessions.time, is_end=self._core.last_index == meta.index)
             self.auditor.restored(meta.index)
             yield from self.repair.restored(meta.index)
         yield from self.quarantine.restore_ended()
+
+    def _report_mismatch(self) -> None:
+        if self.application.snapshot_mismatch:
+            self._journal.report(RepairKind.SNAPSHOT_MISMATCH, self.application.snapshot_mismatch)
 
     # -- reading ----------------------------------------------------------------------------------
 

@@ -43,6 +43,7 @@ class RepairKind(Enum):
     SNAPSHOT_REPLACED = "snapshot_replaced"
     SNAPSHOT_DAMAGED = "snapshot_damaged"
     SNAPSHOT_UNREADABLE = "snapshot_unreadable"
+    SNAPSHOT_MISMATCH = "snapshot_mismatch"
     DIRECTORY_RESTORED = "directory_restored"
     HARD_STATE_REPAIRED = "hard_state_repaired"
     HARD_STATE_REPLACED = "hard_state_replaced"
@@ -175,4 +176,5 @@ class RepairJournal:
         """Record one repair. `text` tells the operator what happened."""
         self.recent.append(Repair(kind.value, text))
         self.counts[kind.value] += 1
-        logger.warning("%s: %s", self._node_id, text)
+        log = logger.error if kind is RepairKind.SNAPSHOT_MISMATCH else logger.warning  # only an operator can repair it
+        log("%s: %s", self._node_id, text)

@@ -27,6 +27,8 @@ class Reason(Enum):
     DIVERGED = "it differed from the other nodes' or from this node's record"
     UNCOMPARED = "that peer may have applied the same commands with other code"
     BEHIND = "it was behind, and no majority was there to confirm the snapshot"
+    MISMATCHED = "the restored state did not match the digest"
+    """This one is the node's own snapshot, which its later snapshots replace."""
 
 
 class ReplacedStates:
@@ -62,6 +64,8 @@ class ReplacedStates:
             remove_if_present(self._fs, path)
 
     def describe(self, reason: Reason) -> str:
+        if reason is Reason.MISMATCHED:
+            return f"{self.path(reason)} is the first snapshot for which {reason.value}."
         return f"{self.path(reason)} holds the state that a peer's snapshot has replaced: {reason.value}."
 
     def notes(self) -> tuple[Repair, ...]:

@@ -8,7 +8,7 @@ from io import SEEK_SET, BufferedIOBase, BufferedReader, BufferedWriter, BytesIO
 from typing import Any, BinaryIO, Final, cast
 from zlib import crc32
 
-from replog.cluster_version import VERSION_2, VERSION_6
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9
 from replog.errors import (
     ApplicationOutdated,
     LocalFailure,
@@ -19,10 +19,11 @@ from replog.errors import (
 )
 from replog.replica.application.checkpoint_record import FrozenCheckpoint, StoredCheckpoint, decode_record
 from replog.replica.application.failures import Failures, wrong_type
+from replog.replica.application.snapshot_digest import OWN_PART, DigestBudget, SnapshotDigest, describe_mismatch
 from replog.replica.effects import Result
-from replog.replica.sessions.format import read_table
+from replog.replica.sessions.format import Table, read_table
 from replog.replica.sessions.ranges import Ranges
-from replog.replica.sessions.table import Sessions
+from replog.replica.sessions.table import Sessions, add_snapshot_digest
 from replog.statemachine import (
     CommandError,
     Digest,
@@ -30,6 +31,7 @@ from replog.statemachine import (
     StateMachine,
     VersionedStateMachine,
     apply_each,
+    finish,
     forwarded_hook,
     internal_hooks,
 )
@@ -109,6 +111,9 @@ class Application:
         """The start could not rebuild the state either, so a peer must send it."""
         self.restored_bytes = 0
         """How far `restore`, in its thread, has read the snapshot."""
+        self.snapshot_digests = DigestBudget()
+        self.snapshot_mismatch = ""
+        """How the state that was restored last differs from its snapshot's digest, if it does."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
         if self.disk_machine is not None:
@@ -381,24 +386,38 @@ class Application:
             self.failures.add("state_digest", index, wrong_type("it", own))
         found = yield from self.hooks._replog_whole_digest() if sweep is None else self.hooks._replog_digest(sweep)
         if own and isinstance(own, bytes):
-            return found._replace(parts={"the state digest": crc32(own), **found.parts})
+            return found._replace(parts={OWN_PART: crc32(own), **found.parts})
         return found
 
-    def frozen_sessions(self, index: Index) -> SnapshotWriter:
+    def frozen_sessions(self, index: Index) -> Table:
         return self.sessions.freeze(index, with_tally=self.cluster_version >= VERSION_6)
 
-    def snapshot(self, index: Index, *, may_be_empty: bool = True) -> _Writer:
+    def snapshot(self, index: Index, *, may_be_empty: bool = True, with_digest: bool = True) -> _Writer:
         """A view of the current state. It and its `write` raise `StateMachineFailed`."""
         began = self.now()
         writer = self._call("snapshot", index, self.state_machine.snapshot)
-        self.snapshot_seconds = self.now() - began
         if not callable(getattr(writer, "write", None)):
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
-        return _Writer(self, index, writer, may_be_empty=may_be_empty)
+        digest = self._begin_snapshot_digest(index) if with_digest else None
+        self.snapshot_seconds = self.now() - began
+        return _Writer(self, index, writer, digest, may_be_empty=may_be_empty)
+
+    def _begin_snapshot_digest(self, index: Index) -> Callable[[], Digest] | None:
+        """Capture the state, and return the rest of the work for the snapshot's thread."""
+        is_wanted = self.cluster_version >= VERSION_9 and self.may_change and self.checks_code
+        if not (is_wanted and self.snapshot_digests.take(self.now())):
+            return None
+        steps = self.digest(index, index)
+        try:
+            next(steps)
+        except StopIteration as end:
+            digest: Digest = end.value
+            return lambda: digest
+        return lambda: finish(steps)
 
     def state_writer(self, index: Index) -> Callable[[BinaryIO], None]:
         """As `snapshot`, without the session table."""
-        return self.snapshot(index)._write_state
+        return self.snapshot(index, with_digest=False)._write_state
 
     def check_snapshot(self, source: BinaryIO) -> None:
         """Raise `FormatUnknown` if a newer release wrote this body. `restore` reports the rest."""
@@ -428,6 +447,9 @@ class Application:
         self.set_cluster_version(cluster_version, index)
         state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))
         self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
+        packed, self.snapshot_mismatch = self.sessions.snapshot_digest, ""
+        if packed and self.checks_code and (stored := SnapshotDigest.unpack(packed).comparable(self.code_version)):
+            self.snapshot_mismatch = describe_mismatch(index, stored, finish(self.digest(index, index)).parts)
 
     def _note_restored(self, position: int) -> None:
         self.restored_bytes = position
@@ -473,7 +495,16 @@ class Application:
 class _Writer:
     """Writes the session table, then calls the application's `SnapshotWriter` safely."""
 
-    def __init__(self, application: Application, index: Index, writer: SnapshotWriter, *, may_be_empty: bool) -> None:
+    def __init__(
+        self,
+        application: Application,
+        index: Index,
+        writer: SnapshotWriter,
+        digest: Callable[[], Digest] | None,
+        *,
+        may_be_empty: bool,
+    ) -> None:
+        self._digest = digest
         self._may_be_empty = may_be_empty
         self._application = application
         self._index = index
@@ -481,6 +512,10 @@ class _Writer:
         self._sessions = application.frozen_sessions(index)
 
     def write(self, sink: BinaryIO) -> None:
+        digest, self._digest = self._digest, None
+        if digest is not None and (parts := digest().parts):
+            stored = SnapshotDigest(code_version=self._application.code_version, parts=parts)
+            add_snapshot_digest(self._sessions, stored.pack())
         self._sessions.write(sink)
         if self._may_be_empty:
             self._write_state(sink)

@@ -87,6 +87,7 @@ class Digester:
             digest: Digest = end.value
             spent = max(self._spent + now() - began, digest.thread_seconds)
             self._cost, self._previous = min(spent, self._previous or spent), spent
+            self._application.snapshot_digests.cost_seconds = self._cost
             owed = min(max(self._paid_at - began, -_SAVED_SECONDS), _SAVED_SECONDS + self.interval_seconds())
             self._paid_at = began + owed + self.interval_seconds()
             self._steps = None

@@ -86,6 +86,8 @@ class Sessions:
         """The indexes of duplicate, refused and failed commands, which the change feed omits."""
         self.tally = Tally()
         self.code = CodeRecord()
+        self.snapshot_digest = b""
+        """The packed digest in the snapshot that was restored last; empty if it had none."""
         self.limits = limits
         self._result_bytes = 0
         self._leader: Term = 0
@@ -373,15 +375,25 @@ class Sessions:
         found = read_table(source)
         self.time, self._leader, self._ended_leader, self._drawn_min, self._sessions = found
         noted = self._sessions.pop(_NOTED, None)
+        self.snapshot_digest = b""
         if noted is not None and noted.highest == index:
             self.without_effect = Ranges(noted.acknowledged, noted.missing)
             notes = (each for _, run in noted.results for each in run)
             self.tally, self.code = Tally.after(index, next(notes, None)), CodeRecord.unpack(next(notes, None))
+            if isinstance(digest := next(notes, None), bytes):
+                self.snapshot_digest = digest
         else:  # written by an older node, without the placeholder
             self.without_effect, self.tally, self.code = Ranges(index), Tally.after(index), CodeRecord()
         self._expires = self._freezes = 0
         self.result_count = sum([held.result_count for held in self._sessions.values()])
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])
+
+
+def add_snapshot_digest(table: Table, packed: bytes) -> None:
+    """Make `packed` the third result of the placeholder in a table from `Sessions.freeze`."""
+    noted = table.sessions[_NOTED]
+    tally, code, *_ = *noted.results[0][1], CodeRecord().pack()
+    noted.results = [(0, [tally, code, packed])]
 
 
 def read_sessions(source: BinaryIO, index: Index) -> Sessions:

@@ -25,6 +25,7 @@ _RETRY_DOUBLINGS_MAX: Final = 6
 _STAGGERED_ENTRIES_MIN: Final = 10_000
 _STAGGERED_BYTES_MIN: Final = 4 * MIB
 """Snapshots that are more frequent than this are taken exactly at their thresholds."""
+_MISMATCH_TRAILING_BYTES: Final = 1024 * MIB
 _PAUSE_DURATIONS: Final = 5
 """A snapshot that only shortens the replay waits for this many times the last one's duration."""
 _DELAY_SECONDS_MAX: Final = 0.1
@@ -357,6 +358,8 @@ class Snapshots:
             intervals = max(1, config.snapshots_retained - 1)  # since the oldest snapshot
             entries = max(entries, intervals * config.snapshot_entries or INDEX_MAX)
             size_bytes = max(size_bytes, intervals * config.snapshot_bytes or INDEX_MAX)
+        if self._application.snapshot_mismatch:  # corrected code may have to rebuild the state from the log
+            entries, size_bytes = INDEX_MAX, max(size_bytes, _MISMATCH_TRAILING_BYTES)
         return max(self._applier.applied_index - entries, self._storage.trailing_index(size_bytes))
 
     def compact_fully(self) -> Generator[Effect, None, bool]:

@@ -1,0 +1,162 @@
+"""A state that is restored from a snapshot is compared with the digest that it had."""
+
+import json
+import logging
+
+import pytest
+
+from replog import BytesSnapshot, StateMachine
+from replog.replica.application.snapshot_digest import DigestBudget
+from replog.restore import plan_restore
+from replog.testing import virtual_time
+from tests.simulation.disks.support import repairs, until
+from tests.simulation.restore.test_other_code import back_up, restore_all
+from tests.simulation.rollout.shop import PRICES, Shops, as_object, as_sqlite
+
+pytestmark = pytest.mark.slow
+COMPACTING = {"segment_bytes_max": 4096, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
+KEPT = "data/replaced/mismatched.snap"
+
+
+class Store(StateMachine):
+    def __init__(self, bug):
+        self.bug, self.keys, self.revision = bug, {}, 0
+
+    def apply(self, entry):
+        self.keys[entry.payload.decode()] = None
+        self.revision += 1
+        return b"%d" % self.revision
+
+    def snapshot(self):
+        state = [self.keys, 0 if self.bug == "snapshot" else self.revision]
+        return BytesSnapshot(json.dumps(state, sort_keys=self.bug == "order").encode())
+
+    def restore(self, source):
+        self.keys, revision = json.load(source)
+        self.revision = 0 if self.bug == "restore" else revision
+
+    def state_digest(self):
+        return repr((self.keys, self.revision, self.bug == "other digest")).encode()
+
+
+def stores(bug, count=1, **options):
+    """The code version "old" has the bug, and "fixed" does not."""
+    return Shops(lambda price: Store(bug if price == PRICES["old"] else ""), count, **options)
+
+
+async def restart(cluster, version="old"):
+    await cluster.stop()
+    await cluster.deploy(version)
+    await cluster.ready()
+
+
+def mismatches(node):
+    return repairs(node).get("snapshot_mismatch", 0)
+
+
+@pytest.mark.parametrize("writes_meanwhile", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_an_omitted_field_is_reported_and_rebuilt_from_the_log(count, writes_meanwhile, caplog):
+    async with stores("snapshot", count, **COMPACTING) as cluster:
+        await cluster.nodes["n1"].propose_many([b"k" * 200] * 49)
+        await cluster.advance(1)
+        await restart(cluster)
+
+        assert all(mismatches(node) == 1 for node in cluster.nodes.values())
+        assert any(each.levelno == logging.ERROR and "'the state digest'" in each.message for each in caplog.records)
+        if writes_meanwhile:
+            await cluster.nodes["n1"].propose(b"k")
+        for node in cluster.nodes.values():
+            await node.take_snapshot()  # it must not compact the log
+
+        await cluster.stop()
+        for disk in cluster.disks.values():
+            for name in disk.list("data/snapshots"):
+                disk.remove(f"data/snapshots/{name}")
+        cluster.accept("n1")
+        await restart(cluster, "fixed")
+        await restart(cluster, "fixed")
+        assert int(await cluster.nodes["n1"].propose(b"k")) == 51 + writes_meanwhile
+        assert not any(map(mismatches, cluster.nodes.values()))
+
+
+@virtual_time
+async def test_a_snapshot_that_was_read_wrongly_is_kept_and_restores_with_fixed_code(tmp_path):
+    async with stores("restore", **COMPACTING) as cluster:
+        await cluster.nodes["n1"].propose_many([b"k"] * 49)
+        for _ in range(2):
+            await restart(cluster)
+            await cluster.nodes["n1"].propose(b"k")
+        file = cluster.disks["n1"].open(KEPT)
+        (tmp_path / "kept").write_bytes(file.pread(file.size(), 0))
+
+        await restore_all(cluster, plan_restore(tmp_path / "kept"), "fixed")
+
+        assert await cluster.nodes["n1"].propose(b"k") == b"51"
+
+
+@virtual_time
+async def test_the_snapshot_of_a_backup_is_compared(tmp_path):
+    async with stores("snapshot") as cluster:
+        await restore_all(cluster, await back_up(cluster.nodes["n1"], tmp_path / "b"), "old")
+
+        assert mismatches(cluster.nodes["n1"]) == 1
+
+
+@virtual_time
+async def test_the_snapshot_of_a_peer_is_compared():
+    async with stores("snapshot", 3, **COMPACTING) as cluster:
+        leader, behind, _ = await cluster.by_role()
+        cluster.kill(behind)
+        for _ in range(50):
+            await cluster.nodes[leader].propose(b"k" * 200)
+        await cluster.advance(5)
+        await cluster.nodes[leader].take_snapshot()
+
+        await cluster.start(behind)
+
+        await until(lambda: mismatches(cluster.nodes[behind]))
+
+
+@virtual_time
+async def test_a_program_whose_digest_depends_on_the_order_of_a_dict_keeps_starting():
+    async with stores("order") as cluster:
+        await cluster.nodes["n1"].propose_many([b"b", b"a"])
+
+        await restart(cluster)
+
+        assert await cluster.nodes["n1"].propose(b"c") == b"4"
+
+
+@virtual_time
+async def test_the_digest_of_other_code_is_not_compared():
+    async with stores("other digest") as cluster:
+        await restart(cluster, "fixed")
+
+        assert not mismatches(cluster.nodes["n1"])
+
+
+@pytest.mark.parametrize("kind", [as_object, as_sqlite])
+@pytest.mark.parametrize("loses_state", [False, True])
+@virtual_time
+async def test_built_in_digests_are_compared_across_code_versions(kind, loses_state, tmp_path, monkeypatch):
+    async with Shops(kind, 1) as shops:
+        await shops.advance(1)
+        plan = await back_up(shops.nodes["n1"], tmp_path / "b")
+        if loses_state and kind is as_sqlite:
+            monkeypatch.setattr("replog.sqlite.machine.SQLiteStateMachine.restore", lambda *_: None)
+        elif loses_state:
+            monkeypatch.setattr("replog.objects.machine.prepare_restore", lambda *_: ())
+
+        await restore_all(shops, plan, "fixed")
+
+        assert mismatches(shops.nodes["n1"]) == loses_state
+
+
+@pytest.mark.parametrize(("cost_seconds", "admitted"), [(0.001, [0, 1, 6, 1000]), (0.1, [0, 6, 1000]), (1.0, [])])
+def test_slow_digests_go_into_fewer_snapshots(cost_seconds, admitted):
+    budget = DigestBudget()
+    budget.cost_seconds = cost_seconds
+
+    assert [now for now in (0, 1, 6, 1000) if budget.take(now)] == admitted
