@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from replog import ClusterConfig, Node, NodeConfig, wal
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_9
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.storage.data_directory import DiskStorage
@@ -63,7 +63,9 @@ async def test_every_node_holds_what_the_old_release_held(fixtures, kind):
             for name, node in list(cluster.nodes.items()):
                 assert await CONTENTS[kind](node) == expected(fixtures, kind), name
                 assert node.status().cluster_version == NEWEST_VERSION
-                assert not node.status().repairs
+                # Other code wrote the fixture and was killed, and `Journal` has no digest.
+                is_unverified = kind == "custom" and int(fixtures.name.removeprefix("format-")) >= VERSION_9
+                assert all(is_unverified and "could not all be verified" in each.text for each in node.status().repairs)
                 await node.take_snapshot()
             assert len({node.state_machine.state_digest() for node in cluster.nodes.values()}) == 1
             await cluster.stop()

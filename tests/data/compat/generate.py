@@ -21,7 +21,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from replog import BytesSnapshot, Replicated, StateMachine, command, named, query, wal
+from replog import BytesSnapshot, NodeConfig, Replicated, StateMachine, command, named, query, wal
 from replog.kv import commands
 from replog.kv.commands import auth
 from replog.kv.store import KeyValueStore
@@ -201,10 +201,22 @@ async def write_objects(cluster, node):
     await cluster.nodes["n1"].call(LOCKS.enter, "scanner", "a", HOUR_MS)
 
 
+def save_disks(cluster, target):
+    for name, disk in cluster.disks.items():
+        for path in disk.paths():
+            if not path.endswith("lock"):
+                file = disk.open(path)
+                copy = target / name / path.removeprefix("data/")
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                copy.write_bytes(file.pread(file.size(), 0))
+
+
 def write_cluster(kind, write, target, expected):
     @virtual_time
     async def run():
-        cluster = cluster_of(kind)
+        # The tests then run other code than the fixture's, on every version of Python.
+        label = {"code_version": "fixture"} if "code_version" in NodeConfig.__dataclass_fields__ else {}
+        cluster = cluster_of(kind, **label)
         await cluster.start()
         await cluster.advance(5)
         if (leader := await cluster.leader()) != "n1":
@@ -215,13 +227,7 @@ def write_cluster(kind, write, target, expected):
         expected[kind] = await CONTENTS[kind](cluster.nodes["n1"])
         for name in list(cluster.nodes):
             cluster.kill(name)
-        for name, disk in cluster.disks.items():
-            for path in disk.paths():
-                if not path.endswith("lock"):
-                    file = disk.open(path)
-                    copy = target / kind / name / path.removeprefix("data/")
-                    copy.parent.mkdir(parents=True, exist_ok=True)
-                    copy.write_bytes(file.pread(file.size(), 0))
+        save_disks(cluster, target / kind)
 
     run()
 

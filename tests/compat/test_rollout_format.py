@@ -1,0 +1,72 @@
+"""The records of a change of code in format 9 stay readable, and their digests reproducible."""
+
+from io import BytesIO
+from pathlib import Path
+
+from replog import NodeConfig
+from replog.backup import Catalog
+from replog.objects.machine import ObjectMachine
+from replog.replica.application import Application
+from replog.replica.application.snapshot_digest import SnapshotDigest
+from replog.replica.audit.provisional import CodeStanding
+from replog.restore import plan_restore, restore_node
+from replog.statemachine import finish
+from replog.storage.opening import claim_copy
+from replog.testing import virtual_time
+from tests.compat.format_1 import load
+from tests.data.compat.generate import BANK, objects
+from tests.data.compat.generate_rollout import cluster_with
+
+FIXTURE = Path(__file__).parents[1] / "data" / "compat" / "rollout-9"
+
+
+async def check_serves(cluster, balance):
+    """The cluster runs other code than the fixture's, so it serves only what a digest confirms."""
+    async with cluster:
+        await cluster.advance(5)
+        for node in cluster.nodes.values():
+            assert await node.read(BANK.balances) == {"anna": balance}
+            assert not node.status().repairs
+
+
+@virtual_time
+async def test_a_replay_reproduces_the_digest_of_a_switch_entry(monkeypatch):
+    verdicts, matches = {}, CodeStanding.matches
+
+    def watched(standing, index, switch):
+        verdict = matches(standing, index, switch)
+        verdicts[switch.version.split()[0]] = verdict
+        return verdict
+
+    monkeypatch.setattr(CodeStanding, "matches", watched)
+    cluster = cluster_with("v3")
+    for name, disk in cluster.disks.items():
+        load(disk, FIXTURE / name)
+        claim_copy(disk, "data")
+
+    await check_serves(cluster, 30)
+
+    assert verdicts["v2"] is True
+
+
+@virtual_time
+async def test_the_outcomes_of_a_backup_verify_its_replay():
+    plan, cluster = plan_restore(FIXTURE / "single.rbk"), cluster_with("v3")
+    for name, disk in cluster.disks.items():
+        config = NodeConfig(node_id=name, data_dir="data", segment_bytes_max=4096, preallocate=False)
+        restore_node(plan, cluster.config, config, filesystem=disk)
+
+    assert (plan.code_version, plan.notes) == ("v2 python-3.11", ())
+    await check_serves(cluster, 35)
+
+
+def test_a_snapshot_has_its_code_version_and_the_digest_of_its_state():
+    point = Catalog(FIXTURE / "single.rbk").select()
+    application, index = Application.quiet(ObjectMachine(objects(), announced=True)), point.snapshot.index
+
+    with point.open_snapshot() as body:
+        application.restore(index, BytesIO(body.read()), cluster_version=point.snapshot.cluster_version)
+
+    stored = SnapshotDigest.unpack(application.sessions.snapshot_digest)
+    assert stored.code_version == application.sessions.code.version == point.source.code_version == "v2 python-3.11"
+    assert stored.parts == finish(application.digest(index, index)).parts != {}
