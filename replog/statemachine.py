@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from enum import Enum
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple, Protocol, TypeVar
 
 from replog.deprecated import apply_batch as old_apply_batch
@@ -120,6 +121,16 @@ class QueryWaiters(Protocol):
         ...
 
 
+class MachineKind(Enum):
+    """A family of state machines that share a format of data. The value names it in messages."""
+
+    KEY_VALUE = "the key-value store"
+    SQL_SERVICE = "the SQL service"
+    SQLITE = "a SQLiteStateMachine"
+    OBJECTS = "replicated objects"
+    CUSTOM = "a custom StateMachine"
+
+
 @old_apply_batch.of_state_machine
 class StateMachine(ABC):
     """Base class of a replicated state machine. Implement `apply`, `snapshot` and `restore`.
@@ -136,6 +147,8 @@ class StateMachine(ABC):
     state machine's own storage has failed, and `ApplicationOutdated` from `apply_batch`, if a
     command needs a newer version of the application.
     """
+
+    _replog_kind = MachineKind.CUSTOM
 
     @abstractmethod
     def apply(self, entry: Entry) -> bytes:

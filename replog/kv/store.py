@@ -74,7 +74,7 @@ from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
 from replog.kv.versions.versions import MemoryVersions
 from replog.kv.watch import WatchHub
-from replog.statemachine import BuiltInStateMachine, CommandError, Digest, beyond_loss
+from replog.statemachine import BuiltInStateMachine, CommandError, Digest, MachineKind, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
@@ -101,6 +101,7 @@ ALARMS_MAX: Final = 1000
 class KeyValueStore(BuiltInStateMachine):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
+    _replog_kind = MachineKind.KEY_VALUE
     _replog_has_fixed_rules = True
     _gets_max = sys.maxsize
     """The most gets in one batch of queries."""

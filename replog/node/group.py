@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar
 from replog.client.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
+    CommittedEntriesLost,
     LocalFailure,
     NodeStopped,
     NotLeader,
@@ -50,6 +51,7 @@ from replog.node.driver.waiters import error_of, pass_on
 from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
+from replog.node.machine_kind.check import KindCheck
 from replog.node.objects import NodeObjects
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
@@ -157,16 +159,18 @@ class Group:
         repair_log.report()
         locked_at = self.clock()
         try:
-            await self._in_thread(restore_state, storage, application)
+            await self._in_thread(self._restore_state, storage, application)
         except StateCorrupt:
             invalidate_state(storage)
             raise
+        except CommittedEntriesLost as error:
+            raise CommittedEntriesLost(self._kind.explain(str(error))) from error
         except SnapshotCorrupt as error:
-            raise SnapshotCorrupt(f"{error}; {self._unreadable_state()}") from error
+            raise SnapshotCorrupt(self._kind.explain(f"{error}; {self._unreadable_state()}")) from error
         except StateMachineFailed as error:
             if error.hook != "restore":
                 raise
-            detail = f"{error.detail}; {self._unreadable_state()}"
+            detail = self._kind.explain(f"{error.detail}; {self._unreadable_state()}")
             raise StateMachineFailed(error.hook, error.index, detail) from error
         if not self.config.assume_version_2_log:
             await self._in_thread(check_unversioned_log, storage, application, self.config.directory)
@@ -180,6 +184,12 @@ class Group:
         )
         replica.core.start_took(int((self.clock() - locked_at) * 1000 / self.cluster.tick_ms))
         return replica, repair_log
+
+    def _restore_state(self, storage: Storage, application: Application) -> None:
+        self._kind = KindCheck(storage, application, self.config)
+        self._kind.before_restore()
+        restore_state(storage, application)
+        self._kind.after_restore()
 
     def _new_application(self) -> Application:
         return Application(self.state_machine, self._failures, self.clock)
@@ -266,6 +276,7 @@ class Group:
         while replica.state.auditor.trust.error is not None and self.is_running:  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if isinstance(self.failure, ReplayDiverged):
+            self.failure.args = (self._kind.explain(str(self.failure)),)
             raise self.failure
 
     def mark_ended(self) -> None:

@@ -50,7 +50,7 @@ from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
 from replog.objects.whole_digest import whole_digest
-from replog.statemachine import CommandError, Digest, SnapshotWriter, VersionedStateMachine, beyond_loss
+from replog.statemachine import CommandError, Digest, MachineKind, SnapshotWriter, VersionedStateMachine, beyond_loss
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
@@ -84,6 +84,7 @@ def no_object(name: str, known: Collection[str]) -> UnknownCall:
 class ObjectMachine(VersionedStateMachine):
     """Applies calls to its objects."""
 
+    _replog_kind = MachineKind.OBJECTS
     _replog_compares_results = False
 
     def __init__(self, objects: Objects, *, announced: bool = False) -> None:

@@ -22,7 +22,7 @@ from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
 from replog.sqlite.transaction import OpenTransaction
 from replog.sqlite.whole_digest import WholeDigest
-from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine
+from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine, MachineKind
 from replog.system.memory import MemoryMeter
 from replog.text.loggers import named_logger
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
@@ -79,6 +79,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     __measuring: Future[None] | None = None
     _failure: LocalFailure | None = None
     __stall: _Stall | None = None
+    _replog_kind = MachineKind.SQLITE
     _replog_sqlite_version = sqlite3.sqlite_version
     _replog_meter: MemoryMeter | None = None
     """The node sets it before `open`."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog import ClusterConfig, Node, NodeConfig, wal
+from replog import ClusterConfig, Node, NodeConfig, ReplogError, wal
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_9
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
@@ -14,6 +14,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.opening import claim_copy
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing import virtual_time
+from replog.testing.shell import VirtualCluster
 from tests.compat.format_1 import load
 from tests.data.compat import generate
 from tests.data.compat.generate import BANK, CONTENTS, JOBS, LOCKS, cluster_of
@@ -119,3 +120,24 @@ async def test_an_exported_snapshot_is_imported_and_recovered(fixtures, tmp_path
         assert store.versions.live(b"leased").lease == 7
         assert store.auth.is_root("root")
         assert store.cluster_version == NEWEST_VERSION
+
+
+@pytest.mark.parametrize(
+    ("kind", "wrong", "name"),
+    [
+        ("kv", generate.objects, "the key-value store"),
+        ("objects", KeyValueStore, "replicated objects"),
+        ("custom", KeyValueStore, "a custom StateMachine"),
+    ],
+)
+@virtual_time
+async def test_the_wrong_kind_of_state_machine_is_named(fixtures, kind, wrong, name):
+    right = loaded(fixtures, kind)
+    mistaken = VirtualCluster(wrong, count=len(right.names), cluster_options={"cluster_id": "fixture"})
+    mistaken.disks.update(right.disks)
+
+    with pytest.raises(ReplogError, match=f"holds the data of {name}"):
+        await mistaken.start("n1")
+    async with right:
+        await right.advance(5)
+        assert await CONTENTS[kind](right.nodes["n1"]) == expected(fixtures, kind)

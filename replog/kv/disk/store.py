@@ -19,7 +19,7 @@ from replog.kv.disk.transactions import DiskTransactions
 from replog.kv.disk.versions import DiskVersions
 from replog.kv.snapshot import read_state
 from replog.kv.store import IDLE_WRITES, KeyValueStore
-from replog.statemachine import Checkpoint, CommandError, DiskStateMachine
+from replog.statemachine import Checkpoint, CommandError, DiskStateMachine, MachineKind
 from replog.types import Index, Term, Time
 
 _FLUSH_WAIT_SECONDS: Final = 0.005
@@ -35,6 +35,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     the `disk` extra, and raises `ConfigError` without it.
     """
 
+    _replog_kind = MachineKind.KEY_VALUE
     _counts_as = KeyValueStore
     """See `replog.node.status.machine_name`."""
     _gets_max = 1

@@ -38,7 +38,7 @@ from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.space import is_full
 from replog.sqlite.statements import has_keyword
-from replog.statemachine import Checkpoint, Digest, _answer_each
+from replog.statemachine import Checkpoint, Digest, MachineKind, _answer_each
 from replog.types import CommandError, Entry, Index, Term, Time
 
 _T = TypeVar("_T")
@@ -138,6 +138,7 @@ class SQLService(SQLiteStateMachine):
 
     schema = commands.SCHEMA
     limits_recursion = True
+    _replog_kind = MachineKind.SQL_SERVICE
     _cluster_version = VERSION_8
     _keeps_speculation = False
     _changes: int

@@ -57,7 +57,7 @@ def test_a_node_that_cannot_read_the_snapshot_of_another_machine_says_where_it_i
 
             with pytest.raises(
                 ReplogError,
-                match=r"snapshot in data may be from another .*: run `replog reset data --yes` and start n1 again",
+                match=r"data holds the data of a custom StateMachine, .* Start it as before",
             ):
                 await cluster.start("n1")
 
