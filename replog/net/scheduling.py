@@ -257,6 +257,8 @@ class BackgroundBudget:
     def __init__(self) -> None:
         self._queue: deque[asyncio.Future[None]] = deque()
         self._slice_ends = self._pause_ends = 0.0
+        self._has_yielded = True
+        """Whether the loop has begun another iteration since the last slice began."""
 
     async def wait(self) -> None:
         """Return when the task may run; immediately if there is time and no queue."""
@@ -270,10 +272,16 @@ class BackgroundBudget:
         await future
 
     def _is_time(self, now: float) -> bool:
-        if now >= self._pause_ends:
+        # A slow task can outlast its slice and the pause, although nothing else has run meanwhile.
+        if now >= self._pause_ends and self._has_yielded:
+            self._has_yielded = False
+            asyncio.get_running_loop().call_soon(self._note_yield)
             self._slice_ends = now + _BACKGROUND_RUN_SECONDS
             self._pause_ends = self._slice_ends + _BACKGROUND_PAUSE_SECONDS
         return now < self._slice_ends
+
+    def _note_yield(self) -> None:
+        self._has_yielded = True
 
     def _resume(self) -> None:
         loop = asyncio.get_running_loop()

@@ -144,7 +144,7 @@ LOOKS: list[None] = []
 
 
 class Slow(replog.Replicated):
-    """Its query takes 2 ms."""
+    """Its query takes 5 ms, which is longer than a slice of background work and its pause."""
 
     def __init__(self) -> None:
         self.is_done = False
@@ -156,7 +156,7 @@ class Slow(replog.Replicated):
     @replog.query
     def done(self) -> bool:
         LOOKS.append(None)
-        time.sleep(0.002)
+        time.sleep(0.005)
         return self.is_done
 
 
@@ -179,4 +179,4 @@ async def test_very_many_who_wait_hold_up_no_heartbeat() -> None:
         assert all(await asyncio.gather(*waiting))
         looking.cancel()
 
-    assert most_at_once < 10
+    assert most_at_once < 20  # one group of new waiters, and a few who are evaluated again
