@@ -29,7 +29,8 @@ def test_a_put_survives_its_bytes_whatever_the_length_of_its_key(key_bytes: int,
 
 
 @given(st.one_of(st.binary(max_size=60), st.binary(max_size=60).map(_OTHER.__add__)))
-def test_garbage_is_refused_with_the_named_error(payload: bytes) -> None:
+def test_random_bytes_raise_no_other_error_than_the_named_one(payload: bytes) -> None:
+    """Some of them are valid: any eight bytes are a revision."""
     for decode in (
         commands.decode_command,
         commands.decode_query,
@@ -39,6 +40,32 @@ def test_garbage_is_refused_with_the_named_error(payload: bytes) -> None:
     ):
         with contextlib.suppress(InvalidCommand):
             decode(payload)
+
+
+_UNKNOWN_KIND = st.binary(max_size=60).filter(lambda data: data[:1] not in (b"\1", b"\2", b"\3"))
+_NOT_MSGPACK = st.binary(max_size=60).map(b"\xc1".__add__)
+_ENCODED = any_command.map(encode_command).filter(lambda data: data.startswith(_OTHER))
+_INVALID_REQUEST = st.one_of(
+    _UNKNOWN_KIND,
+    _NOT_MSGPACK.map(_OTHER.__add__),
+    _ENCODED.map(lambda data: data[:-1]),
+    _ENCODED.map(lambda data: data + b"\0"),
+)
+_GARBAGE = {
+    commands.decode_command: _INVALID_REQUEST,
+    commands.decode_query: _INVALID_REQUEST,
+    commands.decode_answer: _NOT_MSGPACK | st.text().map(msgspec.msgpack.encode),
+    commands.decode_revision: st.binary(max_size=7) | st.binary(min_size=9),
+    commands.decode_found: st.binary(max_size=7),
+}
+
+
+@pytest.mark.parametrize("decode", _GARBAGE)
+@given(data=st.data())
+def test_garbage_is_refused_with_the_named_error(decode: Any, data: st.DataObject) -> None:
+    payload = data.draw(_GARBAGE[decode])
+    with pytest.raises(InvalidCommand):
+        decode(payload)
 
 
 @pytest.mark.parametrize(
