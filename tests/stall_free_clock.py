@@ -10,7 +10,9 @@ from __future__ import annotations
 import threading
 from time import monotonic, sleep, thread_time
 
-STALL_SECONDS_MAX = 0.02
+STALL_SECONDS_MAX = 0.001
+"""It is small because stalls add up: a busy machine interrupts a process at every system call."""
+_WAIT_STEP_SECONDS = 0.01
 
 
 class StallFreeClock:
@@ -24,21 +26,24 @@ class StallFreeClock:
         self._select = selector.select
         loop.time, selector.select = self.time, self.select
 
-    def time(self):
+    def time(self, waited=0.0):
+        """`waited` is how long the thread has asked to wait since the last call."""
         if threading.get_ident() != self._thread:
             return self._now
         read_at, cpu = monotonic(), thread_time()
-        self._now += min(read_at - self._read_at, cpu - self._cpu + STALL_SECONDS_MAX)
+        self._now += min(read_at - self._read_at, cpu - self._cpu + waited + STALL_SECONDS_MAX)
         self._read_at, self._cpu = read_at, cpu
         return self._now
 
     def select(self, seconds):
         """Wait in short steps, since a stall cannot be told from a long wait."""
         ends = self.time() + (float("inf") if seconds is None else seconds)
+        step = 0.0  # events that are ready cost no wait, even if the process stalls in this call
         while True:
-            events = self._select(max(0.0, min(ends - self._now, STALL_SECONDS_MAX / 2)))
-            if self.time() >= ends or events:
+            events = self._select(step)
+            if self.time(step) >= ends or events:
                 return events
+            step = min(ends - self._now, _WAIT_STEP_SECONDS)
 
     def sleep(self, seconds):
         """`time.sleep`, with which a test blocks the loop on purpose."""

@@ -23,6 +23,13 @@ async def test_a_stall_does_not_use_up_a_timeout():
         await asyncio.sleep(0.001)
 
 
+async def test_nor_do_many_short_stalls():
+    async with asyncio.timeout(0.2):
+        for _ in range(20):
+            stall(0.015)
+            await asyncio.sleep(0)
+
+
 @pytest.mark.parametrize("block", [compute, lambda seconds: time.sleep(seconds)], ids=["compute", "sleep"])
 async def test_code_that_blocks_the_loop_does(block):
     loop = asyncio.get_running_loop()

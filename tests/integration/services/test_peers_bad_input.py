@@ -106,12 +106,24 @@ async def test_connections_beyond_the_limit_are_refused_and_peers_still_get_thro
 ) -> None:
     """Strangers that say nothing hold their place only until the time for a hello is over."""
     monkeypatch.setattr(inbound, "CONNECTIONS_INBOUND_MAX", 5)
-    monkeypatch.setattr(inbound, "HELLO_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(inbound, "HELLO_SECONDS_MAX", 1000)
+    loop, deadlines = asyncio.get_running_loop(), []
+    call_later = loop.call_later
+
+    def noting_deadlines(seconds, callback, *arguments, **options):
+        if seconds == inbound.HELLO_SECONDS_MAX:
+            deadlines.append(callback)
+        return call_later(seconds, callback, *arguments, **options)
+
+    monkeypatch.setattr(loop, "call_later", noting_deadlines)
     a, b = Endpoint("a"), Endpoint("b")
     async with running(a, b), AsyncExitStack() as stack:
         calls = [await stack.enter_async_context(frames_to(b.address, PEER_PROTOCOL)) for _ in range(5)]
         with pytest.raises(ConnectFailed, match="the limit is 5"):
             await stack.enter_async_context(frames_to(b.address, PEER_PROTOCOL))
+        assert len(deadlines) == len(calls)
+        for expire in deadlines:
+            expire()
         ends = await asyncio.gather(*(end_of(call) for call in calls))
 
         assert {code for code, _ in ends} == {"DEADLINE_EXCEEDED"}
