@@ -32,7 +32,7 @@ def code_version(machine: StateMachine, label: str) -> str:
     """
     if internal_hooks(machine)._replog_has_fixed_rules:
         return ""
-    machines = list(_with_wrapped(machine, "", frozenset()))
+    machines = list(_with_wrapped(machine))
     sqlite = {each._replog_sqlite_version for _, each in machines if issubclass(type(each), DiskStateMachine)}
     words = [_shortened(label) or _fingerprint(machines), f"python-{sys.version_info[0]}.{sys.version_info[1]}"]
     return " ".join([*words, *(f"sqlite-{each}" for each in sorted(sqlite) if each)])
@@ -58,22 +58,26 @@ def _fingerprint(machines: list[tuple[str | None, Any]]) -> str:
     return checksum(*sorted(parts))[:_DIGITS]
 
 
-def _with_wrapped(machine: object, path: str | None, outer: frozenset[int]) -> Iterator[tuple[str | None, Any]]:
-    """`machine` and those that it wraps, each with the attribute names that lead to it.
+def _with_wrapped(outermost: object) -> Iterator[tuple[str | None, Any]]:
+    """A machine and those that it wraps, each with the attribute names that lead to it.
 
     Machines in a list or dict have no path, and only their modules count. Commands may have created
     them, and then the wrapper imports those modules anyway, so the state has no effect.
     """
-    if id(machine) in outer:
-        return
-    yield path, machine
-    outer |= {id(machine)}
-    for name, value in _attributes(machine).items():
-        items = value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
-        for at, each in enumerate(list(islice(items, _ITEMS_MAX))):
-            if StateMachine in type(each).__mro__:  # `isinstance` would evaluate a lazy proxy
-                has_path = path is not None and type(value) not in (list, dict)
-                yield from _with_wrapped(each, f"{path}.{name}.{at}" if has_path else None, outer)
+    pending: list[tuple[str | None, object]] = [("", outermost)]
+    seen: set[tuple[int, bool]] = set()
+    while pending:
+        path, machine = pending.pop()
+        if (key := (id(machine), path is None)) in seen:
+            continue
+        seen.add(key)
+        yield path, machine
+        for name, value in sorted(_attributes(machine).items(), key=lambda each: str(each[0])):
+            items = value.values() if type(value) is dict else value if type(value) in (list, tuple) else [value]
+            has_path = path is not None and type(value) not in (list, dict)
+            for at, each in enumerate(list(islice(items, _ITEMS_MAX))):
+                if StateMachine in type(each).__mro__:  # `isinstance` would evaluate a lazy proxy
+                    pending.append((f"{path}.{name}.{at}" if has_path else None, each))
 
 
 def _attributes(instance: object) -> dict[str, Any]:

@@ -233,6 +233,13 @@ def test_files_are_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert code_version(Machine(), "") == first
 
 
+def test_machines_may_all_refer_to_each_other() -> None:
+    machines = [NullMachine() for _ in range(30)]
+    for each in machines:
+        vars(each)["peers"] = machines
+    assert code_version(machines[0], "") == code_version(NullMachine(), "")
+
+
 def test_built_in_machines_do_not_depend_on_the_release() -> None:
     assert code_version(KeyValueStore(), "") == code_version(KeyValueStore(), "v2") == ""
     assert code_version(SQLService(), "") == f"2e38e77b22c3 {PYTHON} sqlite-{sqlite3.sqlite_version}"
