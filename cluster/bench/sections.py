@@ -25,6 +25,7 @@ from cluster.bench.pages import CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
 from cluster.bench.picture import picture
 from cluster.bench.rollback import LARGE_ITEMS, rollback
+from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
 from cluster.bench.tables import Lines, header, progress, row
 from cluster.bench.watches import watches
@@ -202,6 +203,7 @@ SECTIONS: Final = {
         lambda run: audit(run.directory, seconds=run.seconds, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds),
         60,
     ),
+    "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
     "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55),
 }
 
