@@ -52,6 +52,7 @@ STEPS = {
         "faults": ["fault/"],
         "compatibility": [
             "compat/",
+            "fault/operations/test_code_rollout.py::test_another_",  # these need a second Python
             "fault/operations/test_objects_of_earlier_releases.py",
             "fault/operations/test_rolling_upgrade.py",
             "fault/operations/test_sqlite_upgrade.py",
