@@ -242,7 +242,7 @@ _KEEPER, _AUDITOR = "replog.replica.repair.receiver", "replog.replica.audit.audi
     [
         (
             the_others_have_compacted_what_only_the_leader_applied,
-            Edit(_AUDITOR, "Auditor.reason_to_keep", "return Reason.UNCOMPARED", "pass"),
+            Edit(_AUDITOR, "Auditor.reason_to_keep", "may_replace(chunk.late_from, self._first_hand_upto)", "True"),
         ),
         (the_only_peer_is_corrupt, Edit(_AUDITOR, "Auditor.reason_to_keep", "trust.has_other_majority", "True")),
         (the_node_dies_in_its_repair, Edit(_KEEPER, "IncomingSnapshots._keep_state", "files.has(reason)", "False")),

@@ -26,12 +26,12 @@ OBJECT_MUTANTS = tuple(
         (
             "tuple_unordered",
             "A set in a tuple hides the order of a list beside it.",
-            *(_DIGEST, "_Layout.each_item", "if positions else", "if False else"),
+            *(_DIGEST, "Layout.each_item", "if positions else", "if False else"),
         ),
         (
             "empty_skipped",
             "A plain dict inside a defaultdict ignores its empty values.",
-            *(_DIGEST, "_Layout.__init__", "self.skips_empty = False", "self.skips_empty = True"),
+            *(_DIGEST, "Layout.__init__", "self.skips_empty = False", "self.skips_empty = True"),
         ),
     )
 )
