@@ -168,7 +168,9 @@ async def test_quiet_watches_are_told_how_far_they_are_and_large_answers_come_in
         puts = [pb.RequestOp(request_put=pb.PutRequest(key=b"%d" % n, value=bytes(400))) for n in range(4)]
         await etcd.call("KV/Txn", pb.TxnRequest(success=puts), pb.TxnResponse)
 
-        parts = [await stream.next(), await stream.next()]
+        while not (first := await stream.next()).events:  # a slow commit comes after a progress report
+            pass
+        parts = [first, await stream.next()]
         quiet = await stream.next()
 
         assert [part.fragment for part in parts] == [True, False]
