@@ -21,6 +21,8 @@ STEPS = {
             "simulation/audit/test_divergence.py",
             "simulation/audit/test_kept_states.py",
             "simulation/audit/test_routine.py",
+            "simulation/rollout/test_applications.py",
+            "simulation/rollout/test_remedies.py",
             # Crashes at each disk operation.
             "unit/storage/test_storage_crashes.py",
             "unit/wal/recovery/test_torn_write.py",
@@ -34,6 +36,7 @@ STEPS = {
         ],
         "gate-processes": [
             "fault/operations/test_application_upgrade.py",
+            "fault/operations/test_code_rollout.py",
             "fault/operations/test_operations_recovery.py",
             "fault/operations/test_restored_directories.py",
             "fault/operations/test_rolling_upgrade.py::test_an_upgrade_node_by_node_costs_no_write[latest]",
@@ -61,6 +64,7 @@ STEPS = {
     },
     "exhaustive": {
         "more-seeds": ["simulation/", "unit/", "property/"],
+        "all-rollouts": ["simulation/rollout/"],
         "more-bounds": ["model/"],
         "more-processes": ["compat/", "fault/", "integration/"],
     },

@@ -26,6 +26,7 @@ MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
 EXCLUDED: dict[str, str] = {
     "tests/integration/objects/test_hand_over.py::test_very_many_who_wait": "its released form needs an idle machine",
+    "tests/integration/nodes/test_different_machines.py::test_a_node_that_cannot_read_the_snapshot_of_": "it pins the wording of an error",
 }
 """Id prefixes of tests that expect something that was never promised, each with the reason."""
 
