@@ -1,6 +1,7 @@
 """Runs a generated history, deploys generated new code, and checks the cluster against a model.
 
-The property:
+The code version stays the same, as if the fingerprint had missed the change, so the checks of a
+replay must find it. `tests.simulation.rollout` covers changes of the version. The property:
 
 - No node ever answers a read with a state that the model did not have, and no linearizable read
   misses an acknowledged command.
@@ -173,6 +174,7 @@ class Deployment:
             lambda: case.machine(is_new=HOST.get().name in self._upgraded),
             count=len(plan.order),
             cluster_options={**_TIMERS, "state_digest_entries": plan.digest_entries},
+            node_options={"code_version": "unchanged"},
         )
         self._state = case.initial(is_new=False)
         self._readable = [case.shared(self._state)]
