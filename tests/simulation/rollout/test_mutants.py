@@ -12,7 +12,7 @@ from tests.simulation.rollout.test_remedies import (
     the_acknowledging_node_is_awaited,
     the_previous_code_on_one_node_unblocks,
 )
-from tests.simulation.rollout.test_rollouts import Plan, all_at_once, rolling
+from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_stop_directly_after_a_command
 
 _STANDING, _RULES = "replog.replica.audit.provisional", "replog.replica.rollout.rules"
 LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
@@ -39,7 +39,7 @@ MUTANTS = {
         Edit(_STANDING, "CodeStanding.compare", "own.parts.get(name, value) != value", "False"),
     ),
     "a follower stops before it has applied its log": (
-        partial(all_at_once, LEADER_LAST._replace(pause=0.2)),
+        the_followers_stop_directly_after_a_command,
         Edit("replog.node.operations", "_settle", "replica.applied_index < core.last_index", "False"),
     ),
     "the acknowledging node is not awaited": (

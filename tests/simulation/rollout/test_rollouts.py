@@ -15,7 +15,7 @@ import pytest
 from replog.errors import ReplayDiverged
 from replog.testing.shell import run
 from tests.simulation.disks.support import until
-from tests.simulation.rollout.shop import KINDS, Shops, as_opaque
+from tests.simulation.rollout.shop import KINDS, Shops, as_object, as_opaque
 
 
 class Plan(NamedTuple):
@@ -96,6 +96,21 @@ async def all_at_once(plan):
             for some in filter(None, (names[:count], names[count:])):
                 await start(cluster, plan, version, *some)
         await cluster.check(version, is_routine=plan.how == "stop")
+
+
+async def the_followers_stop_directly_after_a_command():
+    async with Shops(as_object) as cluster:
+        leader, *followers = await cluster.by_role()
+        await cluster.stop(followers[0])
+        await cluster.order(cluster.nodes[leader])
+        await cluster.stop(followers[1])
+        await cluster.stop(leader)
+        await cluster.deploy("fixed", *followers)
+        await cluster.check("fixed")
+
+
+def test_followers_that_stopped_cleanly_need_no_other_node():
+    run(the_followers_stop_directly_after_a_command(), seed=1)
 
 
 def plans(rollbacks):
