@@ -172,6 +172,13 @@ def path_text(path: StrPath) -> str:
     return os.fsdecode(path) if isinstance(path, os.PathLike) else path
 
 
+def anchored(fs: FileSystem, path: StrPath) -> str:
+    """`path` for later use, such that a change of the working directory does not redirect it."""
+    text = path_text(path)
+    is_relative = isinstance(fs, OsFileSystem) and text and not os.path.isabs(text)
+    return os.path.join(os.getcwd(), text) if is_relative else text
+
+
 def join(directory: str, name: str) -> str:
     """The path of `name` in `directory`."""
     return f"{directory.rstrip('/') or ''}/{name}" if directory else name

@@ -56,7 +56,7 @@ from replog.errors import (
     StorageFailed,
     WalCorrupt,
 )
-from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, join
+from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, anchored, join
 from replog.history import NO_RECORD, NO_STAMP, Stamp
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.acceptance import AcceptanceFile
@@ -247,7 +247,8 @@ class DiskStorage:
         check_snapshot: Callable[[BinaryIO], None] | None = None,
     ) -> DiskStorage:
         """`open` in the node's `data_dir`, as a node does."""
-        return cls.open(node.directory, cluster, node, filesystem, repair=True, check_snapshot=check_snapshot)
+        directory = anchored(filesystem, node.directory)
+        return cls.open(directory, cluster, node, filesystem, repair=True, check_snapshot=check_snapshot)
 
     # -- the log --
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from replog.deprecated import attributes
 from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
-from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, StrPath, join, path_text
+from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, StrPath, anchored, join, path_text
 from replog.wal.format import codec_of
 from replog.wal.format.header import new_header
 from replog.wal.log import Log, RolloverCallback, disk_error
@@ -83,6 +83,7 @@ def open_log(
     try:
         if not exists(directory, fs=fs):
             raise WalMissing(directory)
+        directory = anchored(fs, directory)
         with ExitStack() as on_failure:
             lock = lock_log(fs, directory)
             on_failure.callback(lock.release)

@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from replog.errors import WalClosed, WalCorrupt, WalDiscarded, WalFailed, WalMissing, WalSequenceUnknown
-from replog.filesystem import OS_FILE_SYSTEM, File, FileSystem, StrPath, join, path_text
+from replog.filesystem import OS_FILE_SYSTEM, File, FileSystem, StrPath, anchored, join
 from replog.wal.format import Codec, Stop, codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, decode_header
 from replog.wal.options import ENTRY_BYTES_MAX_DEFAULT, WalOptions
@@ -65,7 +65,7 @@ class Reader:
         metrics: WalMetrics | None = None,
         fs: FileSystem = OS_FILE_SYSTEM,
     ) -> None:
-        self._directory = path_text(directory)
+        self._directory = anchored(fs, directory)
         self._follow = follow
         self._poll_seconds = poll_seconds
         self._entry_bytes_max = entry_bytes_max
