@@ -47,6 +47,7 @@ class Proposals:
         self.held: list[Sequence[CommandGroup]] = []
         """The batches that wait for the end of that pause, or for a leader that decides."""
         self._held_bytes = 0
+        context.log.holds_time = lambda: self.is_paused or not self._auditor.standing.decides
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self._own = Numbers()

@@ -63,6 +63,8 @@ class Entries(EntrySource):
         """The turn must end with `evict`."""
         self.begin_term: Callable[[Term], bytes] = lambda _term: b""
         """Returns the payload of this node's first entry as the leader of a term."""
+        self.holds_time: Callable[[], bool] = bool
+        """Whether entries other than commands keep the last time, so that no timer fires."""
         self.is_corrupt: Callable[[Index], bool] = lambda _index: False
         """Called when an entry cannot be read. True: that is corruption, and will be repaired."""
 
@@ -116,7 +118,9 @@ class Entries(EntrySource):
         """Encode an entry that the core has created."""
         term = entry.terms[0][1]
         payload = encode_membership(entry.membership) if entry.membership is not None else self.begin_term(term)
-        return self.encode(entry.first_index, term, entry.kind, [payload])
+        return self.encode(
+            entry.first_index, term, entry.kind, [payload], time=self.clock.newest if self.holds_time() else None
+        )
 
     def attach(self, messages: Sequence[CoreMessage]) -> list[Message]:
         """Attach the encoded entries to the appends that lack them.
