@@ -64,8 +64,8 @@ async def test_every_node_holds_what_the_old_release_held(fixtures, kind):
             for name, node in list(cluster.nodes.items()):
                 assert await CONTENTS[kind](node) == expected(fixtures, kind), name
                 assert node.status().cluster_version == NEWEST_VERSION
-                # Other code wrote the fixture and was killed, and `Journal` has no digest.
-                is_unverified = kind == "custom" and int(fixtures.name.removeprefix("format-")) >= VERSION_9
+                # Other code wrote the fixture and was killed. No digest covers its last entries.
+                is_unverified = kind != "kv" and int(fixtures.name.removeprefix("format-")) >= VERSION_9
                 assert all(is_unverified and "could not all be verified" in each.text for each in node.status().repairs)
                 await node.take_snapshot()
             assert len({node.state_machine.state_digest() for node in cluster.nodes.values()}) == 1

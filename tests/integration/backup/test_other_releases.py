@@ -39,10 +39,12 @@ async def test_a_client_copies_the_backup_of_a_newer_cluster_unchanged(tmp_path)
         await node.read_barrier()
         await node.take_snapshot()
         await Writer().write(node, 3)
+        written = node.applied_index  # the node's own entries may follow
 
         made = await create_backup(lambda fresh: download(call_newer_node, fresh=fresh), tmp_path / "b.rbk", None)
 
-        assert (made.source.cluster_version, made.ranges[-1].last_index) == (99, node.applied_index)
+        assert made.source.cluster_version == 99
+        assert written <= made.ranges[-1].last_index <= node.applied_index
     assert manifests[0] in (tmp_path / "b.rbk").read_bytes()
     with pytest.raises(FormatUnknown, match="cluster version 99"):
         Catalog(made.path).select()

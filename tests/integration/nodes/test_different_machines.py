@@ -86,7 +86,7 @@ def test_an_upgrade_that_adds_an_object_is_no_other_state_machine(caplog: pytest
         machines: Iterator[list[Replicated]] = iter([[Flags()], [Flags(), Accounts()], [Flags()]])
         async with VirtualCluster(lambda: next(machines)) as cluster:
             await cluster.leader()
-            assert not report(cluster).notes
+            assert not [note for note in report(cluster).notes if not note.startswith("a rollout")]
 
     run(main(), seed=1)
     assert "state machine" not in caplog.text

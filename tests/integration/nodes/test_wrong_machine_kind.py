@@ -145,6 +145,7 @@ def test_each_wrong_kind_is_named_and_the_right_one_then_has_all_data(right, end
 @pytest.mark.parametrize("right", [SQLService, DiskKeyValueStore])
 def test_a_class_that_may_be_meant_to_take_over_gets_a_warning(right, tmp_path, caplog):
     fill(right, tmp_path, "checkpoint")
+    (tmp_path / "outcomes").unlink(missing_ok=True)  # a mark after the checkpoint would refuse the start
     with node_of(Table, tmp_path):
         assert f"seems to hold the data of {NAMES[right]}, but the node runs the class Table" in caplog.text
     with node_of(right, tmp_path) as node:
