@@ -171,7 +171,7 @@ def test_a_reader_of_any_directory_ends_or_is_refused_by_name(files: dict[str, b
 
 
 @pytest.mark.timeout(0)
-@settings(ANYTHING, max_examples=int(100 * sweeps.SECONDS))  # some 100 a second
+@settings(ANYTHING, max_examples=max(1, int(100 * sweeps.SECONDS)))  # some 100 a second
 @given(directories(), STARTS)
 def test_sweep_for_a_directory_that_is_neither_read_nor_refused(files: dict[str, bytes], start: int | None) -> None:
     open_anything(files)
