@@ -20,7 +20,7 @@ from replog.testing.disks.virtual import PowerCut, open_virtual_storage
 from replog.testing.mutants import Edit, edited
 from replog.testing.shell import run
 from replog.types import EntryId, EntryKind
-from tests.simulation.disks.support import until
+from tests.simulation.disks.support import run_with_seeds, until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with
 from tests.sweeps import sweep
 
@@ -82,7 +82,9 @@ async def own_entries_in_a_foreign_log():
         scene.cluster.heal()
         await asyncio.sleep(10)
 
-        assert scene.paths(name, "broken-salvage"), "unsafe"
+        # An append that overlaps those entries may fence the node first, which changes no file.
+        kept = "salvage" if scene.cluster.nodes[name].status().fenced else "broken-salvage"
+        assert any(kept in path for path in copies(scene, name, b"the last copy")), "unsafe"
         assert not scene.said(name, "log_repaired")
 
 
@@ -150,14 +152,14 @@ MUTANTS = {
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_entries_that_the_log_lacks_are_kept(scenario):
-    run(scenario())
+    run_with_seeds(scenario)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("scenario", sweep(MUTANTS))
 def test_the_scenario_finds_its_mutant(scenario):
     with edited(MUTANTS[scenario]), pytest.raises(AssertionError, match="unsafe"):
-        run(scenario())
+        run_with_seeds(scenario)
 
 
 @pytest.mark.long
