@@ -42,7 +42,7 @@ class Adoption(Enum):
     """Whether a provisional state may become the cluster's."""
 
     CERTAIN = auto()
-    """It has every acknowledged outcome."""
+    """The state has every acknowledged outcome."""
     UNVERIFIED = auto()
     """Nothing contradicts it, and no further evidence is to be had."""
     AWAITED = auto()
@@ -50,7 +50,7 @@ class Adoption(Enum):
     CONTRADICTED = auto()
     """A command is known to have had another outcome."""
     RESTORED = auto()
-    """It comes from a backup, which has no checksums for its last commands."""
+    """The state comes from a backup, which has no checksums for its last commands."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +61,7 @@ class ProvisionalRange:
     term: Term | None
     """The term of all these commands; None if they have several."""
     is_restored: bool
-    """They come from a backup, whose checksums do not cover them."""
+    """The commands come from a backup, whose checksums do not cover them."""
     has_agreed: bool
     """This process has run beside the code in force, and has had the same checksums."""
 
