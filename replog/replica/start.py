@@ -20,7 +20,7 @@ from replog.statemachine import NullMachine, VersionedStateMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.replaced import Reason
-from replog.types import EntryKind, Index, Member, Membership
+from replog.types import INDEX_MAX, EntryKind, Index, Member, Membership
 
 _PREVIEW_BYTES: Final = 1 << 20
 
@@ -48,9 +48,24 @@ def restore_state(storage: Storage, application: Application) -> None:
     Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
     `CommittedEntriesLost`.
     """
+    application.backup_index = _unserved_backup_index(storage)
     _load_state(storage, application)
-    if application.snapshot_mismatch:
+    if application.snapshot_mismatch and not application.backup_index:
         application.snapshot_mismatch += _keep_snapshot(storage)
+
+
+def _unserved_backup_index(storage: Storage) -> Index:
+    """The snapshot's index if a restore wrote it and this node has not served since; otherwise 0.
+
+    The new cluster's own entries begin with the first membership that has a `restored_at`. A node
+    records a mark for such an entry only once its state is verified or accepted.
+    """
+    found, directory = storage.recovered, data_directory_of(storage)
+    meta = found.snapshot
+    if directory is None or meta is None or not meta.membership.origin or meta.membership.restored_at:
+        return 0
+    own_from = next((index for index, each in found.memberships if each.restored_at), INDEX_MAX)
+    return meta.index if all(mark.index < own_from for mark in directory._replog_outcomes.load()) else 0
 
 
 def _keep_snapshot(storage: Storage) -> str:

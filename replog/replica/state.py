@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.errors import ApplicationOutdated
+from replog.errors import ApplicationOutdated, ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.applied_commands import AppliedCommands
 from replog.replica.apply import Applier
 from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine, StateRepair
 from replog.replica.audit.records import AuditRecords
+from replog.replica.audit.replay import acceptance_command
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, RestoreState, WriteRecords
 from replog.replica.log.entries import EntriesUnreadable
@@ -54,6 +55,9 @@ class ReplicatedState:
             self.quarantine.await_snapshot(application.start_problem)
         self.snapshots = Snapshots(context, applier, self.quarantine, self.auditor)
         self._journal = context.journal
+        # A node with peers starts, so that accepting one node's state is enough for the cluster.
+        if (refusal := self.backup_refusal()) and len(core.membership.members) == 1 and not self.auditor.is_accepted:
+            raise ReplayDiverged(refusal, applied_index, applied_index)
         self._report_mismatch()
 
     # -- applying ---------------------------------------------------------------------------------
@@ -168,6 +172,13 @@ class ReplicatedState:
             self.auditor.restored(meta.index)
             yield from self.repair.restored(meta.index)
         yield from self.quarantine.restore_ended()
+
+    def backup_refusal(self) -> str:
+        """Why the state from a backup is not served, with the ways out; empty if it may be."""
+        if not (problem := self.application.backup_problem()):
+            return ""
+        command = acceptance_command(self._config.node_id, self._config.directory)
+        return f"{problem} To serve this state as it is, {command}"
 
     def _report_mismatch(self) -> None:
         if self.application.snapshot_mismatch:

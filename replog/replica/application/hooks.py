@@ -19,7 +19,13 @@ from replog.errors import (
 )
 from replog.replica.application.checkpoint_record import FrozenCheckpoint, StoredCheckpoint, decode_record
 from replog.replica.application.failures import Failures, wrong_type
-from replog.replica.application.snapshot_digest import OWN_PART, DigestBudget, SnapshotDigest, describe_mismatch
+from replog.replica.application.snapshot_digest import (
+    CONTINUING,
+    OWN_PART,
+    DigestBudget,
+    SnapshotDigest,
+    describe_mismatch,
+)
 from replog.replica.effects import Result
 from replog.replica.sessions.format import Table, read_table
 from replog.replica.sessions.ranges import Ranges
@@ -114,6 +120,8 @@ class Application:
         self.snapshot_digests = DigestBudget()
         self.snapshot_mismatch = ""
         """How the state that was restored last differs from its snapshot's digest, if it does."""
+        self.backup_index: Index = 0
+        """The index of a backup's snapshot, if the node has not served it before this start."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
         if self.disk_machine is not None:
@@ -447,9 +455,33 @@ class Application:
         self.set_cluster_version(cluster_version, index)
         state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))
         self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
-        packed, self.snapshot_mismatch = self.sessions.snapshot_digest, ""
-        if packed and self.checks_code and (stored := SnapshotDigest.unpack(packed).comparable(self.code_version)):
-            self.snapshot_mismatch = describe_mismatch(index, stored, finish(self.digest(index, index)).parts)
+        self.snapshot_mismatch = ""
+        if self.sessions.snapshot_digest and self.checks_code:
+            self._compare_restored(index, SnapshotDigest.unpack(self.sessions.snapshot_digest))
+
+    def _compare_restored(self, index: Index, stored: SnapshotDigest) -> None:
+        """A backup that differs becomes a contradicted state, which only an operator can accept."""
+        is_backup = index == self.backup_index
+        # Any code must reproduce a backup's digest, or an unrelated edit would let lost data pass.
+        parts = stored.parts if is_backup else stored.comparable(self.code_version)
+        if not parts or not (finding := describe_mismatch(index, parts, finish(self.digest(index, index)).parts)):
+            return
+        self.snapshot_mismatch = finding if is_backup else finding + CONTINUING
+        if is_backup:
+            self.sessions.code.set_provisional_from(index)
+            self.sessions.code.differs_at = index
+
+    def backup_problem(self) -> str:
+        """Why the state from a backup must not be served; empty if it may be."""
+        record = self.sessions.code
+        if not self.backup_index or record.differs_at != self.backup_index:
+            return ""
+        # A `DiskStateMachine` restores only at its first start, and then resumes with that record.
+        finding = self.snapshot_mismatch or "the state restored from the backup is not the one that was saved."
+        return (
+            f"{finding} Code version {record.needed_version} wrote the backup. Fix the code, and repeat the restore"
+            " with --force."
+        )
 
     def _note_restored(self, position: int) -> None:
         self.restored_bytes = position

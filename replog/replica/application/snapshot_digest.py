@@ -3,9 +3,10 @@
 If `snapshot` or `restore` omits a field, all nodes lose it at a restart, and still agree with each
 other. Only the digest from before the snapshot shows that.
 
-A mismatch does not stop the node, since it cannot be told from a `state_digest` that depends on
-something immaterial, such as the order of a dict. The node reports it, and keeps the snapshot and
-the log, from which corrected code can rebuild the state.
+A mismatch in a backup keeps the new cluster from serving. Anywhere else it does not stop the node,
+because a working program can cause one: its `state_digest` may depend on the order of a dict, or
+new code may deliberately normalize the values that it loads. The node reports the mismatch, and
+keeps the snapshot and the log, from which corrected code can rebuild the state.
 """
 
 from __future__ import annotations
@@ -21,16 +22,21 @@ from replog.types import Index
 
 OWN_PART: Final = "the state digest"
 """The name of the part that the application's `state_digest` provides."""
+CONTINUING: Final = (
+    " The node continues, and keeps its log. If data is missing, stop writing, fix the code, and follow"
+    ' "A snapshot that does not match its digest" in docs/backup.md.'
+)
+"""The advice for a mismatch that does not keep the node from serving."""
 _ALWAYS_SECONDS: Final = 0.05
 _NEVER_SECONDS: Final = 0.5
 _SHARE: Final = 0.02
 
 
 class SnapshotDigest(msgspec.Struct, frozen=True, kw_only=True):
-    """Its sweep is the snapshot's index."""
+    """The digest of a snapshot's state. A sampled digest uses the snapshot's index as its sweep."""
 
     code_version: str
-    """That of the node that computed it."""
+    """The code version of the node that computed the digest."""
     parts: dict[str, int]
 
     def pack(self) -> bytes:
@@ -45,21 +51,24 @@ class SnapshotDigest(msgspec.Struct, frozen=True, kw_only=True):
             raise MalformedMessage(f"digest of the snapshot: {error}") from None
 
     def comparable(self, code_version: str) -> Parts:
-        """Other code may compute its `state_digest` differently, but not replog's own parts."""
+        """The parts that `code_version` must reproduce. Other code may change `state_digest`."""
         is_same_code = code_version == self.code_version
         return {name: value for name, value in self.parts.items() if is_same_code or name != OWN_PART}
 
 
 def describe_mismatch(index: Index, stored: Parts, restored: Parts) -> str:
-    """The report for the operator; empty if the parts that both digests have are equal."""
+    """The finding for the operator; empty if the parts that both digests have are equal."""
     part = next((name for name, value in stored.items() if restored.get(name, value) != value), None)
     if part is None:
         return ""
+    cause = (
+        "Either `snapshot` or `restore` loses data, or `state_digest` differs between equal states"
+        if part == OWN_PART
+        else "Saving or loading changes the data, as a validator or a `__post_init__` can"
+    )
     return (
         f"the state restored from the snapshot at index {index} is not the one that was saved: {part!r:.200} differs."
-        " Either `snapshot` or `restore` loses data, or `state_digest` differs between equal states. The node"
-        " continues, and keeps its log. If data is missing, stop writing, fix the code, and follow"
-        ' "A snapshot that does not match its digest" in docs/backup.md.'
+        f" {cause}."
     )
 
 

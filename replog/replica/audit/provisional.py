@@ -73,6 +73,8 @@ class CodeStanding:
         if not context.cluster.state_digest_entries:
             application.checks_code = False
             self.confirmed()
+        elif application.backup_problem():  # a state machine with its own storage restores only once
+            self._set_provisional_from(self.record.provisional_from)
         elif application.is_durable and 0 < stored_from <= applier.applied_index:
             self.record.set_provisional_from(stored_from)
 

@@ -65,7 +65,11 @@ def code_remedy(needed_version: str, node: NodeId, directory: str) -> str:
 
 
 def acceptance_remedy(node: NodeId, directory: str) -> str:
-    return f"To accept the new outcomes, run `replog accept {quote(directory)}` on {node}"
+    return f"To accept the new outcomes, {acceptance_command(node, directory)}"
+
+
+def acceptance_command(node: NodeId, directory: str) -> str:
+    return f"run `replog accept {quote(directory)}` on {node}"
 
 
 class Replay(Audit):

@@ -280,7 +280,7 @@ class Rollout:
             first = own.provisional_from if adoption is Adoption.UNVERIFIED else 0
             self._switch(CodeSwitch(version=own.version, is_adopted=True, unverified_from=first))
             return ""
-        problem = self._problem(adoption, own, commands, absent)
+        problem = self._state.backup_refusal() or self._problem(adoption, own, commands, absent)
         if len(self._core.membership.members) == 1:
             raise ReplayDiverged(problem, own.provisional_from, commands.last_command)
         return problem if not absent or self._has_waited(2) else ""

@@ -1,14 +1,22 @@
 """A state that is restored from a snapshot is compared with the digest that it had."""
 
+import asyncio
 import json
 import logging
+import re
+from contextlib import suppress
+from dataclasses import dataclass
 
 import pytest
 
+import replog
 from replog import BytesSnapshot, StateMachine
+from replog.errors import ReplayDiverged
 from replog.replica.application.snapshot_digest import DigestBudget
 from replog.restore import plan_restore
 from replog.testing import virtual_time
+from replog.testing.mutants.planting import Edit, edited
+from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import repairs, until
 from tests.simulation.restore.test_other_code import back_up, restore_all
 from tests.simulation.rollout.shop import PRICES, Shops, as_object, as_sqlite
@@ -16,6 +24,7 @@ from tests.simulation.rollout.shop import PRICES, Shops, as_object, as_sqlite
 pytestmark = pytest.mark.slow
 COMPACTING = {"segment_bytes_max": 4096, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
 KEPT = "data/replaced/mismatched.snap"
+_HOOKS = "replog.replica.application.hooks"
 
 
 class Store(StateMachine):
@@ -96,12 +105,89 @@ async def test_a_snapshot_that_was_read_wrongly_is_kept_and_restores_with_fixed_
         assert await cluster.nodes["n1"].propose(b"k") == b"51"
 
 
-@virtual_time
-async def test_the_snapshot_of_a_backup_is_compared(tmp_path):
-    async with stores("snapshot") as cluster:
-        await restore_all(cluster, await back_up(cluster.nodes["n1"], tmp_path / "b"), "old")
+async def refusal(cluster):
+    """Check that no node serves, and return the reason that the operator is given."""
+    for _ in range(500):
+        assert all(node.not_ready_reason() for node in cluster.nodes.values())
+        await asyncio.sleep(0.01)
+    if len(cluster.names) > 1:
+        return cluster.blocked()[0]
+    await cluster.stop()
+    with pytest.raises(ReplayDiverged) as raised:
+        await cluster.start()
+    return str(raised.value)
 
-        assert mismatches(cluster.nodes["n1"]) == 1
+
+@pytest.mark.parametrize("has_log", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_a_backup_that_is_read_wrongly_is_not_served_until_the_code_is_fixed(count, has_log, tmp_path):
+    async with stores("restore", count) as cluster:
+        node = cluster.nodes["n1"]
+        await node.read_barrier()
+        await node.take_snapshot()
+        await node.propose_many([b"k"] * has_log)
+        plan = await back_up(node, tmp_path / "b")
+
+        await restore_all(cluster, plan, "old")
+
+        assert "Fix the code, and repeat the restore with --force" in await refusal(cluster)
+        await restore_all(cluster, plan, "fixed")
+        await cluster.ready()
+        assert int(await cluster.nodes["n1"].propose(b"k")) == 2 + has_log
+        assert not any(map(mismatches, cluster.nodes.values()))
+
+
+async def a_backup_that_lacks_data(path, count=3, version="old", **options):
+    """No code can read what `snapshot` has omitted, so corrected code must not serve it either."""
+    async with stores("snapshot", count, **options) as cluster:
+        await restore_all(cluster, await back_up(cluster.nodes["n1"], path), version)
+
+        name = re.search(r"run `replog accept \S*data` on (n.)", await refusal(cluster))[1]
+
+        cluster.accept(name)
+        if count == 1:
+            await cluster.start()
+        await cluster.ready()
+        for revision in (1, 2):  # the acceptance lasts, with or without a newer snapshot
+            assert int(await cluster.nodes["n1"].propose(b"k")) == revision
+            for name in cluster.names:
+                cluster.kill(name)
+            await cluster.start()
+            await cluster.ready()
+
+
+@pytest.mark.parametrize("options", [{}, {"snapshot_entries": 0, "snapshot_bytes": 0}])
+@pytest.mark.parametrize("version", ["old", "fixed"])
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_a_backup_that_lacks_data_is_served_only_once_it_is_accepted(count, version, options, tmp_path):
+    await a_backup_that_lacks_data(tmp_path / "b", count, version, **options)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        Edit(_HOOKS, "Application._compare_restored", "index == self.backup_index", "False"),
+        Edit(_HOOKS, "Application._compare_restored", "stored.parts if is_backup", "stored.parts if False"),
+    ],
+    ids=["a mismatch is served", "other code is not compared"],
+)
+def test_the_scenario_finds_a_mutant(edit, tmp_path):
+    with edited(edit), pytest.raises(AssertionError):
+        run(a_backup_that_lacks_data(tmp_path / "b", version="fixed"), seed=1)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_a_restored_cluster_that_has_served_may_change_its_digest(count, tmp_path):
+    async with stores("other digest", count) as cluster:
+        await restore_all(cluster, await back_up(cluster.nodes["n1"], tmp_path / "b"), "old")
+        await cluster.ready()
+
+        await restart(cluster, "fixed")
+
+        assert await cluster.nodes["n1"].propose(b"k") == b"2"
 
 
 @virtual_time
@@ -139,9 +225,10 @@ async def test_the_digest_of_other_code_is_not_compared():
 
 @pytest.mark.parametrize("kind", [as_object, as_sqlite])
 @pytest.mark.parametrize("loses_state", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
 @virtual_time
-async def test_built_in_digests_are_compared_across_code_versions(kind, loses_state, tmp_path, monkeypatch):
-    async with Shops(kind, 1) as shops:
+async def test_built_in_digests_are_compared_across_code_versions(kind, count, loses_state, tmp_path, monkeypatch):
+    async with Shops(kind, count) as shops:
         await shops.advance(1)
         plan = await back_up(shops.nodes["n1"], tmp_path / "b")
         if loses_state and kind is as_sqlite:
@@ -151,7 +238,48 @@ async def test_built_in_digests_are_compared_across_code_versions(kind, loses_st
 
         await restore_all(shops, plan, "fixed")
 
-        assert mismatches(shops.nodes["n1"]) == loses_state
+        if loses_state:
+            await refusal(shops)
+            await shops.stop()
+            with suppress(ReplayDiverged):
+                await shops.start()  # SQLite resumes from its own file
+            assert "repeat the restore" in await refusal(shops)
+            monkeypatch.undo()
+            await restore_all(shops, plan, "fixed")
+        await shops.check("fixed", is_routine=False)
+        assert not any(map(mismatches, shops.nodes.values()))
+
+
+@dataclass
+class Tag:
+    name: str
+    normalize = str
+
+    def __post_init__(self):
+        self.name = Tag.normalize(self.name)
+
+
+class Tags(replog.Replicated):
+    def __init__(self) -> None:
+        self.tag = Tag("")
+
+    @replog.command
+    def rename(self, name: str) -> None:
+        self.tag = Tag(name)
+
+
+@virtual_time
+async def test_new_code_that_normalizes_stored_values_starts_and_is_reported(monkeypatch):
+    async with VirtualCluster(Tags, count=1) as cluster:
+        await cluster.advance(3)
+        await cluster.nodes["n1"].call(Tags().rename, "A")
+        await cluster.stop()
+        monkeypatch.setattr(Tag, "normalize", str.lower)
+
+        await cluster.start()
+
+        await cluster.nodes["n1"].call(Tags().rename, "b")
+        assert mismatches(cluster.nodes["n1"]) == 1
 
 
 @pytest.mark.parametrize(("cost_seconds", "admitted"), [(0.001, [0, 1, 6, 1000]), (0.1, [0, 6, 1000]), (1.0, [])])
