@@ -40,6 +40,8 @@ STEPS = {
             "fault/operations/test_operations_recovery.py",
             "fault/operations/test_restored_directories.py",
             "fault/operations/test_rolling_upgrade.py::test_an_upgrade_node_by_node_costs_no_write[latest]",
+            # Unlike the latest release, this one has an older format: the cluster version rises.
+            "fault/operations/test_rolling_upgrade.py::test_an_upgrade_node_by_node_costs_no_write[eaf9726b]",
             "fault/test_divergence.py",
             "fault/test_exactly_once.py",
             "fault/test_kills.py",

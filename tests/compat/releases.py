@@ -20,6 +20,7 @@ RELEASES = (
     "d258a01a",
     "9665d1af",
     "eaf9726b",
+    "9bc5ed78",
 )
 """Add each new release here."""
 

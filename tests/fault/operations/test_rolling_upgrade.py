@@ -32,6 +32,7 @@ FORMAT_3: Final = "927b6a93"
 FORMAT_4: Final = "ef75da4a"
 FORMAT_6: Final = "36436bf3"
 FORMAT_7: Final = "efd329a5"
+FORMAT_8: Final = "eaf9726b"
 OLDEST: Final = "df1c4bf953ce"
 """The oldest commit from which one can upgrade node by node.
 
@@ -104,7 +105,7 @@ async def versions(cluster: LocalCluster, key: str = "cluster_version") -> set[i
 
 @pytest.mark.parametrize(
     "commit",
-    [RELEASES[-1], FORMAT_7, FORMAT_4, FORMAT_2, *map(exhaustive, (FORMAT_6, FORMAT_3, OLDEST))],
+    [RELEASES[-1], FORMAT_8, FORMAT_7, FORMAT_4, FORMAT_2, *map(exhaustive, (FORMAT_6, FORMAT_3, OLDEST))],
     ids=release_id,
 )
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
