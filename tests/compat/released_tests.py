@@ -17,17 +17,17 @@ import shutil
 import sys
 from pathlib import Path
 
+from tests import ROOT
 from tests.compat import python_api
 from tests.compat.releases import RELEASES, extract
 
 FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv", "objects", "raft", "sqlite", "wal")))
 
+FAKES = ("tests/integration/served_node.py",)
+"""Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {
-    "tests/integration/objects/test_hand_over.py::test_very_many_who_wait": "its released form needs an idle machine",
-    "tests/integration/nodes/test_different_machines.py::test_a_node_that_cannot_read_the_snapshot_of_": "it pins the wording of an error",
-}
+EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect something that was never promised, each with the reason."""
 
 
@@ -114,6 +114,8 @@ def prepare(tree):
     assert selected, "the release has no tests of the public API"
 
     shutil.rmtree(tree / "replog")
+    for fake in FAKES:
+        shutil.copy(ROOT / fake, tree / fake)
     for old, new in MOVED.items():
         for path in tree.rglob("*.py"):
             path.write_text(path.read_text(encoding="utf-8").replace(old, new), encoding="utf-8")

@@ -1,5 +1,9 @@
 """The rule that selects a release's tests of the public API."""
 
+import pytest
+
+from tests import ROOT
+from tests.compat import released_tests
 from tests.compat.released_tests import Selector
 
 FILES = {
@@ -47,3 +51,13 @@ def test_only_tests_that_use_no_internals_are_selected(tmp_path):
     assert list(selected) == [
         f"tests/unit/test_sample.py::test_{name}" for name in ("public_name", "public_helper", "harness")
     ]
+
+
+@pytest.mark.long
+def test_the_fake_node_is_the_present_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(released_tests, "RELEASES", ["eaf9726b"])  # its fake lacks a later internal attribute
+    fake = "tests/integration/served_node.py"
+
+    released_tests.prepare(tmp_path)
+
+    assert (tmp_path / fake).read_bytes() == (ROOT / fake).read_bytes()
