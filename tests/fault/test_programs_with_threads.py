@@ -15,7 +15,7 @@ import gc, os, sys
 from replog import ClusterConfig, NodeConfig, blocking
 from tests.unit.objects.samples import Flags
 
-cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:1"})
+cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
 node = blocking.Node(cluster, NodeConfig(node_id="n1", data_dir=sys.argv[1]), Flags())
 node.start()
 client = blocking.ReplogClient([node.bound_address])
