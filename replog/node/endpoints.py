@@ -22,7 +22,7 @@ from replog.node.driver.owner import Owner
 from replog.node.event_log import RepairLog
 from replog.node.group import Group
 from replog.node.host import Host
-from replog.node.member_address import warn_if_unreachable
+from replog.node.member_address import check_member_address
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.node.pages import MonitoringPages
@@ -167,6 +167,7 @@ class Endpoints:
         self._registry = registry
         self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics)
         self._health: asyncio.Task[None] | None = None
+        self._address_check: asyncio.Task[None] | None = None
         self._owner: Owner | None = None
         self.bound_address = ""
         """`host:port` after `start`, with the actual port if port 0 was requested."""
@@ -188,7 +189,7 @@ class Endpoints:
         peer_address = await self._bind()
         self.identity.address = self.identity.address or peer_address
         if listed := _member_address(self._group.cluster, self._replica, self._group.config.node_id):
-            warn_if_unreachable(self._group.config, listed, peer_address)
+            self._address_check = check_member_address(self._group.config, listed, peer_address)
         self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)
         if self.services is not None:
@@ -235,6 +236,7 @@ class Endpoints:
     async def stop(self) -> None:
         self.collector.close()
         await cancel_and_wait(self._health)
+        await cancel_and_wait(self._address_check)
         if self._owner is not None:
             self._health_service.set_serving(serving=False)
             self._status_page.feed.close()

@@ -1,5 +1,8 @@
 """A node warns if it does not listen at the address that the membership has for it."""
 
+import asyncio
+import socket
+
 import pytest
 
 from replog import ClusterConfig, Node, NodeConfig
@@ -49,3 +52,49 @@ async def test_a_node_on_a_free_port_works_and_its_advice_ends_the_warning(tmp_p
 )
 def test_addresses_are_compared_without_resolving_names(member, bound, expected):
     assert is_unreachable(member, bound) is expected
+
+
+NAMES = {"here.test": ["127.0.0.1"], "both.test": ["127.0.0.2", "127.0.0.1"], "there.test": ["127.0.0.2"]}
+
+
+@pytest.fixture
+async def resolver(monkeypatch):
+    """Serves `NAMES`. A lookup of `slow.test` never ends."""
+
+    async def getaddrinfo(host, port, **_):
+        if host == "slow.test":
+            await asyncio.Event().wait()
+        found = NAMES.get(host, [host] if host[0].isdigit() else [])
+        if not found:
+            raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (each, port)) for each in found]
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
+
+
+@pytest.mark.usefixtures("resolver")
+@pytest.mark.parametrize(
+    ("member", "advertised", "warns"),
+    [
+        ("there.test", "", True),
+        ("unknown.test", "", True),
+        ("there.test", "here.test", True),
+        ("there.test", "there.test", False),
+        ("here.test", "", False),
+        ("both.test", "", False),
+        ("slow.test", "", False),
+    ],
+)
+async def test_a_host_name_is_resolved_without_delaying_the_node(tmp_path, caplog, member, advertised, warns):
+    (port,) = free_ports(1)
+    config = NodeConfig(
+        node_id="n1",
+        data_dir=tmp_path,
+        preallocate=False,
+        bind_address=f"127.0.0.1:{port}",
+        advertise_address=advertised and f"{advertised}:{port}",
+    )
+    async with Node(ClusterConfig(initial_members={"n1": f"{member}:{port}"}), config, KeyValueStore()) as node:
+        await node.read_barrier()
+
+    assert (f"not reachable at its member address {member}:{port}" in caplog.text) is warns
