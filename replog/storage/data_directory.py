@@ -56,7 +56,7 @@ from replog.errors import (
     StorageFailed,
     WalCorrupt,
 )
-from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, anchored, join
+from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, StrPath, anchored, join, path_text
 from replog.history import NO_RECORD, NO_STAMP, Stamp
 from replog.storage import applied_mark, moved_addresses
 from replog.storage.acceptance import AcceptanceFile
@@ -185,7 +185,7 @@ class DiskStorage:
     @classmethod
     def open(
         cls,
-        directory: str,
+        directory: StrPath,
         cluster: ClusterConfig,
         node: NodeConfig,
         fs: FileSystem = OS_FILE_SYSTEM,
@@ -207,6 +207,7 @@ class DiskStorage:
         Raises `DirectoryLocked`, `DirectoryExposed`, `IdentityMismatch`, `HardStateCorrupt`,
         `CommittedEntriesLost`, `WalError`, `DiskFull` or `StorageFailed`.
         """
+        directory = path_text(directory)
         with storage_errors(f"{directory}: opening the data directory"):
             fs.make_dirs(directory)
             for path in (directory, join(directory, WAL_DIRECTORY), join(directory, SNAPSHOT_DIRECTORY)):
@@ -480,14 +481,14 @@ class DiskStorage:
         self._check()
         return self._snapshots.receive(meta, offset, data, checksum=checksum, body_checksum=body_checksum, done=done)
 
-    def import_snapshot(self, path: str) -> SnapshotMeta:
+    def import_snapshot(self, path: StrPath) -> SnapshotMeta:
         """Install an exported snapshot, as if a leader had sent it. The node must be stopped.
 
         Raises `SnapshotCorrupt`, `DiskFull`, `StorageFailed`, or `MalformedMessage` if it is not
         newer than the latest snapshot here.
         """
         self._check()
-        meta = self._snapshots.import_file(path)
+        meta = self._snapshots.import_file(path_text(path))
         before = self.hard_state.hard_state
         hard_state = replace(before, term=meta.term, vote=None) if meta.term > before.term else None
         bound, imported = self.hard_state.history.history, meta.timeline and meta.timeline.history

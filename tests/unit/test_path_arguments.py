@@ -1,6 +1,7 @@
 """Every public argument that names a file or a directory accepts any `os.PathLike`."""
 
 import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import replog
 from replog import CertificateFiles, ClusterConfig, NodeConfig, wal
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.security.discovery import chosen
+from replog.storage.data_directory import DiskStorage
 
 
 class BarePath:
@@ -74,3 +76,38 @@ async def test_a_backup_is_created_and_found(path, tmp_path):
         await node.create_backup(file)
 
     assert replog.restore.plan_restore(file).source == replog.backup.Catalog(file).newest().path
+
+
+def test_a_log_is_inspected_by_its_path_alone(path, tmp_path):
+    options = wal.WalOptions(segment_bytes_max=1 << 16)
+    wal.create(tmp_path, options)
+    directory, sizes = path(tmp_path), []
+
+    inspections = [
+        wal.inspect(directory),
+        wal.inspect(str(tmp_path)),
+        wal.inspect(directory=directory),
+        wal.inspect(directory, options),
+        wal.inspect(directory, options, sizes.append),
+        wal.inspect(directory, options=options, on_bytes=sizes.append),
+        wal.inspect(fs=OS_FILE_SYSTEM, directory=directory, options=options),
+    ]
+
+    assert {(each.directory, len(each.segments)) for each in inspections} == {(str(tmp_path), 1)}
+    with pytest.raises(TypeError, match="directory"):
+        wal.inspect(OS_FILE_SYSTEM)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+async def test_a_storage_exports_and_imports_a_snapshot(path, tmp_path):
+    cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
+    config, file = NodeConfig(node_id="n1", data_dir=tmp_path / "a", preallocate=False), path(tmp_path / "snapshot")
+    async with replog.Node(cluster, config, replog.kv.KeyValueStore()) as node:
+        await node.read_barrier()
+        await node.take_snapshot()
+
+    with closing(DiskStorage.open(path(tmp_path / "a"), cluster, config)) as storage:
+        meta = storage.recovered.snapshot
+        storage.export_snapshot(meta, file)
+    with closing(DiskStorage.open(path(tmp_path / "b"), cluster, config)) as storage:
+        assert storage.import_snapshot(file).index == meta.index

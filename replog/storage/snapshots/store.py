@@ -20,7 +20,7 @@ from typing import BinaryIO, Final, cast
 
 from replog.deprecated import attributes
 from replog.errors import SnapshotCorrupt, StorageFailed
-from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
+from replog.filesystem import File, FileSystem, StrPath, join, path_text, remove_if_present, write_all
 from replog.storage.files import is_medium_error, is_unreadable, storage_error, storage_errors
 from replog.storage.snapshots.chunks import check_chunk
 from replog.storage.snapshots.files import BUFFER_BYTES, SYNC_BYTES, BodySink, read_header, reader, verify
@@ -262,8 +262,9 @@ class SnapshotStore:
                 )
         return meta
 
-    def export(self, meta: SnapshotMeta, path: str) -> None:
+    def export(self, meta: SnapshotMeta, path: StrPath) -> None:
         """Write a verified copy to the new file `path`. Durable on return."""
+        path = path_text(path)
         temporary = path + ".tmp"
         with storage_errors(f"{path}: exporting the snapshot"), ExitStack() as on_failure:
             if self._fs.exists(path):

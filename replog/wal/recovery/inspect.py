@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final, overload
 
 from replog.deprecated.aliases import add_renamed
 from replog.errors import WalCorrupt, WalEntriesLost, WalMissing
-from replog.filesystem import File, FileSystem, StrPath, join, path_text
+from replog.filesystem import OS_FILE_SYSTEM, File, FileSystem, StrPath, join, path_text
 from replog.wal.format.codec import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop, frame_end
 from replog.wal.format.header import HeaderFault
 from replog.wal.options import WalOptions
@@ -80,16 +80,36 @@ class Inspection:
 
 add_renamed(Inspection, "damage", "corruption")
 
+_OnBytes = Callable[[int], None]
 
+
+@overload
+def inspect(directory: StrPath, options: WalOptions | None = None, on_bytes: _OnBytes | None = None) -> Inspection: ...
+@overload
 def inspect(
-    fs: FileSystem, directory: StrPath, options: WalOptions, on_bytes: Callable[[int], None] | None = None
+    fs: FileSystem, directory: StrPath, options: WalOptions | None = None, on_bytes: _OnBytes | None = None
+) -> Inspection: ...
+def inspect(  # type: ignore[misc]
+    fs: Any = OS_FILE_SYSTEM, directory: Any = None, options: Any = None, on_bytes: Any = None
 ) -> Inspection:
     """Verify the whole log without changing or locking it.
+
+    Call it as `inspect(directory)` or `inspect(directory, options)`. Another filesystem than the
+    operating system's is passed before the directory.
 
     With a concurrent writer, the tail may look torn. `on_bytes` is called with the size of each
     block, for progress. Corruption is reported in the findings. Raises `WalMissing` or `OSError`.
     """
-    directory = path_text(directory)
+    if isinstance(path_text(fs), str):  # without a filesystem, each positional argument is one place early
+        if callable(options):
+            options, on_bytes = None, options
+        fs, directory, options = OS_FILE_SYSTEM, fs, directory or options
+    if directory is None:
+        raise TypeError("inspect() needs the log's directory")
+    return _inspect(fs, path_text(directory), options or WalOptions(), on_bytes)
+
+
+def _inspect(fs: FileSystem, directory: str, options: WalOptions, on_bytes: _OnBytes | None) -> Inspection:
     try:
         names = fs.list(directory)
     except FileNotFoundError:
