@@ -17,7 +17,7 @@ from typing import Any, Final
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
-from replog.filesystem import StrPath, path_text
+from replog.filesystem import StrPath, expand_home, path_text
 from replog.types import NodeId
 
 KIB: Final = 1024
@@ -587,15 +587,18 @@ class NodeConfig:
     def certificate_files(self) -> CertificateFiles | None:
         """The configured TLS files, or `None` for plaintext."""
         if self.certificates:
-            return CertificateFiles.in_directory(str(self.certificates))
+            return CertificateFiles.in_directory(expand_home(str(self.certificates)))
         if self.tls_certificate:
-            return CertificateFiles(certificate=self.tls_certificate, key=self.tls_key, authority=self.tls_ca)
+            certificate, key, ca = (
+                expand_home(str(path)) for path in (self.tls_certificate, self.tls_key, self.tls_ca)
+            )
+            return CertificateFiles(certificate=certificate, key=key, authority=ca)
         return None
 
     @property
     def directory(self) -> str:
-        """`data_dir` as a string."""
-        return str(self.data_dir)
+        """`data_dir` as a string, with a leading `~` expanded."""
+        return expand_home(str(self.data_dir))
 
 
 TEST_MIN: Final[Mapping[str, int]] = {

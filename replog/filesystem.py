@@ -179,6 +179,20 @@ def anchored(fs: FileSystem, path: StrPath) -> str:
     return os.path.join(os.getcwd(), text) if is_relative else text
 
 
+def expand_home(path: str) -> str:
+    """`path` with a leading `~` replaced by the home directory, as a shell would.
+
+    Releases up to 0.11.0 took the tilde literally, and their nodes must still find their data. So a
+    path that exists as written is kept, as is one that could not be created in the home directory.
+    It is then returned with `./` in front, so that no path below it is expanded.
+    """
+    if path != "~" and not path.startswith(("~/", f"~{os.sep}")):
+        return path
+    expanded = os.path.expanduser(path)
+    is_usable = os.path.lexists(expanded) or os.access(os.path.expanduser("~"), os.W_OK)
+    return expanded if is_usable and not os.path.lexists(path) else f"./{path}"
+
+
 def join(directory: str, name: str) -> str:
     """The path of `name` in `directory`."""
     return f"{directory.rstrip('/') or ''}/{name}" if directory else name

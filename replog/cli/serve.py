@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import replace
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -12,6 +13,7 @@ from replog.backup.keys import parse_recipients
 from replog.cli import values
 from replog.cli.groups import Commands
 from replog.cli.options import BackupRecipients
+from replog.filesystem import OS_FILE_SYSTEM, anchored
 from replog.server.config_file import Configuration, load
 from replog.server.process import run
 from replog.server.state_machine import MACHINE_HELP, check_machine
@@ -96,10 +98,11 @@ def serve(
     }
     environment = {**os.environ, **{name: value for name, value in given.items() if value is not None}}
 
-    def read() -> Configuration:
-        loaded = load(config, environment)
+    def read(path: str | None) -> Configuration:
+        loaded = load(path, environment)
         return loaded if app is None else replace(loaded, process=replace(loaded.process, app=app))
 
-    configuration = read()
+    configuration = read(config)
+    reload = partial(read, config and anchored(OS_FILE_SYSTEM, config))  # the application may call `os.chdir`
     with keeping_owner(configuration.node.directory):
-        raise typer.Exit(run(configuration, reload=read))
+        raise typer.Exit(run(configuration, reload=reload))

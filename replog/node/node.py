@@ -34,8 +34,10 @@ from replog.node.endpoints import Endpoints
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
+from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
 from replog.node.operations import first_query, query
+from replog.node.paths import with_absolute_paths
 from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
@@ -170,7 +172,11 @@ class Node(ObjectAccess):
             raise NodeStopped(f"{self.config.node_id} was stopped during startup")
 
     async def _start(self) -> None:
-        self._host = host = Host(self.cluster, self.config, self._group.clock)
+        self._group.config = config = with_absolute_paths(self.config, has_directory=self._open_storage is None)
+        self._joiner.seeds = Seeds(config)
+        if self._shipper is not None:
+            self._shipper.anchor()
+        self._host = host = Host(self.cluster, config, self._group.clock)
         try:
             replica, repair_log = await self._group.open(host.workers, self._open_storage, self._draw_timeout)
         except DirectoryLocked as error:

@@ -21,6 +21,7 @@ from typing import Final
 
 from replog.config import CertificateFiles, is_loopback
 from replog.errors import ConfigError
+from replog.filesystem import OS_FILE_SYSTEM, anchored, expand_home
 from replog.text.escaping import quote
 from replog.validation import parsing
 
@@ -37,8 +38,22 @@ Tls = CertificateFiles | str | os.PathLike[str] | None
 def chosen(tls: Tls, addresses: Iterable[str]) -> CertificateFiles | None:
     """The certificate files for connecting to `addresses`, or None for plaintext.
 
-    Raises `ConfigError` if a named directory has no certificate.
+    A client reads them when it connects, and again when they change. The paths of files that exist
+    are therefore made absolute. Raises `ConfigError` if a named directory has no certificate.
     """
+    files = _named_or_discovered(tls, addresses)
+    if files is None:
+        return None
+    certificate, key, authority = map(_absolute, (files.certificate, files.key, files.authority))
+    return CertificateFiles(certificate=certificate, key=key, authority=authority)
+
+
+def _absolute(path: str) -> str:
+    expanded = expand_home(path)
+    return anchored(OS_FILE_SYSTEM, expanded) if os.path.exists(expanded) else expanded
+
+
+def _named_or_discovered(tls: Tls, addresses: Iterable[str]) -> CertificateFiles | None:
     if isinstance(tls, CertificateFiles):
         return tls
     if isinstance(tls, os.PathLike):
@@ -46,7 +61,7 @@ def chosen(tls: Tls, addresses: Iterable[str]) -> CertificateFiles | None:
     named = _path_in(VARIABLE) if tls is None else str(tls)
     if named is None:
         return of_local_cluster(_directory(), addresses)
-    return in_directory(named) if named else None
+    return in_directory(expand_home(named)) if named else None
 
 
 def in_directory(directory: str) -> CertificateFiles:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from replog.errors import IncompatibleSchema
+from replog.filesystem import expand_home
 from replog.objects.machine import Objects
 from replog.objects.replicated import Replicated
 from replog.security.discovery import Tls
@@ -38,7 +39,7 @@ def check_upgrade(
         objects = objects()
     machine = trial_machine(load_application(objects) if isinstance(objects, str) else objects)
     if endpoints is None:
-        findings = check_directory(machine, os.fspath(data_dir or ""))
+        findings = check_directory(machine, expand_home(os.fspath(data_dir or "")))
     else:
         addresses = list(parsing.endpoints("endpoints", endpoints) if isinstance(endpoints, str) else endpoints)
         with ThreadPoolExecutor(1) as thread:  # the caller may have an event loop

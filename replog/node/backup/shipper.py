@@ -40,6 +40,7 @@ from replog.errors import (
     ReplogError,
     SnapshotCorrupt,
 )
+from replog.filesystem import OS_FILE_SYSTEM, anchored
 from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.losses import Losses
@@ -81,6 +82,10 @@ class Shipper:
         self._check_error = ""
         self._unreachable_since = math.inf
         """When the first unsuccessful check began. The next tenure's age counts from it."""
+
+    def anchor(self) -> None:
+        """Resolve a relative folder now, so that `os.chdir` cannot redirect the backups."""
+        self._target.anchor()
 
     def start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run(), name="replog-backup")
@@ -215,6 +220,15 @@ class _Target:
         self.started_at = group.clock()
         self.losses = Losses(self.store, config.backup_retention_seconds, self.add_gap)
         self._node = config.node_id
+        self._location = location
+        self._retention_seconds = config.backup_retention_seconds
+
+    def anchor(self) -> None:
+        """The status keeps the location as configured, because the nodes' settings are compared."""
+        location = self._location
+        if not location.bucket and (path := anchored(OS_FILE_SYSTEM, location.path)) != location.path:
+            self.store = open_store(replace(location, path=path))
+            self.losses = Losses(self.store, self._retention_seconds, self.add_gap)
 
     def add(self, name: str, count: int = 1) -> None:
         self.status = replace(self.status, **{name: getattr(self.status, name) + count})

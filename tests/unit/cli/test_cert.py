@@ -183,7 +183,7 @@ def test_a_node_of_this_machine_whose_key_was_stolen_gets_a_new_one_by_itself(ce
 def test_who_names_no_certificate_uses_those_of_the_directory_for_the_nodes_that_they_are_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ours = "data/certificates/client/tls.crt"
+    ours = str(tmp_path / "data/certificates/client/tls.crt")
 
     def used(tls: str | None, address: str) -> str | None:
         found = chosen(tls, [address])

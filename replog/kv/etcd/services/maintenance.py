@@ -12,6 +12,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, Any, Final, cast
 
+from replog.config import NodeConfig
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service, number_of
@@ -26,7 +27,6 @@ from replog.kv.versions.scans import with_values
 from replog.kv.versions.version import Version, mark_of
 from replog.net import streams
 from replog.net.streams import Refused, Stream
-from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole
 from replog.types import Term
@@ -181,7 +181,7 @@ class MaintenanceService(Service):
     async def _send_copy(self, stream: Stream, deadline: asyncio.Timeout) -> None:
         api = self._api
         await api.read(stale=True)
-        directory = _directory_of(api.node)
+        directory = _directory_of(api.group.config)
         if directory is not None:
             _check_free_space(directory, api.store.versions.size_bytes, copies=len(self._copies))
         header = api.header()
@@ -226,12 +226,12 @@ def _written(store: KeyValueStore, compacted: int, revision: int) -> Generator[l
         yield versions
 
 
-def _directory_of(node: Node) -> str | None:
+def _directory_of(config: NodeConfig) -> str | None:
     """The directory for a temporary file as large as the state, since `/tmp` may be a tmpfs.
 
     None if the node has no data directory.
     """
-    directory = node.config.directory
+    directory = config.directory
     return directory if Path(directory).is_dir() else None
 
 

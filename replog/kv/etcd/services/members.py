@@ -116,7 +116,7 @@ class MemberService(Service):
                 if address is None:
                     await MembershipPlan(node, _CHANGE_SECONDS_MAX).change([change_of(change)])
                 else:
-                    tls = node.config.certificate_files or ""
+                    tls = self._api.group.config.certificate_files or ""
                     async with AdminClient(address, tls=tls, timeout=_CHANGE_SECONDS_MAX) as leader:
                         await leader.change_membership([change])
                 break
