@@ -36,9 +36,21 @@ class ReplayedCommands:
             elif kind == EntryKind.SYSTEM and decode_cluster_version(payload, f"log entry {index}"):
                 self._in_force = self._in_force or decode_code_version(payload)
 
-    def warnings(self, marks: Sequence[Mark]) -> tuple[str, ...]:
-        """The lines for the plan."""
-        return (*self._code_notes(), *self._coverage_notes(marks))
+    def warnings(self, marks: Sequence[Mark], *, has_state_digest: bool) -> tuple[str, ...]:
+        """The lines for the plan. `has_state_digest` describes the snapshot."""
+        state_notes = () if has_state_digest or not self.code_version else self._state_notes(marks)
+        return (*self._code_notes(), *state_notes, *self._coverage_notes(marks, has_state_digest=has_state_digest))
+
+    def _state_notes(self, marks: Sequence[Mark]) -> Iterator[str]:
+        """Only a later digest can verify a snapshot that has none."""
+        digested_upto = max((mark.index for mark in marks if mark.parts), default=0)
+        if not digested_upto:
+            yield (
+                "! the restored state is unverified: the backup has no digest of it, because the state machine has no"
+                f" `state_digest` or the state is large. Start the node with code version {self.code_version}"
+            )
+        elif not self.last_index:  # other code compares a mark only after it has replayed a command
+            yield f"! the restored state is verified only if the node runs code version {self.code_version}"
 
     def _code_notes(self) -> Iterator[str]:
         versions = [*self._first_commands]
@@ -51,9 +63,10 @@ class ReplayedCommands:
         if first := self._snapshot_code.provisional_from:
             yield f"! the snapshot is unverified: its node has applied the entries from {first} on with other code"
 
-    def _coverage_notes(self, marks: Sequence[Mark]) -> Iterator[str]:
+    def _coverage_notes(self, marks: Sequence[Mark], *, has_state_digest: bool) -> Iterator[str]:
         results_upto = max((mark.index for mark in marks), default=self._snapshot_index)
-        state_upto = max((mark.index for mark in marks if mark.parts), default=results_upto)
+        without_digests = self._snapshot_index if has_state_digest else results_upto
+        state_upto = max((mark.index for mark in marks if mark.parts), default=without_digests)
         last = self.last_index
         if last <= state_upto:
             return

@@ -112,7 +112,7 @@ def plan_restore(
     )
     last, commands, command_bytes_max = _verify(reader)
     outcomes = tuple(reader.outcomes())
-    warnings = commands.warnings(outcomes)
+    warnings = commands.warnings(outcomes, has_state_digest=reader.has_state_digest)
     if commands.last_index and reader.sqlite_version and not outcomes:
         from replog.restore.sql_trial import check_other_sqlite  # other restores need no SQLite
 

@@ -54,6 +54,8 @@ class RestoreSource:
     """The SQLite that wrote the snapshot, if that is a database. `verify_snapshot` sets it."""
     code = CodeRecord()
     """The snapshot's record of the code in force. `verify_snapshot` sets it."""
+    has_state_digest = False
+    """Whether the snapshot has a digest of its state. `verify_snapshot` sets it."""
     notes: tuple[str, ...] = ()
 
     def verify_snapshot(self) -> Time:
@@ -74,7 +76,7 @@ class RestoreSource:
     def _verify_body(self, body: BinaryIO) -> Time:
         try:
             sessions = read_sessions(body, self.snapshot.index)
-            time, self.code = sessions.time, sessions.code
+            time, self.code, self.has_state_digest = sessions.time, sessions.code, bool(sessions.snapshot_digest)
             self.sqlite_version = _sqlite_version_in(read_magic(body) + body.read(_SQLITE_HEADER_BYTES))
         except MalformedMessage as error:
             if self.snapshot.cluster_version != VERSION_2:

@@ -78,10 +78,14 @@ class DigestBudget:
     def __init__(self) -> None:
         self.cost_seconds = 0.0
         """The duration of a digest, as the periodic comparisons have measured it."""
+        self.is_requested = False
+        """A caller, such as a backup, has asked for the next snapshot, which then gets a digest."""
         self._taken_at = -math.inf
 
     def take(self, now: float) -> bool:
-        if self.cost_seconds > min(_NEVER_SECONDS, max(_ALWAYS_SECONDS, _SHARE * (now - self._taken_at))):
+        is_requested, self.is_requested = self.is_requested, False
+        seconds_max = min(_NEVER_SECONDS, max(_ALWAYS_SECONDS, _SHARE * (now - self._taken_at)))
+        if self.cost_seconds > seconds_max and not is_requested:
             return False
         self._taken_at = now
         return True

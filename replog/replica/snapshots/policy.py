@@ -260,6 +260,7 @@ class Snapshots:
         self._is_early, self._began_tick = is_early, self._now_ticks
         self._applier.bytes_since_snapshot = 0
         self._application.replay_seconds = 0.0
+        self._application.snapshot_digests.is_requested = bool(self._waiters)
         meta = self.describe(index)
         try:
             writer = self._writer(meta, is_full=is_full, may_be_empty=may_be_empty)

@@ -69,7 +69,9 @@ async def test_the_client_of_0_10_3_backs_up_cluster_version_9_and_refuses_to_re
     assert commands_at(path) == commands
     assert Catalog(path).select().snapshot == node._group.started().replica.state.snapshots.meta
     assert Catalog(path).newest().source.cluster_version == NEWEST_VERSION
-    assert "unverified" not in plan_restore(path).describe()
+    plan = plan_restore(path)
+    assert plan._outcomes[-1].index == plan.index
+    assert "the replay of entries" not in plan.describe()
     refused = await asyncio.to_thread(old_replog, "restore", path, "--config", *configure(tmp_path / "new", "a"))
     assert "newer than this release supports" in " ".join(refused.stderr.split())
     assert not contents(tmp_path / "new" / "a")

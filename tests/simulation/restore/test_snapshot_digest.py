@@ -19,7 +19,7 @@ from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import repairs, until
 from tests.simulation.restore.test_other_code import back_up, restore_all
-from tests.simulation.rollout.shop import PRICES, Shops, as_object, as_sqlite
+from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_sqlite
 
 pytestmark = pytest.mark.slow
 COMPACTING = {"segment_bytes_max": 4096, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
@@ -280,6 +280,46 @@ async def test_new_code_that_normalizes_stored_values_starts_and_is_reported(mon
 
         await cluster.nodes["n1"].call(Tags().rename, "b")
         assert mismatches(cluster.nodes["n1"]) == 1
+
+
+@pytest.fixture
+def slow_digests(monkeypatch):
+    """Every digest counts as too slow for a routine snapshot, as that of a large state does."""
+    monkeypatch.setattr("replog.replica.application.snapshot_digest._NEVER_SECONDS", -1)
+
+
+@pytest.mark.usefixtures("slow_digests")
+@virtual_time
+async def test_a_snapshot_that_is_taken_for_a_backup_has_a_digest_at_any_cost(tmp_path):
+    async with stores("snapshot") as cluster:
+        plan = await back_up(cluster.nodes["n1"], tmp_path / "b")
+
+        await restore_all(cluster, plan, "old")
+
+        assert not plan.notes
+        assert "repeat the restore" in await refusal(cluster)
+
+
+@pytest.mark.usefixtures("slow_digests")
+@pytest.mark.parametrize("has_commands", [False, True])
+@virtual_time
+async def test_a_snapshot_without_a_digest_is_verified_by_the_end_of_the_backup(has_commands, tmp_path):
+    async with stores("") as cluster:
+        await restart(cluster)
+        await cluster.nodes["n1"].propose_many([b"k"] * has_commands)
+        plan = await back_up(cluster.nodes["n1"], tmp_path / "b")
+        cluster.kind = lambda _: Store("restore")
+
+        await restore_all(cluster, plan, "old")
+
+        assert not cluster.nodes
+        assert ("verified only if the node runs code version old" in plan.describe()) != has_commands
+
+
+@virtual_time
+async def test_the_plan_says_that_a_state_without_any_digest_is_unverified(tmp_path):
+    async with Shops(as_custom, 1) as shops:
+        assert "! the restored state is unverified" in (await back_up(shops.nodes["n1"], tmp_path / "b")).describe()
 
 
 @pytest.mark.parametrize(("cost_seconds", "admitted"), [(0.001, [0, 1, 6, 1000]), (0.1, [0, 6, 1000]), (1.0, [])])
