@@ -292,12 +292,11 @@ class Rollout:
         standing, first = self._standing, self._standing.record.provisional_from
         # A state that was stored while it was provisional has commands from before this process.
         last = standing.last_command if standing.last_command >= first else self._applier.applied_index
-        term, replay = self._core.term_at(first), self._auditor.replay
-        is_covered = not self._auditor.has_digest and replay.last_index >= last
+        term = self._core.term_at(first)
         return ProvisionalRange(
             last_command=last,
             term=term if term == self._core.term_at(last) else None,
-            is_restored=self._applier.restored_at > first and not is_covered,
+            is_restored=self._applier.restored_at > first,
             has_agreed=standing.compared_index >= standing.record.since and not standing.differs,
         )
 

@@ -13,7 +13,7 @@ from replog.restore import plan_restore, restore_node
 from replog.storage import outcomes, restore
 from replog.testing import virtual_time
 from tests.simulation.disks.support import Never
-from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_sqlite
+from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_opaque, as_sqlite
 
 pytestmark = pytest.mark.slow
 
@@ -51,16 +51,16 @@ async def restored(kind, count, version, path):
 
 
 @pytest.mark.parametrize("count", [1, 3])
-@pytest.mark.parametrize("kind", [as_object, as_sqlite, as_custom])
+@pytest.mark.parametrize("kind", [as_object, as_sqlite])
 @virtual_time
 async def test_other_code_with_the_same_outcomes_serves_the_backup(kind, count, tmp_path):
     async with restored(kind, count, "refactored", tmp_path / "b") as shops:
-        await shops.check("refactored", is_routine=kind is not as_sqlite and kind is not as_custom)
+        await shops.check("refactored", is_routine=kind is not as_sqlite)
 
 
 @pytest.mark.parametrize("remedy", ["old code", "accept"])
 @pytest.mark.parametrize("count", [1, 3])
-@pytest.mark.parametrize("kind", [as_object, as_sqlite, as_custom])
+@pytest.mark.parametrize("kind", [as_object, as_sqlite, as_custom, as_opaque])
 @virtual_time
 async def test_code_with_other_outcomes_never_serves_and_each_remedy_works(kind, count, remedy, tmp_path):
     async with restored(kind, count, "fixed", tmp_path / "b") as shops:
@@ -77,6 +77,20 @@ async def test_code_with_other_outcomes_never_serves_and_each_remedy_works(kind,
         version = "fixed" if remedy == "accept" else "old"
         await shops.deploy(version)
         await shops.check(version, is_routine=False)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_without_a_digest_equal_results_do_not_verify_other_code(count, tmp_path):
+    async with restored(as_custom, count, "refactored", tmp_path / "b") as shops:
+        await asyncio.sleep(5)
+        assert all(node.not_ready_reason() for node in shops.nodes.values())
+        await shops.stop()
+
+        shops.accept("n1")
+
+        await shops.start()
+        await shops.check("refactored", is_routine=False)
 
 
 def test_a_scenario_finds_the_mutant_that_does_not_sync_the_outcomes(tmp_path, monkeypatch):
