@@ -8,6 +8,8 @@ import pytest
 
 import replog
 from replog.cli.main import run
+from replog.client import AdminClient
+from replog.client.admin import demote, promote
 from replog.errors import ReplayDiverged
 from replog.statemachine import BytesSnapshot
 from tests.integration.cluster_of_nodes import free_ports, settled, until
@@ -80,6 +82,36 @@ async def test_accepting_a_running_follower_ends_a_dispute(tmp_path, capsys):
         assert json.loads(capsys.readouterr().out)["pending"] is False
         await until(lambda: all(each.state_machine.total == chosen.state_machine.step for each in nodes))
         await until(lambda: not any(each.status().disputed_since for each in nodes))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_running", [True, False])
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_a_learner_is_refused_until_it_is_promoted(is_running, has_snapshot, tmp_path, capsys):
+    cluster = cluster_of(2)
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(node_of(cluster, tmp_path / f"n{n}", 1)) for n in (1, 2)]
+        await until(lambda: all(each.status().code_version_in_force for each in nodes))
+        learner, leader = sorted(nodes, key=lambda each: each.status().role == "leader")
+        name, directory = learner.config.node_id, tmp_path / learner.config.node_id
+        admin = await stack.enter_async_context(AdminClient(leader.bound_address))
+        await admin.change_membership([demote(name)])
+        await learner.read_barrier()
+        if has_snapshot:
+            await learner.take_snapshot()
+        if not is_running:
+            await learner.stop()
+
+        assert await accept(directory) == 1
+
+        assert f"`replog member promote {name}`" in " ".join(capsys.readouterr().err.split())
+        assert not (directory / "accepted").exists()
+        if not is_running:
+            learner = await stack.enter_async_context(node_of(cluster, directory, 1))
+        await learner.read_barrier()
+        await admin.change_membership([promote(name)])
+        await learner.read_barrier()
+        assert await accept(directory) == 0
 
 
 async def test_the_request_is_withdrawn_if_no_majority_is_running(tmp_path, capsys):
