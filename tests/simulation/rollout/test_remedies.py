@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 
 import pytest
 
@@ -21,6 +22,10 @@ each_kind = pytest.mark.parametrize("kind", sweep([as_object, as_sqlite, as_cust
 
 def kept(node):
     return [each.text for each in node.status().repairs if each.kind == "state_kept"]
+
+
+def advised_node(cluster):
+    return re.search(r"run `replog accept \S*data` on (\w+)", cluster.blocked()[0])[1]
 
 
 async def crash_after_an_order(cluster):
@@ -50,6 +55,67 @@ async def test_a_developer_accepts_an_edit_after_a_kill_and_the_next_kill_needs_
             cluster.kill("n1")
         with pytest.raises(ReplayDiverged):
             await cluster.deploy("newest")
+
+
+@each_kind
+@pytest.mark.parametrize("options", [{}, {"snapshot_entries": 0, "snapshot_bytes": 0}])
+@virtual
+async def test_a_single_node_keeps_its_outcomes_with_the_code_that_the_refusal_names(kind, options):
+    async with Shops(kind, 1, **options) as cluster:
+        cluster.kill("n1")
+        with pytest.raises(ReplayDiverged, match="restart the nodes with code version old"):
+            await cluster.deploy("fixed")
+        await cluster.deploy("old")
+        await cluster.ready()
+        if options:
+            await cluster.nodes["n1"].take_snapshot()
+        await cluster.roll("fixed", "n1")
+        await cluster.check("fixed")
+
+
+@each_kind
+@virtual
+async def test_accepting_one_node_unblocks_a_replay_that_contradicts_the_record(kind):
+    async with Shops(kind) as cluster:
+        await crash_after_an_order(cluster)
+        await cluster.deploy("fixed")
+        await until(cluster.blocked, "the cluster is blocked")
+        assert "gives other outcomes" in cluster.blocked()[0]
+        cluster.accept(advised_node(cluster))
+        cluster.seen[2] = 180
+        await cluster.check("fixed", is_routine=False)
+
+
+@each_kind
+@virtual
+async def test_a_stored_provisional_state_can_only_be_accepted(kind):
+    async with Shops(kind, 2) as cluster:
+        old, new = await cluster.by_role()
+        await cluster.roll("fixed", new)
+        await cluster.order(cluster.nodes[old])
+        await asyncio.sleep(2)
+        await cluster.nodes[new].take_snapshot()
+        cluster.kill(old)
+        await cluster.deploy("fixed", old)
+        await until(cluster.blocked, "the cluster is blocked")
+        assert "restart the nodes" not in cluster.blocked()[0]
+        cluster.accept(advised_node(cluster))
+        cluster.seen.clear()
+        await cluster.check("fixed", is_routine=False)
+
+
+@virtual
+async def test_stopping_the_node_that_does_not_apply_its_log_ends_the_wait_for_it():
+    async with Shops(as_object) as cluster:
+        leader, second, stuck = await crash_after_an_order(cluster)
+        await cluster.deploy("refactored", stuck)
+        cluster.nodes[stuck]._group.started().replica.state.auditor.is_blocked = True
+        await cluster.deploy("refactored", leader)
+        await asyncio.sleep(25)
+        assert f"If {stuck} makes no progress, stop it" in cluster.blocked()[0]
+        await cluster.deploy("refactored", second)
+        await cluster.stop(stuck)
+        await cluster.check("refactored", is_routine=False)
 
 
 async def the_acknowledging_node_is_awaited(kind=as_object):
