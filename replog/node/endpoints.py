@@ -334,7 +334,7 @@ class Endpoints:
             events=seen,
             persisted_bytes=owner.persister.persisted_bytes,
             refusals=self._audit.refusals,
-            snapshots_installed=seen.snapshots_installed,
+            snapshots_installed=seen.snapshots_installed + owner.replica.state.replacements,
             connections=sum(map(len, slots)),
             connections_shed=sum(each.refused for each in slots),
             unfinished_bytes=sum(each.unfinished.used for each in slots),

@@ -54,6 +54,8 @@ class ReplicatedState:
         if application.is_state_missing:
             self.quarantine.await_snapshot(application.start_problem)
         self.snapshots = Snapshots(context, applier, self.quarantine, self.auditor)
+        self.replacements = 0
+        """How many snapshots `replace_diverged` has installed. The core reports the others."""
         self._journal = context.journal
         # A node with peers starts, so that accepting one node's state is enough for the cluster.
         if (refusal := self.backup_refusal()) and len(core.membership.members) == 1 and not self.auditor.is_accepted:
@@ -151,6 +153,7 @@ class ReplicatedState:
     def replace_diverged(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """Install a received snapshot that ends within the log, whose rest is applied again."""
         yield Persist(LogWrite(install=meta))
+        self.replacements += 1
         self.snapshots.meta = meta
         self._core.applied(meta.index)
         self._core.compacted(self._log.storage.first_index, meta)

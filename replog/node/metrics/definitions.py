@@ -160,7 +160,11 @@ METRICS: tuple[MetricRow, ...] = (
     CounterRow(
         "replog_snapshots_taken", "Snapshots written by this node", lambda _, c: c.owner.replica.state.snapshots.taken
     ),
-    CounterRow("replog_snapshots_installed", "Snapshots received and installed", lambda _, c: c.snapshots_installed),
+    CounterRow(
+        "replog_snapshots_installed",
+        "Snapshots received and installed: to catch up, for a repair or for a change of code",
+        lambda _, c: c.snapshots_installed,
+    ),
     CounterRow(
         "replog_snapshot_chunks_sent",
         "Snapshot chunks sent",

@@ -12,7 +12,8 @@ from replog import BytesSnapshot
 from replog.errors import MembershipRefused
 from replog.raft.rules.membership import RemoveNode
 from replog.sqlite import SQLiteStateMachine
-from tests.simulation.disks.support import virtual
+from tests.integration.cluster_of_nodes import metric
+from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.shop import Shops, as_custom
 from tests.sweeps import sweep
 
@@ -135,6 +136,18 @@ async def test_the_last_node_with_the_outcomes_is_removed_only_after_the_change_
         await cluster.nodes[await cluster.leader()].change_membership([RemoveNode(node=old)])
         await cluster.stop(old)
         await cluster.check("fixed")
+
+
+@virtual
+async def test_the_snapshot_that_a_rollout_fetches_counts_as_installed_and_not_as_a_repair():
+    async with Shops(as_custom) as cluster:
+        leader, first, second = await cluster.by_role()
+        await cluster.roll("fixed", first)
+        await cluster.order(cluster.nodes[leader])
+        await cluster.roll("fixed", second)
+        await until(lambda: cluster.transfers[first], "the snapshot is restored")
+        assert metric(cluster.nodes[first], "replog_snapshots_installed_total") == cluster.transfers[first]
+        assert metric(cluster.nodes[first], "replog_state_repairs_total") == 0
 
 
 @virtual
