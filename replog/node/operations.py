@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from replog.client.requests import CONSISTENCIES, Consistency
@@ -21,7 +22,7 @@ from replog.validation.arguments import check_sequence, check_timeout, check_typ
 
 _READS_BETWEEN_PAUSES: Final = 64
 _SUCCESSOR_SECONDS_MAX: Final = 20.0
-"""How long the last node with the exact state delays its stop until another has it."""
+"""How long the last node with the exact state delays its stop while no transfer advances."""
 
 
 async def transfer_leadership(group: Group, target: NodeId | None, timeout: float | None) -> None:
@@ -75,10 +76,16 @@ async def _settle(group: Group) -> None:
         while group.is_running and replica.refusal() is None and clock() < ends and condition():  # noqa: ASYNC110
             await asyncio.sleep(tick_seconds)
 
+    def is_needed_since(tick: int) -> bool:
+        return rollout.is_needed and rollout.progress_tick == tick
+
     rollout.is_stopping = True
     if not replica.application.may_change:
         return
-    await wait_while(lambda: rollout.is_needed, _SUCCESSOR_SECONDS_MAX)
+    progress_tick = -1
+    while rollout.is_needed and rollout.progress_tick != progress_tick:
+        progress_tick = rollout.progress_tick
+        await wait_while(partial(is_needed_since, progress_tick), _SUCCESSOR_SECONDS_MAX)
     # The leader may acknowledge whatever this follower has stored. So it stores no more, applies
     # the rest, and so leaves every acknowledged command in a snapshot of any majority.
     rollout.is_draining = not core.is_leader

@@ -318,10 +318,10 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
         missing = "" if is_explained else replica.admission.missing_commit()
         causes = (replica.admission.bootstrap_pending(), *refusals[:1], missing)
         return "; ".join(filter(None, ("no leader is known", *causes)))
-    if replica.rollout.reader is not None and not replica.rollout.is_stopping:
-        return _lag(owner)  # it forwards the reads that its own state cannot answer
-    refusal = owner.gate.refusal()
-    return str(refusal) if refusal is not None else _lag(owner)
+    forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
+    if not forwards_reads and (refusal := owner.gate.refusal()) is not None:
+        return str(refusal)
+    return _lag(owner) or replica.rollout.unfinished()
 
 
 def _lag(owner: Owner) -> str:

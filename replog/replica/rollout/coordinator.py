@@ -15,7 +15,14 @@ from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.messages import CodeReport
 from replog.replica.proposals import Proposals
-from replog.replica.rollout.rules import Adoption, ProvisionalRange, best_provisional, judge, wanted_version
+from replog.replica.rollout.rules import (
+    Adoption,
+    ProvisionalRange,
+    best_provisional,
+    judge,
+    unfinished_switch,
+    wanted_version,
+)
 from replog.replica.sessions.code import CodeSwitch
 from replog.replica.state import ReplicatedState
 from replog.storage.repairs import RepairKind, name_entries
@@ -30,6 +37,8 @@ _SUCCESSOR_MS: Final = 20_000
 """How long writes wait for the new code while no snapshot is on its way. It doubles each time."""
 _RETRY_WAITS: Final = 15
 """After such a failure, the old code stays in force for this many times as long."""
+_TURN_MS: Final = _SUCCESSOR_MS // 2
+"""How long a node that needs a snapshot waits for each node before it, which may be stuck."""
 
 
 class Rollout:
@@ -39,6 +48,8 @@ class Rollout:
         """The node is about to stop, and appends nothing, so that it can apply its whole log."""
         self.reader: NodeId | None = None
         """The peer that answers this node's reads, while only that peer's code is in force."""
+        self.progress_tick = 0
+        """The last tick at which a digest or a transfer of this node's state has advanced."""
         self._node_id = context.node_id
         self._directory = context.config.directory
         self._cluster = context.cluster
@@ -66,6 +77,14 @@ class Rollout:
         self._failed: tuple[str, int] = ("", 0)
         """The code version that did not take over, and the tick at which it is tried again."""
         self._fetching_since = self._next_fetch_tick = 0
+        self._queued_since: int | None = None
+        """The tick since which this node has needed a snapshot in order to take part."""
+        self._sent_bytes: dict[tuple[Index, NodeId | None], int] = {}
+        """The furthest that a transfer has come, by the switch's index and the receiver."""
+        self._stale_tick = 0
+        """The last tick at which no leader had confirmed this node's state."""
+        self._has_rejoined = False
+        """Since its start, this node has been up to date with no switch due. See `unfinished`."""
         self._snapshot_due: Index = 0
         state.auditor.code_report = self.report
 
@@ -128,6 +147,22 @@ class Rollout:
         ]
         return "; ".join([f"code version {own.in_force} is in force", *others]) if others else ""
 
+    def unfinished(self) -> str:
+        """Say why the next node must not be restarted yet; empty if it may.
+
+        Supervisors restart the next node once this one is ready, and kill it if it stops slowly.
+        That node may have the only exact state. So the restart that gives a version its majority
+        counts as complete only when the switch is. Nodes that were ready before stay so.
+        """
+        if self._has_rejoined or self._application.cluster_version < VERSION_9:
+            return ""
+        own, peers, membership = self.report(), self._peers(), self._core.membership
+        is_patient = self._now_ticks - self._stale_tick < self._auditor.trust.patience_ticks
+        if own.has_other_code and is_patient and (unheard := self._unheard_voters(peers)):
+            return f"waiting for the code version of {', '.join(sorted(unheard))}"
+        voters = {node: each for node, each in {**peers, self._node_id: own}.items() if membership.is_voter(node)}
+        return unfinished_switch(own, voters, len(membership.all_voters) // 2 + 1)
+
     # -- every node -------------------------------------------------------------------------------
 
     def tick(self, now_ticks: int) -> Iterator[Effect]:
@@ -143,18 +178,24 @@ class Rollout:
         standing.has_exact_peer = any(each.decides for each in exact.values())
         standing.is_awaited = standing.is_provisional and not standing.differs and bool(state.reads.highest_index)
         self._choose_reader(exact)
+        self._note_progress()
+        if state.fresh_tick is None:
+            self._stale_tick = now_ticks
+        elif not self.unfinished():
+            self._has_rejoined = True
         self._switching_at, blocked = 0, ""
         self._proposals.is_paused = False
         if core.is_leader:
             blocked = self._lead(peers)
         elif (leader := peers.get(core.leader or "")) is not None and standing.is_provisional:
             blocked = leader.blocked
-            if leader.switching_at == self._applier.applied_index and state.quarantine.has_usable_state:
+            is_comparable = state.quarantine.has_usable_state and not standing.differs
+            if is_comparable and leader.switching_at == self._applier.applied_index:
                 standing.whole_digest.get()  # beside the leader's, which halves the pause
         if blocked and not state.quarantine.blocked:
             logger.error("%s: %s", self._node_id, blocked)
         state.quarantine.blocked = blocked
-        self._fetch_snapshot(exact)
+        self._fetch_snapshot(peers, exact)
         if state.snapshots.index < self._snapshot_due <= self._applier.applied_index and not state.snapshots.is_writing:
             self._snapshot_due = 0
             yield from state.snapshots.take_soon(may_be_empty=False)
@@ -177,7 +218,38 @@ class Rollout:
         else:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
 
-    def _fetch_snapshot(self, exact: _Reports) -> None:
+    def _note_progress(self) -> None:
+        """A transfer that fails and starts over advances only once it passes its previous end."""
+        snapshots, since = self._state.snapshots, self._standing.record.since
+        has_advanced = self._standing.whole_digest.is_busy
+        for each in snapshots.progress():
+            if each.phase == "writing":
+                has_advanced |= snapshots.last_error is None
+            elif each.done_bytes > self._sent_bytes.get((since, each.peer), 0):
+                current = {key: size for key, size in self._sent_bytes.items() if key[0] == since}
+                has_advanced, self._sent_bytes = True, current | {(since, each.peer): each.done_bytes}
+        if has_advanced:
+            self.progress_tick = self._now_ticks
+
+    def _is_next_to_fetch(self, peers: _Reports) -> bool:
+        """Nodes fetch in turn, since a node answers no heartbeat while it restores a snapshot.
+
+        If all did so at once, the leader would lose its quorum, and writes would wait for the
+        slowest transfer instead of the first.
+        """
+        if self._queued_since is None:
+            self._queued_since = self._now_ticks
+        is_voter, version = self._core.membership.is_voter, self._application.code_version
+        before = sum(
+            (not is_voter(node), node) < (not is_voter(self._node_id), self._node_id)
+            for node, each in peers.items()
+            if each.version == version and each.provisional_from and each.has_state and not each.is_stopping
+            if each.needs_snapshot or each.applied_index >= self._recent_index
+        )
+        is_overdue = (self._now_ticks - self._queued_since) * self._cluster.tick_ms >= before * _TURN_MS
+        return is_overdue or self._state.repair.wrong_since is not None
+
+    def _fetch_snapshot(self, peers: _Reports, exact: _Reports) -> None:
         """Replace a state that differs. While other code is in force, that needs a reason."""
         state, standing, repair = self._state, self._standing, self._state.repair
         if repair.wrong_since is not None and not repair.is_for_rollout:
@@ -186,13 +258,17 @@ class Rollout:
             self._next_fetch_tick, self._fetching_since = 2 * self._now_ticks - self._fetching_since, 0
         since, index = standing.record.since, 0
         if standing.differs and (standing.is_overruled or not self._application.has_other_code):
-            index = since
-        elif standing.differs and self._now_ticks >= self._next_fetch_tick:
-            index = state.reads.highest_index
+            index = since if self._is_next_to_fetch(peers) else 0
+        else:
+            self._queued_since = None
+            if standing.differs and self._now_ticks >= self._next_fetch_tick:
+                index = state.reads.highest_index
         if self._core.is_leader and standing.is_provisional and self._core.membership.all_voters.isdisjoint(exact):
             index = self._applier.applied_index  # a learner cannot take over
         # A peer that is past a later switch may yet confirm this state, with that entry's digest.
         donors = tuple(node for node, each in exact.items() if each.since == since and each.applied_index >= since)
+        # The state of the previous code stops being exact with the next command.
+        donors = tuple(node for node in donors if exact[node].decides) or donors
         if index and donors and not self._auditor.is_accepted:
             repair.fetch_for_rollout(max(index, since), donors)
             self._fetching_since = self._fetching_since or self._now_ticks
@@ -237,9 +313,7 @@ class Rollout:
             return
         membership = self._core.membership
         version = wanted_version(self._node_id, voters, len(membership.all_voters) // 2 + 1, self._recent_index)
-        if self._state.snapshots.progress() and self._state.snapshots.last_error is None:
-            self._waiting_since = self._now_ticks
-        elif self._now_ticks - self._waiting_since > self._successor_ticks and not self._standing.whole_digest.is_busy:
+        if self._now_ticks - max(self._waiting_since, self.progress_tick) > self._successor_ticks:
             text = "%s: no node with code version %s has taken over; see their logs. Continuing with %s"
             logger.error(text, self._node_id, own.in_force, own.version)
             self._failed = own.in_force, self._now_ticks + _RETRY_WAITS * self._successor_ticks
@@ -252,9 +326,21 @@ class Rollout:
             for each in peers.values()
         )
         if version != own.in_force or is_digest_wanted:
-            self._switch(CodeSwitch(version=version), with_digest=len(membership.members) > 1)
+            self._switch(
+                CodeSwitch(version=version), with_digest=is_digest_wanted or self._needs_digest(version, peers)
+            )
         elif not own.decides:
             self._hand_over(self.successors())
+
+    def _needs_digest(self, version: str, peers: _Reports) -> bool:
+        """No digest can confirm states that are known to differ, so writes need not wait for one.
+
+        That of a custom state machine also shows whether its `snapshot` is a stub.
+        """
+        successors = [each for each in peers.values() if each.version == version]
+        if self._application.is_built_in and successors and all(each.needs_snapshot for each in successors):
+            return False
+        return len(self._core.membership.members) > 1
 
     def _lead_provisionally(self, own: CodeReport, peers: _Reports, voters: _Reports) -> str:
         current = {node: each for node, each in peers.items() if each.applied_index >= own.applied_index}
@@ -307,13 +393,14 @@ class Rollout:
             Adoption.AWAITED: "cannot be compared with them",
             Adoption.RESTORED: "cannot be verified against the backup",
         }[adoption]
-        start = f"Start {', '.join(absent)}, which may have them. " if absent else ""
         remedy = code_remedy(self._standing.record.needed_version, self._node_id, self._directory)
         if self._state.snapshots.index >= own.provisional_from:  # no code can replay what is stored
             remedy = acceptance_remedy(self._node_id, self._directory)
+        if absent:
+            remedy = f"Start {', '.join(absent)}, which may have them. If that does not help: {remedy}"
         return (
             f"no running node has the outcomes of the log {entries}, and the replay with code version {own.version}"
-            f" {cause}. {start}{remedy}"
+            f" {cause}. {remedy}"
         )
 
     def _switch(self, switch: CodeSwitch, *, with_digest: bool = True) -> None:

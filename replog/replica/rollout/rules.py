@@ -1,4 +1,4 @@
-"""The leader's decisions during a change of code. `reports` includes the leader's own."""
+"""The decisions during a change of code, as functions of reports that include the node's own."""
 
 from __future__ import annotations
 
@@ -26,6 +26,15 @@ def wanted_version(leader: NodeId, voters: Mapping[NodeId, CodeReport], quorum: 
     if own.in_force in versions or (own.is_stopping and len(staying) < quorum):
         return own.in_force
     return versions.most_common(1)[0][0] if own.is_stopping else own.version
+
+
+def unfinished_switch(own: CodeReport, voters: Mapping[NodeId, CodeReport], quorum: int) -> str:
+    """Say what a switch to the version of `own` still needs; empty if none is due or under way."""
+    same = {node: each for node, each in voters.items() if each.version == own.version and each.has_state}
+    if own.has_other_code:
+        return f"code version {own.version} has a majority, and is not in force yet" if len(same) >= quorum else ""
+    waiting = ", ".join(node for node, each in sorted(same.items()) if each.provisional_from or each.has_other_code)
+    return f"code version {own.version} is in force, and the state has yet to reach {waiting}" if waiting else ""
 
 
 def best_provisional(leader: NodeId, voters: Mapping[NodeId, CodeReport]) -> NodeId:

@@ -74,7 +74,7 @@ async def rolling(plan):
         await cluster.check(steps[-1][1], is_routine=plan.how == "stop")
         if plan.how == "stop":
             assert cluster.longest_call < 2
-            transfers_max = 0 if plan.version == "refactored" else 4 if plan.rollback_after else 2
+            transfers_max = 0 if plan.version == "refactored" else 2 if plan.rollback_after else 1
             assert max(cluster.transfers.values(), default=0) <= transfers_max, cluster.transfers
 
 
