@@ -168,7 +168,23 @@ class Auditor(Audit):
         if self.barrier == INDEX_MAX:
             return self._applier.applied_index
         is_held = self.is_unverified or self._repair.wrong_since is not None
-        return -1 if is_held else min(self._applier.applied_index, self.standing.readable_index)
+        if is_held or (self._has_only_results and self.standing.whole_digest.is_opaque is not False):
+            return -1
+        return min(self._applier.applied_index, self.standing.readable_index)
+
+    @property
+    def _has_only_results(self) -> bool:
+        """Whether only results can verify a provisional state. They may not show a change."""
+        return self.standing.is_provisional and not self.has_digest
+
+    @property
+    def reads_need_snapshot(self) -> bool:
+        """Whether no comparison can make the local state readable.
+
+        A program without working snapshots has nothing better than its results, and relies on them.
+        """
+        is_opaque = self._has_only_results and bool(self.standing.whole_digest.is_opaque)
+        return self.standing.differs or (is_opaque and self._application.has_other_code)
 
     @property
     def may_announce(self) -> bool:
@@ -568,6 +584,8 @@ class Auditor(Audit):
         self.trust.now_ticks = now_ticks
         if has_state:
             self._digester.step(is_urgent=self.trust.is_held or self.standing.is_awaited)
+            if self.standing.is_awaited and self._has_only_results and self.standing.whole_digest.is_opaque is None:
+                self.standing.whole_digest.get()
             # A state that was stored inside a long command already has the effects of its time.
             is_fresh = fresh_tick is not None and fresh_tick > self._loaded_tick
             if is_fresh or self._applier.applied_index != self._loaded_index:

@@ -183,7 +183,7 @@ class CodeStanding:
         self.whole_digest.discard()
         self._points = Comparison()
         self.compared_index, self.is_overruled, self.authored = 0, False, None
-        if self._differs_from:
+        if self._application.has_other_code:
             self._frozen_until = self.now_ticks + _READING_TICKS
 
     # -- comparing --------------------------------------------------------------------------------

@@ -37,6 +37,8 @@ class WholeDigest:
         self.is_writing = False
         """A thread reads a snapshot of the state machine, so no other may be taken."""
         self.may_snapshot: Callable[[], bool] = lambda: True
+        self.is_opaque: bool | None = None
+        """The state machine has snapshots, but no digest. None until the first `get` has ended."""
         self._agenda = agenda
         self._applier = applier
         self._application = applier.application
@@ -81,7 +83,7 @@ class WholeDigest:
         if len(parts) > _PARTS_MAX:
             parts = {"all parts": sum(crc32(name.encode(errors="replace"), each) for name, each in parts.items())}
         if parts or application.disk_machine is not None:  # its snapshot would need a checkpoint
-            self._parts = parts
+            self._parts, self.is_opaque = parts, not parts
         else:
             yield from self._digest_snapshot(inputs)
 
@@ -94,7 +96,7 @@ class WholeDigest:
         try:
             write = self._application.state_writer(self._applier.applied_index)
         except StateMachineFailed:
-            self._parts = _NO_SNAPSHOT
+            self._parts, self.is_opaque = _NO_SNAPSHOT, False
             return
         begun_at, parts = self._begun_at, Parts()
 
@@ -106,7 +108,7 @@ class WholeDigest:
                 parts[SNAPSHOT_PART] = sink.checksum
 
         def done() -> None:
-            self.is_writing = False
+            self.is_writing, self.is_opaque = False, bool(parts.get(SNAPSHOT_PART))
             if self._begun_at is begun_at:
                 self._parts = parts
 

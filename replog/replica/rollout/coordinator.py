@@ -261,7 +261,7 @@ class Rollout:
             index = since if self._is_next_to_fetch(peers) else 0
         else:
             self._queued_since = None
-            if standing.differs and self._now_ticks >= self._next_fetch_tick:
+            if self._auditor.reads_need_snapshot and self._now_ticks >= self._next_fetch_tick:
                 index = state.reads.highest_index
         if self._core.is_leader and standing.is_provisional and self._core.membership.all_voters.isdisjoint(exact):
             index = self._applier.applied_index  # a learner cannot take over

@@ -10,6 +10,7 @@ from replog.replica.audit.digester import Digester
 from replog.testing.shell import run
 from tests.simulation.disks.support import virtual, wipe
 from tests.simulation.rollout.shop import SHOP, Shops, as_object, as_opaque
+from tests.simulation.rollout.test_applications import failing_snapshot, stub_snapshot
 
 
 async def with_canary(cluster, version):
@@ -59,6 +60,32 @@ async def direct_reads(version="fixed"):
 @pytest.mark.parametrize("version", ["fixed", "refactored"])
 def test_a_direct_read_after_a_barrier_has_the_acknowledged_outcomes(version):
     run(direct_reads(version), seed=1)
+
+
+async def direct_reads_without_a_digest():
+    async with Shops(as_opaque) as cluster:
+        leader, canary, _ = await with_canary(cluster, "fixed")
+        cluster.begin_traffic()
+        for _ in range(3):
+            number = await cluster.order(leader)
+            await canary.read_barrier(timeout=2)
+            orders = dict(canary.state_machine.orders)
+            assert number in orders
+            assert set(orders.values()) == {179}
+
+
+def test_a_direct_read_is_not_verified_by_results_alone():
+    run(direct_reads_without_a_digest(), seed=1)
+
+
+@pytest.mark.parametrize("kind", [failing_snapshot, stub_snapshot])
+@virtual
+async def test_a_barrier_passes_on_a_canary_whose_program_has_no_snapshots(kind):
+    async with Shops(kind, snapshot_entries=0, snapshot_bytes=0) as cluster:
+        leader, canary, _ = await with_canary(cluster, "refactored")
+        await cluster.order(leader)
+        await canary.read_barrier(timeout=2)
+        assert dict(canary.state_machine.orders) == cluster.seen
 
 
 @virtual
