@@ -147,7 +147,7 @@ class ReplicatedState:
         self.snapshots.meta = meta
         is_unusable = self.repair.wrong_since is not None or self.quarantine.restore_error is not None
         if meta.index > self.applier.applied_index or is_unusable:
-            yield from self.restore(meta)
+            yield from self._restore_received(meta)
             self._core.applied(meta.index)
 
     def replace_diverged(self, meta: SnapshotMeta) -> Iterator[Effect]:
@@ -157,7 +157,11 @@ class ReplicatedState:
         self.snapshots.meta = meta
         self._core.applied(meta.index)
         self._core.compacted(self._log.storage.first_index, meta)
+        yield from self._restore_received(meta)
+
+    def _restore_received(self, meta: SnapshotMeta) -> Iterator[Effect]:
         yield from self.restore(meta)
+        self.requester.restored(has_failed=self.quarantine.restore_error is not None)
 
     def restore(self, meta: SnapshotMeta) -> Iterator[Effect]:
         """Replace the state by a durable snapshot. A failure quarantines it until a retry works."""

@@ -14,6 +14,7 @@ from replog.raft.core import RaftCore
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.effects import Send
 from replog.replica.messages import SnapshotChunk, SnapshotRequest
+from replog.replica.snapshots.backoff import Backoff
 from replog.types import Index, NodeId
 
 _REQUEST_TICKS: Final = 25
@@ -31,7 +32,8 @@ class SnapshotRequester:
         self._core = core
         self._divergence = divergence
         self._donor: NodeId = ""
-        self._switches = self._requests = self._wanted_tick = 0
+        self._switches = self._requests = self._wanted_tick = self._now_ticks = 0
+        self._backoff = Backoff()
         self._reset()
 
     def _reset(self) -> None:
@@ -45,7 +47,7 @@ class SnapshotRequester:
 
     def tick(self, now_ticks: int, snapshot_index: Index) -> Iterator[Send]:
         """While the state is diverged, request a snapshot after `snapshot_index`."""
-        divergence = self._divergence
+        divergence, self._now_ticks = self._divergence, now_ticks
         if divergence.wrong_since is not None:
             yield from self._request(divergence.wanted_index(snapshot_index), divergence.donors, now_ticks)
         elif self._requested_tick is not None and not self.corrupt_index:
@@ -64,8 +66,16 @@ class SnapshotRequester:
         if now_ticks - self._wanted_tick > 2 * _REQUEST_TICKS:
             self.corrupt_index = 0
 
+    def restored(self, *, has_failed: bool) -> None:
+        """A peer's snapshot was given to the state machine. The next would likely fail too."""
+        if has_failed:
+            self._backoff.failed(self._now_ticks)
+        else:
+            self._backoff = Backoff()
+
     def _request(self, index: Index, donors: Sequence[NodeId], now_ticks: int) -> Iterator[Send]:
-        if not donors or (self._requested_tick is not None and now_ticks - self._requested_tick < _REQUEST_TICKS):
+        is_early = self._requested_tick is not None and now_ticks - self._requested_tick < _REQUEST_TICKS
+        if not donors or is_early or not self._backoff.is_over(now_ticks):
             return
         self._requested_tick, term = now_ticks, self._core.term
         if (target := self._next_target(donors)) is not None:

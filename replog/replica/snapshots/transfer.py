@@ -27,6 +27,7 @@ from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.effects import AfterRead, ReadAndSend
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
+from replog.replica.snapshots.backoff import Backoff
 from replog.storage.interface import Storage
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
@@ -105,6 +106,10 @@ class SnapshotStreams:
         self._sending: dict[NodeId, _Sending] = {}
         self._installing: dict[NodeId, tuple[Index, int]] = {}
         """Peers that are installing a snapshot: its index, and the tick when they are due."""
+        self._refusals: dict[NodeId, Backoff] = {}
+        """The peers that have refused their last transfer."""
+        self._unreported: set[NodeId] = set()
+        """The core retries a failed transfer at once, so it learns of these after their backoff."""
         self.now_ticks = 0
         self._allowance_bytes = 0.0
         self._allowance_tick = 0
@@ -164,6 +169,7 @@ class SnapshotStreams:
             running.install, running.asked_tick = install, asked_tick
             return []
         self._end(install.target)
+        self._unreported.discard(install.target)
         body, checksum, now = self._storage.open_snapshot(meta), self._storage.snapshot_checksum(meta), self.now_ticks
         sending = _Sending(install, meta, body, checksum, answered_tick=now, resent_tick=now, asked_tick=asked_tick)
         self._sending[install.target] = sending
@@ -192,7 +198,14 @@ class SnapshotStreams:
             if self.now_ticks - sending.resent_tick >= _RESEND_TICKS:
                 sending.resend_from(sending.acknowledged, self.now_ticks)
             reads += self._fill(sending)
+        for target in sorted(self._unreported):
+            if self._may_retry(target):
+                self._unreported.remove(target)
+                self._core.snapshot_failed(target)
         return reads
+
+    def _may_retry(self, target: NodeId) -> bool:
+        return target not in self._refusals or self._refusals[target].is_over(self.now_ticks)
 
     def _is_wanted(self, sending: _Sending) -> bool:
         asked_tick = sending.asked_tick
@@ -205,7 +218,8 @@ class SnapshotStreams:
             self._core.transfer_leadership(None)
 
     def peer_lost(self, peer: NodeId) -> None:
-        """Retransmit the unacknowledged chunks after a disconnect."""
+        """Retransmit the unacknowledged chunks after a disconnect. A restart ends a backoff."""
+        self._refusals.pop(peer, None)
         sending = self._sending.get(peer)
         if sending is not None:
             sending.resend_from(sending.acknowledged, self.now_ticks)
@@ -278,13 +292,15 @@ class SnapshotStreams:
             if sending.done_sent:  # only the receiver computes the body's checksum
                 self.on_suspect()
             self._end(reply.source)
-            self._core.snapshot_failed(reply.source)
+            self._refusals.setdefault(reply.source, Backoff()).failed(self.now_ticks)
+            self._unreported.add(reply.source)
             return []
         if not 0 <= reply.next_offset <= sending.meta.size_bytes:
             return []
         sending.answered_tick = sending.resent_tick = self.now_ticks
         if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
             self._end(reply.source)
+            self._refusals.pop(reply.source, None)
             ticks = int(sending.meta.size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
             self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
             if sending.asked_tick is None:
@@ -298,7 +314,7 @@ class SnapshotStreams:
 
     def on_request(self, request: SnapshotRequest) -> list[ReadAndSend]:
         """Send the latest snapshot if it is recent enough, or keep the running transfer alive."""
-        if request.term < self._core.term:
+        if request.term < self._core.term or not self._may_retry(request.source):
             return []
         sending = self._sending.get(request.source)
         if sending is not None and sending.asked_tick is None:
