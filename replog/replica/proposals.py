@@ -47,6 +47,7 @@ class Proposals:
         self.held: list[Sequence[CommandGroup]] = []
         """The batches that wait for the end of that pause, or for a leader that decides."""
         self._held_bytes = 0
+        # No timer may fire between a digest and its entry, or under code that is not in force.
         context.log.holds_time = lambda: self.is_paused or not self._auditor.standing.decides
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
@@ -176,9 +177,7 @@ class Proposals:
             payloads = self.screen(payloads)
             # A copy costs half as much as data in a command, since it is not in the log too.
             unlogged_bytes = self._applier.application.hooks._replog_copied_bytes // 2
-        # No timer may fire between a digest and its entry, or under code that is not in force.
-        time = self._clock.newest if kind is EntryKind.SYSTEM and self.must_hold else None
-        frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers, time)
+        frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
         size_bytes, space = frames.size_bytes + unlogged_bytes, self._space
         if size_bytes <= space.budget_bytes:
             space.budget_bytes -= size_bytes

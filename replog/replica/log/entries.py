@@ -75,12 +75,11 @@ class Entries(EntrySource):
         kind: EntryKind,
         payloads: Sequence[bytes],
         numbers: Numbers = NO_NUMBERS,
-        time: Time | None = None,
     ) -> EntryFrames:
         """Frame and checksum a batch. This happens once, on the leader."""
-        return self.codec.encode(
-            first_index, term, kind, payloads, self.clock.now(term) if time is None else time, numbers
-        )
+        is_held = kind is not EntryKind.COMMAND and self.holds_time()
+        time = self.clock.newest if is_held else self.clock.now(term)
+        return self.codec.encode(first_index, term, kind, payloads, time, numbers)
 
     def prepare_write(self, ready: Ready) -> LogWrite | None:
         """The `LogWrite` for `ready`, or None if it has nothing to persist.
@@ -118,9 +117,7 @@ class Entries(EntrySource):
         """Encode an entry that the core has created."""
         term = entry.terms[0][1]
         payload = encode_membership(entry.membership) if entry.membership is not None else self.begin_term(term)
-        return self.encode(
-            entry.first_index, term, entry.kind, [payload], time=self.clock.newest if self.holds_time() else None
-        )
+        return self.encode(entry.first_index, term, entry.kind, [payload])
 
     def attach(self, messages: Sequence[CoreMessage]) -> list[Message]:
         """Attach the encoded entries to the appends that lack them.
