@@ -7,7 +7,14 @@ import pytest
 from replog.testing.mutants.planting import Edit, edited
 from tests.simulation.disks.support import run_with_seeds
 from tests.simulation.rollout.shop import as_object, as_opaque
-from tests.simulation.rollout.test_reads import direct_reads
+from tests.simulation.rollout.test_large_states import (
+    a_canary_starts_with_a_backlog,
+    a_supervisor_waits_for_readiness_and_kills_a_slow_stop,
+    no_follower_has_space_for_the_snapshot,
+    restores_outlast_an_election_timeout,
+    the_last_exact_node_is_stopped_at_once,
+)
+from tests.simulation.rollout.test_reads import direct_reads, direct_reads_without_a_digest
 from tests.simulation.rollout.test_remedies import (
     the_acknowledging_node_is_awaited,
     the_previous_code_on_one_node_unblocks,
@@ -15,6 +22,7 @@ from tests.simulation.rollout.test_remedies import (
 from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_stop_directly_after_a_command
 
 _STANDING, _RULES = "replog.replica.audit.provisional", "replog.replica.rollout.rules"
+_COORDINATOR = "replog.replica.rollout.coordinator"
 LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
     "no code version is recorded": (
@@ -37,6 +45,40 @@ MUTANTS = {
     "a read needs no comparison": (
         direct_reads,
         Edit(_STANDING, "CodeStanding.compare", "own.parts.get(name, value) != value", "False"),
+    ),
+    "results alone verify a read": (
+        direct_reads_without_a_digest,
+        Edit(
+            "replog.replica.audit.whole_digest",
+            "WholeDigest._digest_snapshot",
+            "bool(parts.get(SNAPSHOT_PART))",
+            "False",
+        ),
+    ),
+    "the gate reads on a node with other code": (
+        a_canary_starts_with_a_backlog,
+        Edit("replog.node.gate", "Gate._ask_leader", "standing.decides", "standing.is_provisional is False"),
+    ),
+    "a node is ready before the switch": (
+        a_supervisor_waits_for_readiness_and_kills_a_slow_stop,
+        Edit(_COORDINATOR, "Rollout.unfinished", "if self._has_rejoined or", "if True or"),
+    ),
+    "a transfer is no progress": (
+        the_last_exact_node_is_stopped_at_once,
+        Edit(_COORDINATOR, "Rollout._note_progress", "if has_advanced:", "if False:"),
+    ),
+    "starting over is progress": (
+        no_follower_has_space_for_the_snapshot,
+        Edit(
+            _COORDINATOR,
+            "Rollout._note_progress",
+            "each.done_bytes > self._sent_bytes.get((since, each.peer), 0)",
+            "True",
+        ),
+    ),
+    "all followers fetch at once": (
+        restores_outlast_an_election_timeout,
+        Edit(_COORDINATOR, "Rollout._is_next_to_fetch", "before * _TURN_MS", "0"),
     ),
     "a follower stops before it has applied its log": (
         the_followers_stop_directly_after_a_command,
