@@ -14,6 +14,7 @@ from replog.cli.cluster.tables import print_members, print_status
 from replog.client.cluster_report import members, report_of
 from replog.node.metrics.definitions import METRICS
 from replog.node.status import HookFailures, NodeStatus
+from replog.node.status_page.view import PAGE
 from replog.raft.status import PeerStatus
 from replog.storage.repairs import Repair
 from replog.types import Member, Membership
@@ -391,6 +392,13 @@ def test_code_versions_are_listed_and_a_rollout_is_described_once() -> None:
     assert report_of(found).notes == ("a rollout is in progress: n2 runs v2",)
     found["10.0.0.3:7000"]["rollout"] = "blocked: start n4"
     assert report_of(found).notes == ("the rollout is blocked: start n4",)
+
+
+@pytest.mark.parametrize(("name", "rollout"), [("IN_PROGRESS", "n2 runs v2"), ("BLOCKED", "blocked: start n2")])
+def test_the_status_page_knows_how_the_notes_on_a_rollout_begin(name, rollout):
+    (note,) = report_of(answers(replace(LEADER, rollout=rollout), status("n2"), status("n3"))).notes
+
+    assert f'{name} = "{note.partition(": ")[0]}: "' in PAGE.body.decode()
 
 
 def test_a_node_of_an_earlier_release_has_no_code_version() -> None:
