@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
-from rich.console import RenderableType
+from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.table import Table
 
@@ -268,27 +268,39 @@ def _print_restart_hint(cluster: LocalCluster, node_id: NodeId, failure: str) ->
 
 
 async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
-    """The live table on a terminal; elsewhere one line for each change of a role."""
+    """The live table on a terminal; elsewhere one line for each change of a role.
+
+    Both also say why a rollout is blocked, since such a cluster has a leader but does not serve.
+    """
     rates = _Rates()
     out = console()
     if out.is_terminal:
         with Live(console=out, auto_refresh=False) as live:
             while not stop.is_set():
                 statuses = await cluster.statuses()
-                live.update(status_table(statuses, rates=rates.of(statuses)), refresh=True)
+                table, notes = status_table(statuses, rates=rates.of(statuses)), _blocked_notes(statuses)
+                live.update(Group(table, *(styled(each, "red") for each in notes)), refresh=True)
                 await sleep_unless(stop, REFRESH_SECONDS)
         return
-    shown = ""
+    shown: list[str] = []
     while not stop.is_set():
         statuses = await cluster.statuses()
         line = ", ".join(
             f"{name}: " + (f"{found['role']} in term {found['term']}" if found else "no answer")
             for name, found in statuses.items()
         )
-        if line != shown:
-            shown = line
-            say(line)
+        lines = [line, *_blocked_notes(statuses)]
+        for each in lines:
+            if each not in shown:
+                say(each)
+        shown = lines
         await sleep_unless(stop, REFRESH_SECONDS)
+
+
+def _blocked_notes(statuses: Mapping[NodeId, Mapping[str, Any] | None]) -> list[str]:
+    """At most one line, because all nodes repeat the leader's reason."""
+    reports = (found.get("rollout", "") for found in statuses.values() if found is not None)
+    return [f"! the rollout is {each}" for each in reports if each.startswith("blocked:")][:1]
 
 
 def status_table(statuses: Mapping[str, Mapping[str, Any] | None], rates: Mapping[str, float]) -> Table:

@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,8 @@ from cluster.browser import Browser
 from replog.net.http1 import HttpRequest, Response
 from replog.node.status_page.view import PAGE
 from replog.server.local import LocalCluster
+from tests.fault.operations.test_code_rollout import release
+from tests.fault.programs.test_edit_after_a_kill import start_with_a_typo
 from tests.integration.door import Door
 
 pytestmark = [
@@ -108,3 +111,25 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
         assert not await asyncio.to_thread(too_wide_for_a_telephone, tab)
     finally:
         await door.stop(0.0)
+
+
+async def test_a_rollout_needs_attention_only_once_it_is_blocked(
+    tab: Browser, make_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    cluster = make_cluster(process={"app": "shop:Shop"})
+    fixed = (*release(tmp_path / "new", "180"), *cluster.command)
+    await start_with_a_typo(cluster, tmp_path)
+    tab.open(f"http://{cluster.node('n1').address}/")
+    cluster.command = fixed
+
+    cluster.kill("n3")
+    cluster.start("n3")
+
+    await shown(tab, r"are reachable\.\s+A rollout is in progress\s+code version .* is in force\s+n3 runs", 60)
+
+    for name in cluster.nodes:
+        cluster.kill(name)
+    cluster.start_all()
+
+    await shown(tab, r"Not serving(?s:.*)run replog accept (?s:.*) on no reachable node \(in force\)", 60)
+    assert not too_wide_for_a_telephone(tab)
