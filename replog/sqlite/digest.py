@@ -126,8 +126,11 @@ def _definitions(connection: sqlite3.Connection, cluster_version: int) -> list[_
     return [each for each in objects if each.table not in indexes]
 
 
-def survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) -> list[Table]:
-    """Add the checksums of the schema and the tables' sizes to `parts`, and return the tables."""
+def survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int, *, counts: bool = True) -> list[Table]:
+    """Add the checksums of the schema to `parts`, and return the tables.
+
+    With `counts`, which reads every page, it also finds the tables' sizes, and adds them.
+    """
     definitions, is_complete = _definitions(connection, cluster_version), cluster_version >= VERSION_7
     parts["the schema"] = _checksum((each.name, _tokens(each.sql)) for each in definitions)
     if is_complete:
@@ -136,9 +139,9 @@ def survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) -
     for each in definitions:
         name = each.name
         if each.is_stored:
-            rows, (select, after_rowid) = _count(connection, name), _selects(connection, name, with_rowid=is_complete)
+            counted, (select, after_rowid) = name, _selects(connection, name, with_rowid=is_complete)
         elif is_complete and each.uses(_RTREE):  # by rowid, since the order of a scan follows the tree's shape
-            rows, after_rowid = _count(connection, f"{name}_rowid"), ""
+            counted, after_rowid = f"{name}_rowid", ""
             ids = f"SELECT rowid AS id FROM main.{quoted(f'{name}_rowid')} NOT INDEXED LIMIT -1 OFFSET ?"  # noqa: S608
             select = f"SELECT t.* FROM ({ids}) AS i CROSS JOIN main.{quoted(name)} AS t ON t._rowid_ = i.id"  # noqa: S608
         else:
@@ -146,7 +149,9 @@ def survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int) -
                 settings = f"SELECT k, hex(v) FROM main.{quoted(f'{name}_config')} WHERE k != 'version' ORDER BY k"  # noqa: S608
                 parts[f"the settings of table {name}"] = _checksum(connection.execute(settings).fetchall())
             continue
-        parts[f"the size of table {name}"] = _checksum([rows])
+        rows = _count(connection, counted) if counts else 0
+        if counts:
+            parts[f"the size of table {name}"] = _checksum([rows])
         tables.append(Table(name, select, after_rowid, -(-rows // BLOCK_ROWS)))
     return tables
 

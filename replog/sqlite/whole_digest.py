@@ -55,9 +55,8 @@ class WholeDigest:
                 if has_index_without_content(connection):
                     return True
                 surveyed = Parts()
-                self._tables = survey(connection, surveyed, VERSION_7)[::-1]
-                settings = [each for each in surveyed.items() if not each[0].startswith("the size of ")]
-                self.parts["the schema"] = crc32(_encode(settings))
+                self._tables = survey(connection, surveyed, VERSION_7, counts=False)[::-1]
+                self.parts["the schema"] = crc32(_encode(list(surveyed.items())))
             while self._tables:
                 self._read_table(connection, ends)
                 if self._clock() > ends:
