@@ -12,12 +12,13 @@ from contextlib import closing
 from typing import Final
 
 from prometheus_client.parser import text_string_to_metric_families
+from tenacity import AsyncRetrying, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from cluster.bench.rollout_apps import Book, CustomBook, SqlBook
 from cluster.bench.tables import Lines, header, row
 from replog.client.client import ReplogClient
 from replog.errors import OperatorError
-from replog.net.dial import PageReader
+from replog.net.dial import ConnectFailed, PageReader
 from replog.server.local import LocalCluster
 
 STATE_BYTES: Final = 100_000_000
@@ -93,7 +94,7 @@ class _Writer:
 
 
 async def _deploy(cluster: LocalCluster, version: str, fee: int) -> int:
-    """Restart the nodes, the leader last. Returns the most snapshot chunks that one received."""
+    """Restart the nodes as the guide says, the leader last. Returns the most chunks one got."""
     leader = await cluster.wait_leader()
     received = Counter({node: -await _chunks_received(cluster, node) for node in cluster.nodes})
     for node in sorted(cluster.nodes, key=lambda each: each == leader):
@@ -104,18 +105,27 @@ async def _deploy(cluster: LocalCluster, version: str, fee: int) -> int:
         cluster.command_prefixes[node] = ("env", f"REPLOG_CODE_VERSION={version}", f"BENCH_FEE={fee}")
         cluster.start(node)
         await cluster.wait_serving(node)
-        await _settled(cluster, may_roll_out=True)
+        await _ready(cluster, node)
     await _settled(cluster)
     return max([received[node] + await _chunks_received(cluster, node) for node in cluster.nodes])
 
 
-async def _settled(cluster: LocalCluster, *, may_roll_out: bool = False) -> None:
-    """Wait until all nodes have applied what was committed half a second earlier."""
+async def _ready(cluster: LocalCluster, node: str) -> None:
+    with closing(PageReader(cluster.node(node).address, None)) as pages:
+        async for attempt in AsyncRetrying(
+            retry=retry_if_exception_type(ConnectFailed), wait=wait_fixed(0.1), stop=stop_after_delay(_SECONDS_MAX)
+        ):
+            with attempt:
+                await pages.get("/readyz")
+
+
+async def _settled(cluster: LocalCluster) -> None:
+    """Wait until no rollout remains, and all nodes have applied what was committed 0.5 s before."""
     committed = None
     async with asyncio.timeout(_SECONDS_MAX):
         while True:
             statuses = [each for each in (await cluster.statuses()).values() if each and each["leader"]]
-            if len(statuses) == len(cluster.nodes) and (may_roll_out or not any(each["rollout"] for each in statuses)):
+            if len(statuses) == len(cluster.nodes) and not any(each["rollout"] for each in statuses):
                 if committed is not None and all(each["applied_index"] >= committed for each in statuses):
                     return
                 committed = max(each["committed_index"] for each in statuses)
