@@ -72,8 +72,9 @@ def test_nodes_with_different_objects_are_named(caplog: pytest.LogCaptureFixture
             await cluster.leader()
             await cluster.advance(5.0)
 
-            (note,) = report(cluster).notes
+            note, rollout = report(cluster).notes
             assert "objects Counter on n1; objects Flags on n2, n3" in note
+            assert rollout.startswith("a rollout is in progress")
             with pytest.raises(UpgradePending, match="still to be upgraded: n1"):
                 await cluster.nodes["n2"].call(Flags().put, "dark", True)
 
