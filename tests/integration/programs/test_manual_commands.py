@@ -53,7 +53,7 @@ MEMBERSHIP = {  # the role of n2 before and after
 SERVERS = ("serve", "up")
 APPLICATIONS = ("sql", "check")
 MIGRATION = ("etcd import", "etcd export")
-ELSEWHERE = {"wal bench": "unit/cli/test_wal_bench.py"}
+ELSEWHERE = {"accept": "integration/programs/test_accept.py", "wal bench": "unit/cli/test_wal_bench.py"}
 COMPLETED = [
     "kv lock job -- true",
     "snapshot list DIR",
