@@ -27,6 +27,8 @@ Inserted = enum.Enum("Status", "NEW HELD PAID")
 Swapped = enum.Enum("Status", "PAID NEW")
 Shortened = enum.Enum("Status", "PAID")
 Appended = enum.Enum("Status", "NEW SETTLED SENT")
+KEEPS_THE_LOG = "1"
+"""A constant code version. A switch to another takes a snapshot, after which no call is replayed."""
 
 
 def box(hint, initial, parameter=str, effect=lambda box, value: None):
@@ -260,7 +262,7 @@ async def test_a_container_as_the_default_of_an_added_parameter_cannot_change_ei
 
         return Box
 
-    async with Fleet(before := listing(str), count=1) as fleet:
+    async with Fleet(before := listing(str), count=1, code_version=KEEPS_THE_LOG) as fleet:
         await fleet.nodes["n1"].call(before().put, "tea")
         await fleet.deploy(tagging(frozenset("ba")))
 
@@ -281,11 +283,21 @@ def repeating(default):
 
 @virtual
 async def test_the_default_of_an_added_parameter_cannot_change_while_the_log_needs_it():
-    async with Fleet(before := listing(str), count=1) as fleet:
+    async with Fleet(before := listing(str), count=1, code_version=KEEPS_THE_LOG) as fleet:
         await fleet.nodes["n1"].call(before().put, "tea")
         await fleet.deploy(repeating(1))
 
         await assert_refused(fleet, repeating(2), r"default of Box\.put\(\)\.times changed from 1 to 2")
+
+
+@virtual
+async def test_the_default_of_an_added_parameter_can_change_after_a_rollouts_snapshot():
+    async with Fleet(before := listing(str), count=1) as fleet:
+        await fleet.nodes["n1"].call(before().put, "tea")
+        await fleet.deploy(repeating(1))
+        await fleet.deploy(repeating(2))
+
+        assert await fleet.state() == {"Box": {"value": ["tea"]}}
 
 
 @virtual
