@@ -389,7 +389,9 @@ class Application:
 
         Without a `sweep`, the digest covers the whole state.
         """
+        began = self.now()
         own = self._try("state_digest", index, self.state_machine.state_digest, b"")
+        self.snapshot_digests.blocking_seconds = self.now() - began
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
         found = yield from self.hooks._replog_whole_digest() if sweep is None else self.hooks._replog_digest(sweep)

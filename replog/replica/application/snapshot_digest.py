@@ -29,6 +29,8 @@ CONTINUING: Final = (
 """The advice for a mismatch that does not keep the node from serving."""
 _ALWAYS_SECONDS: Final = 0.05
 _NEVER_SECONDS: Final = 0.5
+_BLOCKING_SECONDS_MAX: Final = 1.0
+"""A longer `state_digest`, on top of `snapshot`, could make the caller's connection time out."""
 _SHARE: Final = 0.02
 
 
@@ -78,12 +80,14 @@ class DigestBudget:
     def __init__(self) -> None:
         self.cost_seconds = 0.0
         """The duration of a digest, as the periodic comparisons have measured it."""
+        self.blocking_seconds = 0.0
+        """How long the application's last `state_digest` blocked the node."""
         self.is_requested = False
-        """A caller, such as a backup, has asked for the next snapshot, which then gets a digest."""
+        """A caller, such as a backup, has asked for the next snapshot, and waits for a digest."""
         self._taken_at = -math.inf
 
     def take(self, now: float) -> bool:
-        is_requested, self.is_requested = self.is_requested, False
+        is_requested, self.is_requested = self.is_requested and self.blocking_seconds <= _BLOCKING_SECONDS_MAX, False
         seconds_max = min(_NEVER_SECONDS, max(_ALWAYS_SECONDS, _SHARE * (now - self._taken_at)))
         if self.cost_seconds > seconds_max and not is_requested:
             return False

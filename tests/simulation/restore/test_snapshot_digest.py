@@ -12,8 +12,11 @@ import pytest
 import replog
 from replog import BytesSnapshot, StateMachine
 from replog.errors import ReplayDiverged
+from replog.replica.application import Application
+from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import DigestBudget
 from replog.restore import plan_restore
+from replog.statemachine import finish
 from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
@@ -290,7 +293,7 @@ def slow_digests(monkeypatch):
 
 @pytest.mark.usefixtures("slow_digests")
 @virtual_time
-async def test_a_snapshot_that_is_taken_for_a_backup_has_a_digest_at_any_cost(tmp_path):
+async def test_a_snapshot_that_is_taken_for_a_backup_has_a_slow_digest(tmp_path):
     async with stores("snapshot") as cluster:
         plan = await back_up(cluster.nodes["n1"], tmp_path / "b")
 
@@ -320,6 +323,18 @@ async def test_a_snapshot_without_a_digest_is_verified_by_the_end_of_the_backup(
 async def test_the_plan_says_that_a_state_without_any_digest_is_unverified(tmp_path):
     async with Shops(as_custom, 1) as shops:
         assert "! the restored state is unverified" in (await back_up(shops.nodes["n1"], tmp_path / "b")).describe()
+
+
+@pytest.mark.parametrize(("seconds", "is_digested"), [(0.8, True), (3.0, False)])
+def test_a_requested_snapshot_does_not_block_the_node_for_a_very_slow_state_digest(seconds, is_digested):
+    clock, store = [0.0], Store("")
+    application = Application(store, Failures("", lambda: 0.0, logs=False), lambda: clock[0])
+    store.state_digest = lambda: clock.insert(0, clock[0] + seconds) or b"digest"
+    finish(application.digest(1, 1))
+    budget = application.snapshot_digests
+    budget.cost_seconds, budget.is_requested = seconds, True
+
+    assert budget.take(clock[0]) == is_digested
 
 
 @pytest.mark.parametrize(("cost_seconds", "admitted"), [(0.001, [0, 1, 6, 1000]), (0.1, [0, 6, 1000]), (1.0, [])])
