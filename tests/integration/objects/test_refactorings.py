@@ -28,7 +28,7 @@ Swapped = enum.Enum("Status", "PAID NEW")
 Shortened = enum.Enum("Status", "PAID")
 Appended = enum.Enum("Status", "NEW SETTLED SENT")
 KEEPS_THE_LOG = "1"
-"""A constant code version. A switch to another takes a snapshot, after which no call is replayed."""
+"""A constant code version. A switch to another takes a snapshot, which replaces the log."""
 
 
 def box(hint, initial, parameter=str, effect=lambda box, value: None):
