@@ -154,6 +154,8 @@ class RaftCore:
             case AppendEntriesReply():
                 if s.role is _LEADER:
                     leader.on_append_reply(s, message)
+                elif s.role is Role.CANDIDATE and message.rejected_prev_index == 0:
+                    election.wait_for_slow_voter(s)
                 else:
                     s.ignore(message, "not leader")
             case AppendEntries():
@@ -307,14 +309,16 @@ class RaftCore:
             self._raise_not_leader()
         transfer.ask(s, target)
 
-    def abdicate(self) -> TimeoutNow | None:
+    def abdicate(self, among: Sequence[NodeId] = ()) -> TimeoutNow | None:
         """For a leader with a stalled disk: a `TimeoutNow` for the most up-to-date follower.
+
+        `among` names the voters to choose from; the default is all that are active.
 
         Send it immediately. Returns `None` if there is no such follower. This may be called between
         `ready` and `persisted`, because the message depends on no durable state. It ends the
         leader's lease, since a transfer overrides leader stickiness (thesis 3.10).
         """
-        return transfer.abdicate(self._s)
+        return transfer.abdicate(self._s, among)
 
     def campaign(self, *, force: bool = False) -> None:
         """Start an election without waiting for the election timeout. For tests and recovery only.

@@ -109,6 +109,9 @@ class AppendEntriesReply(PeerMessage, frozen=True, kw_only=True):
     `match_index`. Otherwise the consistency check failed at that index, and `hint_index` and
     `hint_term` give the latest possible match, so that the leader can skip a whole term (paper
     5.3).
+
+    Index 0 always matches, so its rejection says nothing about either log. It only tells a leader
+    or candidate the sender's term, or that the sender is alive but waiting for its disk.
     """
 
     match_index: Index = 0

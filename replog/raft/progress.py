@@ -58,6 +58,7 @@ class Progress:
         "state",
         "wants_commit",
         "window_bytes",
+        "writing_at_tick",
     )
 
     def __init__(self, node: NodeId, next_index: Index, active_at_tick: int) -> None:
@@ -77,7 +78,9 @@ class Progress:
         self.window_bytes = INDEX_MAX
         """The flow control limit on `in_flight_bytes`, or `INDEX_MAX` if none was measured."""
         self.active_at_tick = active_at_tick
-        """`State.ticks` when the last message of this follower came."""
+        """`State.ticks` when the last reply of this follower came."""
+        self.writing_at_tick = active_at_tick
+        """`State.ticks` when it last said that it is waiting for its disk."""
         self.commit_sent: Index = 0
         """The commit index that the last append carried."""
         self.commit_held: Index = 0

@@ -143,10 +143,11 @@ class SendWindows:
                 window = self.by_node.get(message.source)
                 if window is None:
                     continue
-                if message.rejected_prev_index is not None:
+                if message.rejected_prev_index is None:
+                    if window.acknowledged(message.match_index, seconds()):
+                        self.changed[message.source] = window.bytes
+                elif message.rejected_prev_index:  # a rejection of index 0 is a keepalive
                     window.lost()
-                elif window.acknowledged(message.match_index, seconds()):
-                    self.changed[message.source] = window.bytes
 
     def lost(self, node: NodeId) -> None:
         """The connection to `node` broke."""

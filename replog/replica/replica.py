@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, Unavailable
 from replog.raft.events import Event
-from replog.raft.messages import AppendEntries, CoreMessage, Heartbeat
+from replog.raft.messages import AppendEntries, AppendEntriesReply, CoreMessage, Heartbeat
 from replog.replica.application import Application
 from replog.replica.clock import grace_ms
 from replog.replica.context import ReplicaContext
@@ -350,15 +350,28 @@ class Replica:
     # -- while a turn waits for the disk: nothing here may depend on that write --------------------
 
     def keepalive(self) -> list[CoreMessage]:
-        """A leader's heartbeats, to prevent an election.
+        """Messages that prevent an election: a leader's heartbeats, or a follower's sign of life.
 
-        They rely only on durable state: the term was persisted before the election, and committed
-        entries are on a majority's disks.
+        Heartbeats rely only on durable state: the term was persisted before the election, and
+        committed entries are on a majority's disks. A follower addresses its leader, or else the
+        candidate that it is voting for. It rejects index 0, which promises nothing, and which a
+        leader can tell from the heartbeat reply of an idle follower.
         """
         core = self.core
-        if not core.is_leader:
-            return []
         status = core.status()
+        if not core.is_leader:
+            waiting = core.leader or status.vote
+            if waiting is None or waiting == status.node:
+                return []
+            return [
+                AppendEntriesReply(
+                    source=status.node,
+                    target=waiting,
+                    term=status.term,
+                    rejected_prev_index=0,
+                    wants_commit=self._wants_commits,
+                )
+            ]
         return [
             Heartbeat(
                 source=status.node,

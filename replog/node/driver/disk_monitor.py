@@ -3,6 +3,21 @@
 The owner can serve no request during a write. So a node whose disk stalls transfers its leadership
 and redirects its callers.
 
+Slow is relative. If all disks are slow, a new leader would be no faster, so a write counts as
+stalled only once it has taken an election timeout, and also far longer than it should:
+
+==================================  ================================================================
+The node                            compares the write with
+==================================  ================================================================
+leads, and a voter has the entries  the time until that voter acknowledged them
+leads, and a voter is idle          its own previous write to the log
+leads, and no voter is idle         nothing: their disks are as slow, or there are no other voters
+does not lead                       its own previous write to the log
+==================================  ================================================================
+
+A voter is idle if it answers heartbeats, which it cannot do during a write. After
+`_WRITE_TIMEOUTS_MAX` election timeouts, every write has stalled.
+
 A write that finds the disk full is repeated until it succeeds, first with space from the reserve.
 Meanwhile the disk counts as stalled.
 """
@@ -10,14 +25,16 @@ Meanwhile the disk counts as stalled.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail
+from replog.raft.messages import AppendEntriesReply, HeartbeatReply
 from replog.replica.effects import DiskWork, Fail, Persist
+from replog.replica.messages import Message
 from replog.replica.replica import Replica
 from replog.storage.changes import Change
 from replog.storage.repairs import RepairKind
@@ -30,6 +47,11 @@ logger = named_logger("replog")
 _PAUSE_SECONDS_MIN: Final = 0.02
 _PAUSE_SECONDS_MAX: Final = 1.0
 """The range of the exponential backoff while the disk is full."""
+_WRITE_TIMEOUTS_MAX: Final = 10
+_SLOWER_FACTOR: Final = 6
+"""A write may take this many times as long as the one that it is compared with. An append needs one
+sync, but a write that also replaces the hard state and begins a log segment needs several.
+"""
 
 
 class DiskMonitor:
@@ -45,7 +67,8 @@ class DiskMonitor:
     ) -> None:
         """`on_failed` fails callers or proposes their commands again."""
         self.stalls = False
-        """The current write has taken an election timeout; callers are sent to other nodes."""
+        """The current write has stalled; callers are sent to other nodes."""
+        self.is_writing = False
         self.full: DiskFull | None = None
         """Why the current write is waiting for space."""
         self.is_stopping = False
@@ -56,19 +79,25 @@ class DiskMonitor:
         self._inbox = inbox
         self._fail = on_failed
         self._name = replica.config.node.node_id
-        self._waited_ticks: int | None = None
+        self._waited_ticks = 0
         """Ticks since the current write began. Ticks delivered together count as one: the loop was
         late, and the write may have ended long ago.
         """
         self._next_warning_ticks = 0
         self._next_keepalive_ticks = 0
+        self._idle_at: dict[NodeId, int] = {}
+        """The tick of the current write at which each follower last answered a heartbeat."""
+        self._acknowledged_at: dict[NodeId, int] = {}
+        """The tick of the current write at which each follower acknowledged its entries."""
         self._successor: NodeId | None = None
         """The node to which leadership was offered because of the stall."""
 
     async def run(self, effect: Persist | DiskWork) -> None:
+        self.is_writing = True
         self._waited_ticks = 0
+        self._idle_at, self._acknowledged_at = {}, {}
         self._next_warning_ticks = max(1, 1000 // self._replica.config.cluster.tick_ms)
-        self._next_keepalive_ticks = 1
+        self._next_keepalive_ticks = 1 if self._replica.core.is_leader else self._replica.config.cluster.heartbeat_ticks
         try:
             if isinstance(effect, Persist):
                 await self._persister.persist(effect.change)
@@ -79,8 +108,8 @@ class DiskMonitor:
                 raise
             await self._wait_for_space(effect.change, error)
         finally:
-            self._waited_ticks = self.full = None
-            self.stalls = False
+            self.full = None
+            self.stalls = self.is_writing = False
 
     async def _wait_for_space(self, change: Change, error: DiskFull) -> None:
         text = f"{error}; retrying the write with the reserve, and then until there is space."
@@ -98,13 +127,22 @@ class DiskMonitor:
             await asyncio.sleep(pause_seconds)
             pause_seconds = min(2 * pause_seconds, _PAUSE_SECONDS_MAX)
 
+    def observe(self, messages: Sequence[Message]) -> None:
+        """Learn how fast the followers' disks are, from replies that arrive during a write."""
+        core = self._replica.core
+        for message in messages:
+            if type(message) is HeartbeatReply:
+                self._idle_at[message.source] = self._waited_ticks
+            elif type(message) is AppendEntriesReply and message.match_index >= core.last_index > core.persisted_index:
+                self._acknowledged_at.setdefault(message.source, self._waited_ticks)
+
     def on_tick(self) -> None:
         """Check the duration of the current write, if any.
 
-        Heartbeats continue, so that a short stall causes no election. After an election timeout
-        they stop, leadership is offered to the best follower, and all callers are failed.
+        Keepalives prevent an election meanwhile. Once the write has stalled, a leader's keepalives
+        stop, leadership is offered to a faster follower, and all callers are failed.
         """
-        if self._waited_ticks is None:
+        if not self.is_writing:
             return
         elapsed = self._waited_ticks = self._waited_ticks + 1
         cluster = self._replica.config.cluster
@@ -113,19 +151,49 @@ class DiskMonitor:
             logger.warning(
                 "%s: a sync has taken %.1f s so far; check the disk", self._name, elapsed * cluster.tick_ms / 1000
             )
-        if elapsed < cluster.election_timeout_ticks_min:
-            if elapsed >= self._next_keepalive_ticks:
-                self._next_keepalive_ticks = elapsed + cluster.heartbeat_ticks
-                self._transport.send(self._replica.keepalive())
-        elif not self.stalls:
+        core = self._replica.core
+        if not self.stalls and self._has_stalled(elapsed):
             self.stalls = True
             self._inbox.admit(-1)
             self._successor = None
-            if (message := self._replica.core.abdicate()) is not None:
+            if (message := core.abdicate(self._faster_voters(elapsed))) is not None:
                 self._successor = message.target
                 logger.warning("%s: disk stalled; transferring leadership to %s", self._name, message.target)
                 self._transport.send([message])
             self._send_away()
+        # A stalled follower continues, because it cannot tell whether all disks have become slow.
+        has_given_up = self.stalls and (core.is_leader or self._is_hopeless(elapsed))
+        if elapsed >= self._next_keepalive_ticks and not has_given_up:
+            self._next_keepalive_ticks = elapsed + cluster.heartbeat_ticks
+            self._transport.send(self._replica.keepalive())
+
+    def _has_stalled(self, elapsed: int) -> bool:
+        """Decide by the table in the module's docstring."""
+        if elapsed < self._replica.config.cluster.election_timeout_ticks_min:
+            return False
+        if self._is_hopeless(elapsed):
+            return True
+        if self._replica.core.is_leader:
+            return bool(self._faster_voters(elapsed))
+        return elapsed >= _SLOWER_FACTOR * self._previous_write_ticks()
+
+    def _is_hopeless(self, elapsed: int) -> bool:
+        """Whether the write is not worth waiting for, however slow the other disks are."""
+        timeout_ticks = self._replica.config.cluster.election_timeout_ticks_min
+        return self.full is not None or elapsed >= _WRITE_TIMEOUTS_MAX * timeout_ticks
+
+    def _faster_voters(self, elapsed: int) -> list[NodeId]:
+        """The idle voters that would have finished the current write long ago."""
+        recently = elapsed - self._replica.config.cluster.election_timeout_ticks_min // 2
+        return [
+            node
+            for node in self._replica.core.membership.voters
+            if self._idle_at.get(node, -1) >= recently
+            and elapsed >= _SLOWER_FACTOR * self._acknowledged_at.get(node, self._previous_write_ticks())
+        ]
+
+    def _previous_write_ticks(self) -> float:
+        return self._persister.log_write_seconds * 1000 / self._replica.config.cluster.tick_ms
 
     def _send_away(self) -> None:
         """Fail all callers.

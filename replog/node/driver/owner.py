@@ -138,6 +138,8 @@ class Owner:
         if is_alone and type(first) in _OF_ROUNDS and self._step(self.replica.read_rounds.receive, first):
             return
         self.windows.received(messages, self.ticker.clock)
+        if self.disk.is_writing:
+            self.disk.observe(messages)
         self.inbox.inputs.messages += messages
         for message in messages:
             if not self.replica.core.can_wait(message):

@@ -65,6 +65,8 @@ class Persister:
         self.typical_seconds = _INLINE_SECONDS_MAX / 4
         """The typical duration of a small write."""
         self.last_seconds = 0.0
+        self.log_write_seconds = 0.0
+        """The duration of the latest write of entries or a vote. Other writes may need no sync."""
         self.persists = 0
         self.persisted_bytes = 0
         self.inline_persists = 0
@@ -116,7 +118,10 @@ class Persister:
         """Persist `change`; returns how many seconds that took."""
         began = self._clock()
         persist_change(self._storage, change)
-        return self._clock() - began
+        seconds = self._clock() - began
+        if type(change) is LogWrite:
+            self.log_write_seconds = seconds
+        return seconds
 
     def is_inline(self, size_bytes: int = 0) -> bool:
         if self._mode != "adaptive":

@@ -220,17 +220,21 @@ def is_active(state: State, peer: Progress) -> bool:
     return state.ticks - peer.active_at_tick < state.config.election_timeout_ticks_min
 
 
-def quorum_is_active(state: State, within_ticks: int | None = None) -> bool:
+def quorum_is_active(state: State, within_ticks: int | None = None, *, or_writing: bool = False) -> bool:
     """Whether a majority of each half, counting this node, was heard from `within_ticks`.
 
-    The default is the minimum election timeout.
+    The default is the minimum election timeout. With `or_writing`, followers that are waiting for
+    their disks count too: they commit nothing for now, but another leader would fare no better.
     """
     since = state.ticks - (within_ticks or state.config.election_timeout_ticks_min)
     for voters, peers in (
         (state.membership.voters, state.voter_peers),
         (state.membership.voters_outgoing, state.voter_peers_outgoing),
     ):
-        active = sum(1 for peer in peers if peer.active_at_tick > since) + (state.node_id in voters)
+        active = sum(
+            1 for peer in peers if peer.active_at_tick > since or (or_writing and peer.writing_at_tick > since)
+        )
+        active += state.node_id in voters
         if voters and active < len(voters) // 2 + 1:
             return False
     return True

@@ -8,6 +8,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from replog.errors import MembershipRefused, Unavailable, UnknownNode
 from replog.raft.events import TransferEnded
 from replog.raft.messages import TimeoutNow
@@ -37,19 +39,19 @@ def ask(state: State, target: NodeId | None) -> None:
     start(state, target)
 
 
-def best_target(state: State) -> NodeId | None:
-    """The active voter with the longest log. Among equals, the first by name."""
+def best_target(state: State, among: Sequence[NodeId] = ()) -> NodeId | None:
+    """The voter with the longest log, `among` these or else the active ones. Ties go by name."""
     best: Progress | None = None
-    for node in state.membership.voters:
+    for node in among or state.membership.voters:
         peer = state.peers.get(node)
-        if peer is not None and is_active(state, peer) and (best is None or peer.match_index > best.match_index):
+        if peer and (among or is_active(state, peer)) and (best is None or peer.match_index > best.match_index):
             best = peer
     return best.node if best is not None else None
 
 
-def abdicate(state: State) -> TimeoutNow | None:
+def abdicate(state: State, among: Sequence[NodeId]) -> TimeoutNow | None:
     """See `RaftCore.abdicate`. It does not wait for the target to catch up."""
-    target = best_target(state) if state.role is Role.LEADER else None
+    target = best_target(state, among) if state.role is Role.LEADER else None
     if target is None:
         return None
     state.timeout_now_sent = True

@@ -260,6 +260,8 @@ class Monitor:
         kind = type(message)
         if kind in _WITHOUT_PROMISE:
             return
+        if isinstance(message, AppendEntriesReply) and message.rejected_prev_index == message.last_index == 0:
+            return  # a keepalive repeats its receiver's term, and affects only timers
         state = record.durable_state
         if state.term < message.term:
             self._broken(

@@ -18,7 +18,7 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Owner
 from replog.node.driver.persist_thread import OneThread, Persister
 from replog.node.driver.ticker import Ticker
-from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
+from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.messages import Message, SnapshotChunk
 from replog.replica.pending import Interrupted
 from replog.storage.interface import Write
@@ -310,6 +310,7 @@ async def test_a_stall_releases_the_callers_of_its_own_turn(monkeypatch, method,
         await asyncio.to_thread(entered.wait, 60)
         owner.inbox.add(b"later").cancel()
         for _ in range(cluster.cluster.election_timeout_ticks_min):
+            owner.receive([HeartbeatReply(source="n2", target="n1", term=core.term, round=0)])  # its disk is idle
             owner.on_tick(1)
         errors = [each.done() and type(each.exception()) for each in (group, read)]
         gate.set()
