@@ -9,7 +9,7 @@ from typing import Final
 
 from replog.client.connection import NodeConnection, TooLate
 from replog.client.futures import ignore_error
-from replog.client.leader_tracker import LeaderTracker
+from replog.client.leader_tracker import MET_ADDRESSES_MAX, LeaderTracker
 from replog.client.retry import NotSent
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
@@ -17,7 +17,8 @@ from replog.net.scheduling import ConnectPermit, cancel_and_wait
 
 CONNECT_PATIENCE_SECONDS: Final = 1.0
 """A request waits this long for a connection and then tries another node. The attempt to connect
-continues, for later requests.
+continues, for later requests. While another node is connected, no request waits again for an
+address that was silent for this long.
 """
 GREETING_SECONDS_MIN: Final = 3.0
 GREETING_SECONDS_MAX: Final = 60.0
@@ -54,6 +55,8 @@ class Connections:
         self._opening: dict[str, tuple[asyncio.Event, asyncio.Task[NodeConnection]]] = {}
         self._refusing: set[str] = set()
         """The configured addresses that refused this client."""
+        self._silent: list[str] = []
+        """The addresses that were silent and have not answered since, the most recent last."""
 
     def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
@@ -101,7 +104,8 @@ class Connections:
             self._opening[address] = permit.granted, task
         granted, opening = self._opening[address]
         await granted.wait()
-        done, _ = await asyncio.wait([opening], timeout=CONNECT_PATIENCE_SECONDS)
+        patience = 0 if address in self._silent and self._open else CONNECT_PATIENCE_SECONDS
+        done, _ = await asyncio.wait([opening], timeout=patience)
         if done:
             return opening.result()
         self._tracker.failed(address)
@@ -126,7 +130,7 @@ class Connections:
         )
 
         # Even if all callers time out earlier, the next one should start at another node.
-        late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._tracker.failed, address)
+        late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._on_silence, address)
         try:
             await connection.open(self._handshake_seconds)
             self._check_node(connection)
@@ -143,11 +147,16 @@ class Connections:
             late.cancel()
         self._handshake_seconds = GREETING_SECONDS_MIN
         self._refusing.discard(address)
+        self._silent = [other for other in self._silent if other != address]
         self._tracker.met(connection.welcome.node, address)
         if self._follow_leader:
             self._tracker.learned(connection.welcome.other_addresses)
         self._open[address] = connection
         return connection
+
+    def _on_silence(self, address: str) -> None:
+        self._tracker.failed(address)
+        self._silent = [*(other for other in self._silent if other != address), address][-MET_ADDRESSES_MAX:]
 
     def _check_node(self, connection: NodeConnection) -> None:
         if objection := self.objection(connection.welcome.node):
