@@ -38,6 +38,15 @@ class LeaderTracker:
         """Until when each failed address is skipped."""
         self.current = self.configured[0]
 
+    def reconfigure(self, addresses: Sequence[str]) -> None:
+        """Start over with other addresses."""
+        assert addresses
+        self.configured = tuple(dict.fromkeys(addresses))
+        self._learned = ()
+        self._found_at = {node: at for node, at in self._found_at.items() if at in self.configured}
+        if self.current not in self.configured:
+            self.current = self.configured[0]
+
     def met(self, node: NodeId, address: str) -> None:
         """Record that `node` responded at `address`."""
         self._skipped_until.pop(address, None)

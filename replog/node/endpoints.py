@@ -124,7 +124,7 @@ class Endpoints:
         )
         self._repair_log = repair_log
         self.certificates, self._audit = certificates, audit = host.certificates, host.audit
-        self.transport, self.ticker = host.connect(self.identity)
+        self.transport, self.ticker = host.connect(self.identity, replica.admission.presumed_leader)
         roles = self._roles = Roles(
             audit,
             lambda member: member in replica.core.membership.members,

@@ -56,11 +56,12 @@ from replog.node.objects import NodeObjects
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.objects.machine import ObjectMachine, no_object
+from replog.raft.events import MembershipChanged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures, guarded
 from replog.replica.application.queries import start_answers
 from replog.replica.disk_state import invalidate_state
-from replog.replica.effects import Result, Waiter
+from replog.replica.effects import Observe, Result, Waiter
 from replog.replica.inputs import Inputs
 from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica, ReplicaConfig
@@ -224,7 +225,7 @@ class Group:
             ticker,
             persister,
             inbox,
-            (*own, *(guarded(each, self._failures) for each in observers)),
+            (*own, self._follow_addresses, *(guarded(each, self._failures) for each in observers)),
             self._threads,
         )
         self.forwarded_reads.replica = replica
@@ -535,6 +536,12 @@ class Group:
                 return None
             self._client = self._peer_client(addresses, follow_leader=True)
         return self._client
+
+    def _follow_addresses(self, observed: Observe) -> None:
+        """Keep the forwarder's addresses current, since all that it began with may be given up."""
+        has_changed = any(isinstance(event, MembershipChanged) for event in observed.events)
+        if has_changed and self._client is not None and (addresses := self.other_addresses()):
+            self._client._leader_tracker.reconfigure(addresses)
 
     def _peer_client(self, addresses: list[str], *, follow_leader: bool) -> ReplogClient:
         client = ReplogClient(

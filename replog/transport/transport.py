@@ -2,13 +2,13 @@
 
 The transport has no port of its own. The node's listener hands it the connections that upgrade to
 the peer protocol. A connecting node sends its advertised address, so that a node that has no
-membership yet can reply to its leader.
+membership yet, or an outdated one, can reply to its leader.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 
 from replog.net.certificates import Certificates
@@ -39,8 +39,13 @@ class PeerTransport:
         certificates: Certificates | None = None,
         audit: AuditLog | None = None,
         redial_seconds_max: float = BACKOFF_SECONDS_MAX,
+        leader: Callable[[], NodeId | None] = lambda: None,
     ) -> None:
-        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
+        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected.
+
+        `leader` returns the peer that leads, as far as this node knows.
+        """
+        self._leader = leader
         self._local = LocalEnd(
             identity=identity,
             decode_frames=decode_frames,
@@ -143,8 +148,18 @@ class PeerTransport:
         return self._open(node, address) if address is not None and self._inbound.receive is not None else None
 
     def _open(self, node: NodeId, address: str) -> Peer:
-        peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
+        peer = self._peers[node] = Peer(
+            node, address, self._local, self._report_lost, self._report_down, self._other_address
+        )
         return peer
+
+    def _other_address(self, node: NodeId) -> str | None:
+        """Where else to try a peer that does not answer at its address.
+
+        A leader may have moved in an entry that this node gets only after it has replied. No other
+        peer is taken at its word: a clone would collect the votes and entries of its original.
+        """
+        return self._callers.get(node) if node == self._leader() else None
 
     def _report_lost(self, node: NodeId) -> None:
         if self._peer_lost is not None:

@@ -80,6 +80,7 @@ class Admission:
         self._random_bits = random_bits
         self._run = found.run
         self._now_ticks = 0
+        self._leader_claim: Claim | None = None
         self._founding_tick = BOOTSTRAP_TIMEOUTS * context.cluster.election_timeout_ticks_max
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
@@ -161,6 +162,21 @@ class Admission:
     def knows_cluster(self) -> bool:
         """Whether this node has or had data, or has met a node that does. It must not found."""
         return self._has_data or bool(self._holders)
+
+    @property
+    def lacks_commit(self) -> bool:
+        """Whether a peer has reported a committed entry beyond the end of this log."""
+        return self._core.last_entry < (self._known_commit.term, self._known_commit.index)
+
+    def presumed_leader(self) -> NodeId | None:
+        """The accepted peer that claims to lead, even if its log has yet to be compared.
+
+        It is None once another process has connected under that name, since that may be a clone.
+        """
+        claim = self._leader_claim
+        if claim is None or claim.term < self._core.term:
+            return None
+        return claim.node if self.directories.last_run(claim.node, claim.incarnation) == claim.run.latest else None
 
     def _committed(self) -> Stamp:
         return max(self._known_commit, self._timeline.current().stamp(self._timeline.committed_index))
@@ -386,6 +402,7 @@ class Admission:
         """If the accepted `peer` leads, process its messages from now on, and adopt its history."""
         if not peer.is_leader or peer.term < self._core.term:
             return
+        self._leader_claim = peer
         if peer.term == self.verified_term and peer.node != self._verified_leader:
             self._refuse(peer.node)  # of another history, which this log cannot show yet
             return
@@ -635,10 +652,9 @@ class Admission:
 
     def missing_commit(self) -> str:
         """A message if a committed entry that this log lacks may prevent an election."""
-        entry = self._known_commit
-        if self._core.last_entry >= (entry.term, entry.index) and not self._is_contradicted:
+        if not (self.lacks_commit or self._is_contradicted):
             return ""
         return (
-            f"entry {entry.index} is committed, and this log lacks it: waiting for a member that has it; "
+            f"entry {self._known_commit.index} is committed, and this log lacks it: waiting for a member that has it; "
             "only if all of those are lost, see `replog recover DATA_DIR`"
         )

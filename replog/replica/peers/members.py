@@ -8,7 +8,7 @@ from contextlib import suppress
 from replog.errors import MembershipRefused, NodeStopped, NotLeader, TryLater
 from replog.raft.events import Event, MembershipChanged, RemovedFromMembership
 from replog.raft.rules.membership import UpdateMember
-from replog.replica.admission.directories import Directories
+from replog.replica.admission.admission import Admission
 from replog.replica.apply import Applier
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, SetPeers
@@ -24,7 +24,7 @@ class Members:
     def __init__(
         self,
         context: ReplicaContext,
-        directories: Directories,
+        admission: Admission,
         reads: PendingReads,
         relocation: Relocation,
         recovered: Iterable[Membership],
@@ -45,11 +45,14 @@ class Members:
         self._is_removed_by_log = self.removed
         self.announced: dict[str, str] | None = None
         """The addresses last given to the transport, or None if it needs an update."""
+        self._addresses: dict[NodeId, str] | None = None
+        """Where to dial the peers. None until the first turn."""
         self._expected: dict[NodeId, int | None] = {}
         """The incarnation that each peer had to present when the addresses were given."""
         self._node_id = node_id
         self._core = context.core
-        self._directories = directories
+        self._admission = admission
+        self._directories = admission.directories
         self._reads = reads
         self._relocation = relocation
         self._agenda = context.agenda
@@ -84,10 +87,17 @@ class Members:
         self.removed = self._is_removed_by_log or (bool(self.rejection) and core.is_cut_off)
 
     def announce(self, _inputs: Inputs | None = None) -> Iterator[Effect]:
-        """Update the transport's peers. They include removed nodes until those are notified."""
-        moved = self._relocation.addresses
-        addresses = {node: moved.get(node, member.address) for node, member in sorted(self._core.peers.items())}
-        before, self._expected = self._expected, {node: self._directories.expected(node) for node in addresses}
+        """Update the transport's peers. They include removed nodes until those are notified.
+
+        The memberships that a node passes while it catches up are history: their addresses may be
+        dead, or belong to another cluster by now. So it keeps the addresses that it has, and
+        replies to other peers at those that they advertise.
+        """
+        peers, moved = sorted(self._core.peers.items()), self._relocation.addresses
+        if self._addresses is None or not self._admission.lacks_commit:
+            self._addresses = {node: moved.get(node, member.address) for node, member in peers}
+        addresses = self._addresses
+        before, self._expected = self._expected, {node: self._directories.expected(node) for node, _ in peers}
         seen = self._directories.seen  # a peer was accepted with any incarnation while none was known
         replaced = [
             node

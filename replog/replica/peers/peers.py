@@ -33,7 +33,7 @@ class Peers:
         self.announcer = Announcer(context, state, proposals)
         self.admission = Admission(context, self.announcer, recovered, random_bits)
         self.relocation = Relocation(context, state.applier)
-        self.members = Members(context, self.admission.directories, state.reads, self.relocation, recovered)
+        self.members = Members(context, self.admission, state.reads, self.relocation, recovered)
         self.announcer.history = lambda: self.admission.history
         state.auditor.trust.takes_part = self._takes_part_in_audits
         context.log.begin_term = self.admission.begin_term
