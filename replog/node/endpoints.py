@@ -22,6 +22,7 @@ from replog.node.driver.owner import Owner
 from replog.node.event_log import RepairLog
 from replog.node.group import Group
 from replog.node.host import Host
+from replog.node.machine_kind.peers import other_kind
 from replog.node.member_address import check_member_address
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
@@ -267,8 +268,9 @@ class Endpoints:
 
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
         """Warn once about a different state machine. Do not refuse it: it may be a renamed
-        class.
+        class. If it is certainly of another kind, do not let it become a voter.
         """
+        self._replica.core.bar_from_promotion(node, other_kind(self._replica.application.state_machine, theirs))
         self._replica.peers.announcer.commands_seen(node, commands)
         ours = machine_name(self._replica.application.state_machine)
         if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):

@@ -389,6 +389,13 @@ class RaftCore:
         """Set or clear one reason why this node must not lead or campaign. It still votes."""
         repair.bar_from_leading(self._s, reason, is_barred=is_barred)
 
+    def bar_from_promotion(self, node: NodeId, reason: str) -> None:
+        """As the leader, make `node` a voter only by force. An empty `reason` lifts the bar."""
+        if reason:
+            self._s.unfit_to_vote[node] = reason
+        else:
+            self._s.unfit_to_vote.pop(node, None)
+
     def learn_term(self, term: Term) -> None:
         """Adopt a member's term if it is higher, from a message that the core does not handle."""
         if term > self._s.term:

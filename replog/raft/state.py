@@ -102,6 +102,7 @@ class State:
         "timeout_now_sent",
         "transfer_asked_tick",
         "transfer_target",
+        "unfit_to_vote",
         "vote",
         "voter_peers",
         "voter_peers_outgoing",
@@ -152,6 +153,8 @@ class State:
         """See `RaftCore.require_entry`."""
         self.barred_by: frozenset[str] = frozenset()
         """What the node lacks that a leader needs. It does not campaign until this is empty."""
+        self.unfit_to_vote: dict[NodeId, str] = {}
+        """See `RaftCore.bar_from_promotion`."""
 
         # Role.
         self.role = Role.FOLLOWER

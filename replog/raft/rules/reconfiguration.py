@@ -61,6 +61,7 @@ def change(
     if len(membership.voters) > VOTERS_MAX:
         raise MembershipRefused(f"{len(membership.voters)} voters; at most {VOTERS_MAX} are allowed")
     if not force:
+        check_promotions(state, membership)
         check_health(state, membership)
     return append_membership(state, membership)
 
@@ -77,6 +78,13 @@ def check_change(current: Membership, one: MembershipChange) -> None:
             f"{one.node}: incarnation {one.incarnation} is not the recorded {known.incarnation}; "
             "it has lost its log and votes, and must rejoin as a learner"
         )
+
+
+def check_promotions(state: State, membership: Membership) -> None:
+    """Raise if `membership` makes a voter of a learner that is barred from that."""
+    for node in state.membership.learners:
+        if node in membership.voters and node in state.unfit_to_vote:
+            raise MembershipRefused(f"{node} {state.unfit_to_vote[node]}; correct that node, or force the change")
 
 
 def check_health(state: State, membership: Membership) -> None:
@@ -203,7 +211,7 @@ def promote(state: State, learner: NodeId) -> None:
     """Make a learner a voter, if a change is allowed now. If not, `tick` tries again."""
     if state.transfer_target is not None or state.membership.is_joint or len(state.membership.voters) >= VOTERS_MAX:
         return
-    if state.history.index > state.log.committed_index or not state.committed_in_term:
+    if state.history.index > state.log.committed_index or not state.committed_in_term or learner in state.unfit_to_vote:
         return
     membership = simple(state.membership, [AddVoter(node=learner)])
     append_membership(state, membership)
