@@ -16,6 +16,7 @@ from replog.cluster_version import VERSION_9
 from replog.config import MIB
 from replog.deprecated import attributes
 from replog.objects.evolution.versions import are_alike
+from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
 
 _BACKUP_DELAY_SECONDS: Final = 7.0
@@ -98,6 +99,8 @@ class ClusterReport:
     voters: tuple[str, ...] = ()
     voters_outgoing: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
+    failures_tolerated: int | None = None
+    """How many more voters may fail without loss of quorum; None unless the leader responds."""
     transfer_target: str | None = None
     backup: Mapping[str, Any] | None = None
     """The leader's `BackupStatus`; None without continuous backup."""
@@ -140,11 +143,17 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         voters=tuple(membership["voters"]),
         voters_outgoing=tuple(membership["voters_outgoing"]),
         learners=tuple(sorted({*membership["learners"], *membership["learners_next"]})),
+        failures_tolerated=_failures_tolerated(best) if best["role"] == "leader" else None,
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,
         nodes=rows,
         notes=tuple(_notes(best, witness, rows, by_node)),
     )
+
+
+def _failures_tolerated(leader: Status) -> int:
+    up = [leader["node_id"], *(peer["node"] for peer in leader["peers"] if peer["recently_active"])]
+    return failures_tolerated(up, leader["membership"]["voters"], leader["membership"]["voters_outgoing"])
 
 
 def _witness(best: Status, by_node: _ByNode) -> Status | None:

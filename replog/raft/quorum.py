@@ -41,6 +41,12 @@ def majority_index(values: Sequence[Index]) -> Index:
     return sorted(values)[(count - 1) // 2]
 
 
+def failures_tolerated(up: Collection[NodeId], voters: Collection[NodeId], outgoing: Collection[NodeId] = ()) -> int:
+    """How many of the voters that are `up` may fail, in the worst case, with a quorum left."""
+    spare = [sum(node in up for node in half) - (len(half) // 2 + 1) for half in (voters, outgoing) if half]
+    return max(0, min(spare, default=0))
+
+
 def committed_index(
     match: Mapping[NodeId, Index], voters: Collection[NodeId], outgoing: Collection[NodeId] = ()
 ) -> Index:

@@ -37,6 +37,8 @@ def print_status(console: Console, report: ClusterReport) -> None:
     print_table(console, table)
     _print_versions(console, report)
     _print_code_versions(console, report)
+    if (spare := report.failures_tolerated) is not None:
+        console.print(styled(f"failures tolerated now: {spare}", "" if spare else "yellow"))
     if report.backup is not None and report.backup["index"]:
         backup = report.backup
         age = duration(backup["age_seconds"] or 0.0)

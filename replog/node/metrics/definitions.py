@@ -16,6 +16,7 @@ from replog.deprecated.metrics import OLD_METRICS
 from replog.node.driver.owner import Owner
 from replog.node.event_log import Observations
 from replog.node.status import NodeStatus
+from replog.raft.quorum import failures_tolerated
 from replog.transport.interface import Counters
 from replog.types import Role
 
@@ -57,6 +58,13 @@ class CounterRow(MetricRow):
     family = CounterMetricFamily
 
 
+def _failures_tolerated(status: NodeStatus, _counts: Counts) -> float:
+    if status.role != Role.LEADER.value:
+        return float("nan")
+    up = [status.node_id, *(peer.node for peer in status.peers if peer.recently_active)]
+    return failures_tolerated(up, status.membership.voters, status.membership.voters_outgoing)
+
+
 METRICS: tuple[MetricRow, ...] = (
     GaugeRow("replog_term", "Current Raft term", lambda s, _: s.term),
     GaugeRow("replog_is_leader", "1 on the leader, 0 elsewhere", lambda s, _: s.role == Role.LEADER.value),
@@ -92,6 +100,11 @@ METRICS: tuple[MetricRow, ...] = (
         lambda _, c: c.owner.replica.space.refused,
     ),
     GaugeRow("replog_voters", "Voters in the current membership", lambda s, _: len(s.membership.all_voters)),
+    GaugeRow(
+        "replog_failures_tolerated",
+        "How many more voters may fail without loss of quorum; NaN except on the leader",
+        _failures_tolerated,
+    ),
     GaugeRow("replog_learners", "Learners in the current membership", lambda s, _: len(s.membership.learners)),
     GaugeRow(
         "replog_learners_pending",

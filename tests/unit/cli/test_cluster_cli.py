@@ -60,8 +60,10 @@ def test_status_shows_every_node_although_only_one_was_named(live: Live, replog:
     done = replog("status", "-e", live.endpoints.split(",")[0])
 
     assert done.code == 0
-    first, header, *rows, last = done.out.splitlines()
-    assert last == replog("--version").out.strip()
+    first, header, *rows, version, code, tolerated = done.out.splitlines()
+    assert version == replog("--version").out.strip()
+    assert code.endswith(" on n1, n2, n3 (in force)")
+    assert tolerated == "failures tolerated now: 1"
     assert first.startswith(f"cluster replog: {live.leader} leads, term ")
     assert first.endswith(", 3 voters")
     assert header.split() == ["node", "role", "term", "commit", "applied", "last", "snapshot", "lag"]

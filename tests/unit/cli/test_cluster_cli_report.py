@@ -420,3 +420,34 @@ def test_the_gauge_tells_a_blocked_rollout_from_one_in_progress(rollout, value):
 @pytest.mark.parametrize(("version", "command"), [(8, "replog reset"), (9, "replog accept")])
 def test_the_remedy_for_a_dispute_is_one_that_the_cluster_supports(version, command):
     assert command in report_of(answers(replace(LEADER, disputed_since=5, cluster_version=version))).notes[-1]
+
+
+@pytest.mark.parametrize(
+    ("voters", "outgoing", "silent", "tolerated"),
+    [
+        ("1", "", "", 0),
+        ("123", "", "", 1),
+        ("123", "", "3", 0),
+        ("123", "", "23", 0),
+        ("123", "", "4", 1),
+        ("1234", "", "", 1),
+        ("12345", "", "5", 1),
+        ("234", "", "", 1),
+        ("12345", "123", "", 1),
+        ("124", "123", "3", 0),
+    ],
+)
+def test_the_status_and_the_metric_count_the_voters_that_may_still_fail(voters, outgoing, silent, tolerated) -> None:
+    membership = Membership(
+        voters=tuple(f"n{each}" for each in voters), voters_outgoing=tuple(f"n{each}" for each in outgoing)
+    )
+    peers = tuple(replace(peer(f"n{each}", BIG), recently_active=each not in silent) for each in "2345")
+    leader = status("n1", role="leader", membership=membership, peers=peers)
+    (metric,) = (row for row in METRICS if row.name == "replog_failures_tolerated")
+
+    assert f"failures tolerated now: {tolerated}" in shown(answers(leader))
+    assert metric.value(leader, None) == tolerated
+
+
+def test_only_the_leader_knows_how_many_failures_are_tolerated() -> None:
+    assert report_of(answers(status("n2"))).failures_tolerated is None
