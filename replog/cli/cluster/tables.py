@@ -98,6 +98,8 @@ def _print_code_versions(console: Console, report: ClusterReport) -> None:
     for row in report.nodes:
         if row.answers:
             nodes.setdefault(row.code_version, []).append(row.node)
+    if any(nodes) and report.code_version_in_force:
+        nodes.setdefault(report.code_version_in_force, ["no reachable node"])
     for version, names in nodes.items() if any(nodes) else ():
         in_force = " (in force)" if version and version == report.code_version_in_force else ""
         console.print(styled(f"code {version or 'unknown'} on {', '.join(names)}{in_force}"))

@@ -394,6 +394,12 @@ def test_code_versions_are_listed_and_a_rollout_is_described_once() -> None:
     assert report_of(found).notes == ("the rollout is blocked: start n4",)
 
 
+def test_the_code_version_in_force_is_named_although_no_node_runs_it() -> None:
+    found = answers(replace(LEADER, code_version="v2", code_version_in_force="v1"))
+
+    assert "code v2 on n1\ncode v1 on no reachable node (in force)\n" in shown(found)
+
+
 @pytest.mark.parametrize(("name", "rollout"), [("IN_PROGRESS", "n2 runs v2"), ("BLOCKED", "blocked: start n2")])
 def test_the_status_page_knows_how_the_notes_on_a_rollout_begin(name, rollout):
     (note,) = report_of(answers(replace(LEADER, rollout=rollout), status("n2"), status("n3"))).notes
