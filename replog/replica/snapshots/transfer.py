@@ -169,7 +169,8 @@ class SnapshotStreams:
             running.install, running.asked_tick = install, asked_tick
             return []
         self._end(install.target)
-        self._unreported.discard(install.target)
+        if asked_tick is None:  # the core has already started over
+            self._unreported.discard(install.target)
         body, checksum, now = self._storage.open_snapshot(meta), self._storage.snapshot_checksum(meta), self.now_ticks
         sending = _Sending(install, meta, body, checksum, answered_tick=now, resent_tick=now, asked_tick=asked_tick)
         self._sending[install.target] = sending
