@@ -191,9 +191,9 @@ class PendingReads:
         """Whether a confirmed read could be answered at `applied_index`."""
         return bool(self._reads) and self._reads[0][0] <= applied_index
 
-    def release(self, applied_index: Index, core: RaftCore) -> Iterator[Resolve | Fail]:
-        """Answer all whose index is applied."""
-        while self._reads and self._reads[0][0] <= applied_index:
+    def release(self, readable_index: Index, applied_index: Index, core: RaftCore) -> Iterator[Resolve | Fail]:
+        """Answer the reads whose index is readable, and the changes that are applied."""
+        while self._reads and self._reads[0][0] <= readable_index:
             index, _, waiters, began = heappop(self._reads)
             yield self._answer(waiters, index, began)
         if self._reads and core.is_cut_off:

@@ -226,7 +226,7 @@ class ReplicatedState:
     def release_reads(self) -> Iterator[Effect]:
         if self.auditor.barrier != INDEX_MAX and self.reads.has_reached(self.applier.applied_index):
             self.auditor.caught_up()
-        return self.reads.release(self.auditor.readable_index, self._core)
+        return self.reads.release(self.auditor.readable_index, self.applier.applied_index, self._core)
 
     def keep_floor(self, now_ticks: int, *, is_refusing: bool) -> Iterator[Effect]:
         floor, applied_index = self.floor, self.applier.applied_index
