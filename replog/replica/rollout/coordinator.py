@@ -152,7 +152,7 @@ class Rollout:
 
         Supervisors restart the next node once this one is ready, and kill it if it stops slowly.
         That node may have the only exact state. So the restart that gives a version its majority
-        counts as complete only when the switch is. Nodes that were ready before stay so.
+        counts as complete only when the switch is. Later switches do not affect this answer.
         """
         if self._has_rejoined or self._application.cluster_version < VERSION_9:
             return ""
@@ -178,7 +178,7 @@ class Rollout:
         standing.has_exact_peer = any(each.decides for each in exact.values())
         standing.is_awaited = standing.is_provisional and not standing.differs and bool(state.reads.highest_index)
         self._choose_reader(exact)
-        self._note_progress()
+        self._note_progress(peers)
         if state.fresh_tick is None:
             self._stale_tick = now_ticks
         elif not self.unfinished():
@@ -218,11 +218,16 @@ class Rollout:
         else:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
 
-    def _note_progress(self) -> None:
-        """A transfer that fails and starts over advances only once it passes its previous end."""
+    def _note_progress(self, peers: _Reports) -> None:
+        """A transfer that fails and starts over advances only once it passes its previous end.
+
+        Transfers to nodes that cannot take over do not count, since their reads can repeat forever.
+        """
         snapshots, since = self._state.snapshots, self._standing.record.since
         has_advanced = self._standing.whole_digest.is_busy
         for each in snapshots.progress():
+            if each.peer not in peers or peers[each.peer].has_other_code:
+                continue
             if each.phase == "writing":
                 has_advanced |= snapshots.last_error is None
             elif each.done_bytes > self._sent_bytes.get((since, each.peer), 0):
@@ -366,7 +371,7 @@ class Rollout:
             first = own.provisional_from if adoption is Adoption.UNVERIFIED else 0
             self._switch(CodeSwitch(version=own.version, is_adopted=True, unverified_from=first))
             return ""
-        problem = self._state.backup_refusal() or self._problem(adoption, own, commands, absent)
+        problem = self._state.backup_refusal() or self._problem(adoption, own, commands, absent, voters)
         if len(self._core.membership.members) == 1:
             raise ReplayDiverged(problem, own.provisional_from, commands.last_command)
         return problem if not absent or self._has_waited(2) else ""
@@ -382,19 +387,28 @@ class Rollout:
         return ProvisionalRange(
             last_command=last,
             term=term if term == self._core.term_at(last) else None,
-            is_restored=self._applier.restored_at > first,
+            # A record that reaches the restored cluster's own entries shows that it has served.
+            is_restored=self._applier.restored_at > max(first, self._auditor.replay.last_index),
             has_agreed=standing.compared_index >= standing.record.since and not standing.differs,
         )
 
-    def _problem(self, adoption: Adoption, own: CodeReport, commands: ProvisionalRange, absent: list[NodeId]) -> str:
+    def _problem(
+        self, adoption: Adoption, own: CodeReport, commands: ProvisionalRange, absent: list[NodeId], voters: _Reports
+    ) -> str:
         entries = name_entries(own.provisional_from, max(own.provisional_from, commands.last_command))
         cause = {
             Adoption.CONTRADICTED: "gives other outcomes",
             Adoption.AWAITED: "cannot be compared with them",
             Adoption.RESTORED: "cannot be verified against the backup",
         }[adoption]
-        remedy = code_remedy(self._standing.record.needed_version, self._node_id, self._directory)
-        if self._state.snapshots.index >= own.provisional_from:  # no code can replay what is stored
+        needed_version = self._standing.record.needed_version
+        witness = max(voters, key=lambda node: voters[node].recorded_index)
+        if self._state.snapshots.index < own.provisional_from:
+            remedy = code_remedy(needed_version, self._node_id, self._directory)
+        elif witness != self._node_id and voters[witness].recorded_index >= own.provisional_from:
+            # No code can replay what this node has stored, but the witness has stored less.
+            remedy = code_remedy(needed_version, witness, "DATA_DIR")
+        else:
             remedy = acceptance_remedy(self._node_id, self._directory)
         if absent:
             remedy = f"Start {', '.join(absent)}, which may have them. If that does not help: {remedy}"

@@ -33,6 +33,8 @@ def unfinished_switch(own: CodeReport, voters: Mapping[NodeId, CodeReport], quor
     same = {node: each for node, each in voters.items() if each.version == own.version and each.has_state}
     if own.has_other_code:
         return f"code version {own.version} has a majority, and is not in force yet" if len(same) >= quorum else ""
+    if own.decides and sum(each.decides for each in same.values()) >= quorum:
+        return ""  # a node that cannot get the state must not keep a healthy majority unready
     waiting = ", ".join(node for node, each in sorted(same.items()) if each.provisional_from or each.has_other_code)
     return f"code version {own.version} is in force, and the state has yet to reach {waiting}" if waiting else ""
 

@@ -124,3 +124,16 @@ async def test_neither_a_provisional_state_nor_its_snapshot_is_backed_up(version
         assert f"code version: {version}" in plan.describe()
         await restore_all(shops, plan, version)
         await shops.check(version)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_a_restored_cluster_that_has_served_can_be_edited_like_any_other(count, tmp_path):
+    async with restored(as_custom, count, "old", tmp_path / "b") as shops:
+        await shops.ready()
+        await shops.order(shops.nodes["n1"])
+        await asyncio.sleep(1)
+        for name in shops.names:
+            shops.kill(name)
+        await shops.deploy("refactored")
+        await shops.check("refactored", is_routine=False)

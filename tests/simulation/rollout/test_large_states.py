@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from replog.errors import DiskFull
+from replog.errors import DiskFull, ReplogError
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.audit.whole_digest import WholeDigest
 from replog.testing.shell import run
@@ -148,3 +148,53 @@ async def test_writes_wait_for_no_digest_if_the_new_code_is_known_to_differ(monk
         cluster.begin_traffic()
         leader = await restart_the_followers(cluster)
         await until(lambda: not cluster.nodes[leader].is_leader, "the new code leads")
+
+
+async def switch_without_one_follower(cluster):
+    """One follower takes over, and the other has no space. Returns them after the old leader."""
+    old, new, stuck = await cluster.by_role()
+    for name in (stuck, new):
+        await cluster.stop(name)
+        await cluster.order(cluster.nodes[old])
+        await cluster.deploy("fixed", name)
+        refuse_chunks_after(cluster.nodes[stuck], -1)
+        await asyncio.sleep(2)
+    await until(lambda: cluster.nodes[new].is_leader, "the new code leads")
+    await cluster.order(cluster.nodes[new])
+    return old, new, stuck
+
+
+@virtual
+async def test_a_node_that_cannot_get_the_state_keeps_no_majority_from_being_ready():
+    async with Shops(as_custom) as cluster:
+        old, new, _ = await switch_without_one_follower(cluster)
+        await cluster.stop(old)
+        await cluster.deploy("fixed", old)
+        await until(
+            lambda: not any(cluster.nodes[name].not_ready_reason() for name in (old, new)), "both are ready", 20
+        )
+
+
+@virtual
+async def test_snapshots_for_the_reads_of_old_code_do_not_delay_a_stop(monkeypatch):
+    take = SnapshotThreads._take_snapshot
+
+    async def take_slowly(self, effect):
+        await asyncio.sleep(0.05)
+        await take(self, effect)
+
+    async def write_and_read():
+        while True:
+            with suppress(ReplogError):
+                await cluster.order(cluster.nodes[old])
+                await cluster.nodes[old].read_barrier(timeout=2)
+            await asyncio.sleep(1)
+
+    monkeypatch.setattr(SnapshotThreads, "_take_snapshot", take_slowly)
+    async with Shops(as_custom) as cluster:
+        old, new, _ = await switch_without_one_follower(cluster)
+        reading = asyncio.create_task(write_and_read())
+        stopping = asyncio.create_task(cluster.stop(new))
+        done, _ = await asyncio.wait([stopping], timeout=25)
+        reading.cancel()
+        assert done

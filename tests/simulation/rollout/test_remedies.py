@@ -9,12 +9,14 @@ import pytest
 
 from replog import Unavailable
 from replog.errors import ReplayDiverged
+from replog.raft.rules.membership import AddLearner, AddVoter
 from replog.storage.acceptance import AcceptanceFile
 from replog.testing.shell import run
 from tests.simulation.audit.support import KINDS as COUNTER_KINDS
 from tests.simulation.audit.support import Counters, doubles_seven
 from tests.simulation.disks.support import until, virtual, whole, wipe
 from tests.simulation.rollout.shop import Shops, as_custom, as_object, as_opaque, as_sqlite
+from tests.simulation.rollout.test_rollouts import redeploy
 from tests.sweeps import sweep
 
 each_kind = pytest.mark.parametrize("kind", sweep([as_object, as_sqlite, as_custom]))
@@ -150,6 +152,48 @@ async def the_previous_code_on_one_node_unblocks(kind=as_object, role=1):
 @pytest.mark.parametrize("role", [0, 1])
 def test_the_previous_code_on_any_node_keeps_the_outcomes(kind, role):
     run(the_previous_code_on_one_node_unblocks(kind, role), seed=1)
+
+
+@pytest.mark.parametrize("remedy", ["keep", "accept"])
+@virtual
+async def test_the_advice_does_not_rely_on_a_canary_that_has_stored_its_state(remedy):
+    async with Shops(as_custom) as cluster:
+        leader, canary, other = await cluster.by_role()
+        await cluster.order(cluster.nodes[leader])
+        await cluster.roll("newest", canary)
+        await cluster.order(cluster.nodes[leader])
+        await asyncio.sleep(1)
+        await cluster.roll("fixed", canary)
+        cluster.kill(leader)
+        cluster.kill(other)
+        await cluster.deploy("fixed", leader, other)
+        await until(cluster.blocked, "the cluster is blocked")
+        advice = cluster.blocked()[0]
+        assert "restart the nodes with code version old" in advice
+        if remedy == "keep":
+            await redeploy(cluster, advice)
+        else:
+            cluster.accept(advice.rpartition("` on ")[2])
+            cluster.seen = dict.fromkeys(cluster.seen, 180)  # and not the canary's 181
+        await cluster.check("fixed", is_routine=False)
+
+
+@virtual
+async def test_a_learner_of_a_blocked_cluster_can_be_promoted_and_accepted():
+    async with Shops(as_custom) as cluster:
+        leader, _, learner = await cluster.by_role()
+        await cluster.nodes[leader].change_membership([AddLearner(node=learner, address=cluster.addresses[learner])])
+        await cluster.order(cluster.nodes[leader])
+        await asyncio.sleep(1)
+        for name in cluster.names:
+            cluster.kill(name)
+        await cluster.deploy("fixed")
+        await until(cluster.blocked, "the cluster is blocked")
+        promotion = AddVoter(node=learner, address=cluster.addresses[learner])
+        await cluster.nodes[await cluster.leader()].change_membership([promotion], timeout=5)
+        cluster.accept(learner)
+        cluster.seen = dict.fromkeys(cluster.seen, 180)
+        await cluster.check("fixed", is_routine=False)
 
 
 @each_kind
