@@ -226,7 +226,7 @@ class Rollout:
         snapshots, since = self._state.snapshots, self._standing.record.since
         has_advanced = self._standing.whole_digest.is_busy
         for each in snapshots.progress():
-            if each.peer not in peers or peers[each.peer].has_other_code:
+            if each.peer is None or each.peer not in peers or peers[each.peer].has_other_code:
                 continue
             if each.phase == "writing":
                 has_advanced |= snapshots.last_error is None
