@@ -39,6 +39,7 @@ def test_the_api_of_a_release_is_still_there(broken_since, commit):
 
 
 def test_removals_are_noticed(broken_since, monkeypatch):
+    _ = replog.blocking.Node, replog.ThreadedNode  # their first import copies the signatures of `Node`
     monkeypatch.delattr(replog.wal, "Reader")
     monkeypatch.delattr(replog.Node, "submit")
     monkeypatch.delattr(replog.Node, "propose_local")  # a deprecated alias
