@@ -143,7 +143,7 @@ class Rollout:
             if each.version != own.in_force
             else f"{node} waits for {'a snapshot' if each.needs_snapshot else 'a comparison'}"
             for node, each in reports
-            if own.in_force and (each.version != own.in_force or each.provisional_from)
+            if own.in_force and each.version and (each.version != own.in_force or each.provisional_from)
         ]
         return "; ".join([f"code version {own.in_force} is in force", *others]) if others else ""
 
