@@ -77,7 +77,7 @@ class Digester:
     def step(self, *, is_urgent: bool = False) -> None:
         if self._steps is None:
             return
-        now = self._application.now
+        now, budget = self._application.now, self._application.snapshot_digests
         began = now()
         try:
             next(self._steps)
@@ -87,13 +87,14 @@ class Digester:
             digest: Digest = end.value
             spent = max(self._spent + now() - began, digest.thread_seconds)
             self._cost, self._previous = min(spent, self._previous or spent), spent
-            self._application.snapshot_digests.cost_seconds = self._cost
+            budget.cost_seconds = spent
             owed = min(max(self._paid_at - began, -_SAVED_SECONDS), _SAVED_SECONDS + self.interval_seconds())
             self._paid_at = began + owed + self.interval_seconds()
             self._steps = None
             self._done(digest)
         else:
             self._spent += now() - began
+            budget.cost_seconds = max(budget.cost_seconds, self._spent)  # the state may have grown
 
     def cancel(self) -> None:
         self._steps = None

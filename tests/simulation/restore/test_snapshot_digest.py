@@ -6,6 +6,7 @@ import logging
 import re
 from contextlib import suppress
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,8 +16,9 @@ from replog.errors import ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import DigestBudget
+from replog.replica.audit.digester import Digester
 from replog.restore import plan_restore
-from replog.statemachine import finish
+from replog.statemachine import Digest, finish
 from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
@@ -343,3 +345,27 @@ def test_slow_digests_go_into_fewer_snapshots(cost_seconds, admitted):
     budget.cost_seconds = cost_seconds
 
     assert [now for now in (0, 1, 6, 1000) if budget.take(now)] == admitted
+
+
+def test_a_state_that_has_grown_gets_no_digest_as_soon_as_a_comparison_shows_its_cost():
+    clock = SimpleNamespace(seconds=0.0)
+
+    def digest(_index, steps):
+        for _ in range(steps):
+            clock.seconds += 0.1
+            yield
+        return Digest({})
+
+    budget = DigestBudget()
+    digester = Digester(SimpleNamespace(now=lambda: clock.seconds, digest=digest, snapshot_digests=budget))
+    digester.begin(1, 0, lambda _: None)
+    assert budget.take(1000)
+
+    digester.begin(2, 10, lambda _: None)
+    for _ in range(8):
+        digester.step()
+    assert digester.is_busy
+    assert not budget.take(2000)
+    while digester.is_busy:
+        digester.step()
+    assert not budget.take(3000)
