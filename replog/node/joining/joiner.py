@@ -4,10 +4,6 @@ It runs while the node has no data, and for as long as it has a `JoinRecord`. Th
 before the node asks to join, and removed once its membership is committed. So a node asks again if
 a leader has sent it entries and then lost the change that added it, but a removed member does not.
 
-A member that restarts at a new address asks too, until it hears from a leader. The leader moves it
-only if no node with its id answers at the recorded address. If one does, this node may be a clone,
-so it stops asking: it must not take the original's place when that restarts.
-
 The record is written on the event loop, so that no other call comes between a check and its effect.
 That happens a few times in the life of a node, before it serves.
 """
@@ -35,7 +31,6 @@ from replog.storage.data_directory import data_directory_of
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
 from replog.storage.join_record import NO_RECORD, JoinRecord, JoinRecordFile, Pledge
-from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import EntryKind, Membership
 
@@ -48,8 +43,6 @@ _POLL_SECONDS: Final = 0.05
 _TIMEOUT_SECONDS_MIN: Final = 2.0
 """Founding counts an election timeout as at least this long, since members redial once a second."""
 _ERRORS_SHOWN_MAX: Final = 3
-STILL_ANSWERS: Final = "still answers at its member address"
-"""Part of the leader's refusal to move a member. The asking node searches for this text."""
 _START_OVER: Final = "if it is lost for good, stop all empty nodes and run `replog reset DATA_DIR --yes` on each"
 
 
@@ -79,8 +72,6 @@ class Joiner:
         self._is_confirmed = False
         """The leader has reported that this node's membership is committed."""
         self._outcome = "asking the seeds"
-        self._move_outcome = ""
-        """The answer to this member's latest request for a new address."""
         self._task: asyncio.Task[None] | None = None
 
     def open(self, storage: Storage, address: Callable[[], str]) -> None:
@@ -93,43 +84,18 @@ class Joiner:
             raise ConfigError("join", self._config.join, "no value, because this node has no data directory")
 
     def start(self) -> None:
-        name = f"replog-join-{self._config.node_id}"
         if self._record != NO_RECORD or (self._config.join and not self._is_done()):
+            name = f"replog-join-{self._config.node_id}"
             self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
-        elif self._config.join and self._config.advertise_address and self._former_address():
-            # Only an explicit address counts. The member address may be a name for the bound one.
-            self._task = asyncio.get_running_loop().create_task(self._ask_to_move(), name=name)
 
     async def stop(self) -> None:
         await cancel_and_wait(self._task)
 
     @property
     def waiting_for(self) -> str:
-        """Why this node is not a member yet, or no member finds it; otherwise empty."""
+        """Why this node, which has seeds, is not a member yet; otherwise empty."""
         is_joining = self._config.join and self._task is not None and not self._task.done() and not self._is_done()
-        if is_joining:
-            return f"joining: {self._outcome}"
-        if not self._is_unfound():
-            return ""
-        node, address = self._config.node_id, self._address()
-        return self._move_outcome or (
-            f"{node} is a member at {self._former_address()}, but advertises {address}; if it has moved, run "
-            f"`replog member update {node} {quote(address)}`"
-        )
-
-    def _former_address(self) -> str:
-        """This member's recorded address, if it advertises another; otherwise empty."""
-        replica, node = self._replica, self._config.node_id
-        member = replica.core.membership.members.get(node)
-        if member is None or member.incarnation != replica.storage.recovered.incarnation:
-            return ""
-        recorded = replica.peers.relocation.addresses.get(node, member.address)
-        return recorded if recorded != self._address() else ""
-
-    def _is_unfound(self) -> bool:
-        """Whether the members may be dialling this node at an address that it has left."""
-        core, is_connected = self._replica.core, self._replica.peers.announcer.is_connected
-        return core.is_cut_off and bool(self._former_address()) and not any(map(is_connected, core.peers))
+        return f"joining: {self._outcome}" if is_joining else ""
 
     @property
     def _replica(self) -> Replica:
@@ -265,16 +231,6 @@ class Joiner:
         leader, refusal = await self.seeds.call(leader_address, methods.JOIN, self.profile())
         self._is_confirmed = not refusal
         return refusal or f"{leader.node_id} has added this node; waiting for the log"
-
-    async def _ask_to_move(self) -> None:
-        while self._group.is_running and self._replica.core.leader is None and STILL_ANSWERS not in self._move_outcome:
-            try:
-                witness = founding.witness(await self.seeds.discover(self.profile())) if self._is_unfound() else None
-                if witness is not None and witness.leader_address:
-                    _, self._move_outcome = await self.seeds.call(witness.leader_address, methods.JOIN, self.profile())
-            except ReplogError as error:
-                logger.info("%s: asking for a new member address: %s", self._config.node_id, error)
-            await asyncio.sleep(_PAUSE_SECONDS_MAX * random.uniform(0.25, 0.75))
 
     async def _propose(self, founders: list[Profile]) -> str:
         core = self._replica.core

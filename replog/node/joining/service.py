@@ -6,17 +6,15 @@ A node certificate authorizes these calls for the id that it names, and for no o
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from replog.client.admin import Unreachable
-from replog.errors import MalformedMessage, MembershipChangePending, MembershipRefused, ReplogError
+from replog.errors import MalformedMessage, MembershipRefused, ReplogError
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
 from replog.node.group import Group
 from replog.node.joining import seeds
-from replog.node.joining.joiner import STILL_ANSWERS, Joiner
+from replog.node.joining.joiner import Joiner
 from replog.node.joining.profile import Profile
 from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
@@ -94,9 +92,6 @@ class JoinService:
         core = group.running().replica.core
         if is_member(joiner, core.membership_at(core.committed_index)):
             return
-        if self._may_move(joiner):
-            await self._move(joiner, audit)
-            return
         self._check(joiner)
         await self._check_reachable(joiner)
 
@@ -110,47 +105,6 @@ class JoinService:
 
         # If another change is pending, the joiner asks again.
         await group.commit_change(add, seeds.REQUEST_SECONDS)
-
-    def _may_move(self, joiner: Profile) -> bool:
-        """Whether `joiner` has a member's data, is a connected peer, and wants a free address."""
-        replica = self._group.running().replica
-        members = replica.core.membership.members
-        return (
-            replica.core.is_leader
-            and self.accepts_joins
-            and self._group.config.auto_readmit
-            and joiner.node_id in members
-            and members[joiner.node_id].incarnation == joiner.incarnation
-            and replica.peers.announcer.is_connected(joiner.node_id)
-            and all(member.address != joiner.address for member in members.values())
-        )
-
-    async def _move(self, joiner: Profile, audit: Callable[[str], None]) -> None:
-        """Record a member's new address, and make it a learner until it has caught up there.
-
-        It may be a clone that lacks its original's latest votes and acknowledgements. As in a
-        readmission, that is safe because a learner is in no quorum.
-        """
-        group, node = self._group, joiner.node_id
-        core = group.running().replica.core
-        member = core.membership.members[node]
-        with suppress(Unreachable):
-            found, _ = await self._joiner.seeds.call(member.address, methods.DISCOVER, self._joiner.profile())
-            if found.node_id == node:
-                raise MembershipRefused(
-                    f"{node} {STILL_ANSWERS} {member.address}; if this node is a copy of it, stop this node"
-                )
-        await self._check_reachable(joiner)
-
-        def move() -> EntryId:
-            if not self._may_move(joiner) or core.membership.members[node] != member:
-                raise MembershipChangePending(f"{node} has changed meanwhile; retry shortly")
-            entry = core.change_membership([AddLearner(node=node, address=joiner.address, stays=member.stays_learner)])
-            audit(f"moving {node} from {member.address} to {joiner.address}")
-            logger.warning("%s: %s has moved from %s to %s", group.config.node_id, node, member.address, joiner.address)
-            return entry
-
-        await group.commit_change(move, seeds.REQUEST_SECONDS)
 
     def _check(self, joiner: Profile) -> None:
         replica = self._group.running().replica

@@ -8,9 +8,6 @@ import pytest
 
 from replog import OutcomeUnknown
 from replog.node.group import Group
-from replog.node.joining.joiner import Joiner
-from replog.node.joining.service import JoinService
-from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.admission import Admission
 from replog.replica.peers.members import Members
 from replog.storage.quorum_recovery import record_move
@@ -162,62 +159,6 @@ def test_no_member_dials_a_clone_of_its_leader():
     run(the_leader_is_cloned(), seed=1)
 
 
-async def restart_at(cluster, name, port, **options):
-    await cluster.stop(name)
-    cluster.addresses[name], cluster.settings[name] = f"{name}:{port}", {}
-    cluster.options[name] |= {"join": ["all:7000"], "advertise_address": cluster.addresses[name], **options}
-    await cluster.start(name)
-
-
-@virtual
-async def test_a_member_rejoins_at_each_new_address():
-    async with Moving() as cluster:
-        await cluster.nodes[await cluster.leader()].transfer_leadership("n3")
-        for port in (8000, 9000, 7000):
-            await restart_at(cluster, "n3", port)
-            await cluster.formed()
-            assert (await cluster.membership()).members["n3"].address == f"n3:{port}"
-            assert await cluster.nodes["n3"].propose(b"k=moved") == b"ok"
-
-
-@pytest.mark.parametrize(
-    ("own", "others"),
-    [({"join": []}, {}), ({"advertise_address": ""}, {}), ({}, {"accept_joins": False}), ({}, {"auto_readmit": False})],
-)
-@virtual
-async def test_a_member_that_is_not_moved_names_the_remedy(own, others):
-    cluster = Moving()
-    for name in THREE:
-        cluster.options[name] |= others
-    async with cluster:
-        await restart_at(cluster, "n3", 8000, **own)
-        await asyncio.sleep(5)
-        await cluster.says("n3", "replog member update n3 ")
-
-        await cluster.nodes[await cluster.leader()].change_membership([UpdateMember(node="n3", address="n3:8000")])
-        await cluster.formed()
-
-
-async def a_clone_asks_for_its_originals_place():
-    async with Moving() as cluster:
-        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
-        await asyncio.sleep(1)
-        cluster.disks["n4"] = image_of(cluster, "n3")
-        cluster.disks["n4"].process_exit()
-        cluster.options["n4"] = {"node_id": "n3", "join": ["n1:7000"], "advertise_address": "n4:7000"}
-        await cluster.start("n4")
-        await asyncio.sleep(5)
-        assert (await cluster.membership()).members["n3"].address == "n3:7000"
-
-        await cluster.stop("n3")
-        await asyncio.sleep(10)
-        assert (await cluster.membership()).members["n3"].address == "n3:7000"
-
-
-def test_a_clone_does_not_replace_its_original_even_when_that_stops_later():
-    run(a_clone_asks_for_its_originals_place(), seed=1)
-
-
 @pytest.mark.parametrize(
     ("change", "scenario"),
     [
@@ -225,11 +166,6 @@ def test_a_clone_does_not_replace_its_original_even_when_that_stops_later():
         ((PeerTransport._other_address, "node == self._leader()", "False"), a_replay_is_interrupted),
         ((Admission.presumed_leader, "== claim.run.latest", ""), the_leader_is_cloned),
         ((Group._follow_addresses, "has_changed and", "False and"), a_replaying_node_proposes),
-        ((JoinService._move, "found.node_id == node", "False"), a_clone_asks_for_its_originals_place),
-        (
-            (Joiner._ask_to_move, "STILL_ANSWERS not in self._move_outcome", "True"),
-            a_clone_asks_for_its_originals_place,
-        ),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):
