@@ -91,10 +91,11 @@ class Members:
 
         The memberships that a node passes while it catches up are history: their addresses may be
         dead, or belong to another cluster by now. So it keeps the addresses that it has, and
-        replies to other peers at those that they advertise.
+        replies to other peers at those that they advertise. Without a leader it cannot catch up,
+        so it takes the newest addresses that it has, which an election may need.
         """
         peers, moved = sorted(self._core.peers.items()), self._relocation.addresses
-        if self._addresses is None or not self._admission.lacks_commit:
+        if self._addresses is None or self._core.is_cut_off or not self._admission.lacks_commit:
             self._addresses = {node: moved.get(node, member.address) for node, member in peers}
         addresses = self._addresses
         before, self._expected = self._expected, {node: self._directories.expected(node) for node, _ in peers}

@@ -8,6 +8,7 @@ import pytest
 
 from replog import OutcomeUnknown
 from replog.node.group import Group
+from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.admission import Admission
 from replog.replica.peers.members import Members
 from replog.storage.quorum_recovery import record_move
@@ -139,6 +140,31 @@ async def test_a_recorded_address_that_works_is_preferred_to_the_advertised_one(
         await cluster.formed()
 
 
+async def the_leader_dies_during_a_replay():
+    """n2 is down while n3 moves. It has passed that entry, but not caught up, when n1 dies."""
+    async with Moving() as cluster:
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await cluster.stop("n2")
+        await cluster.fill()
+        await cluster.stop("n3")
+        cluster.addresses["n3"] = "n3:8000"
+        move = cluster.nodes["n1"].change_membership([UpdateMember(node="n3", address="n3:8000")], force=True)
+        await asyncio.gather(move, cluster.start("n3"))
+        await cluster.fill()
+        await cluster.fill()
+        await cluster.start("n2")
+        core = cluster.nodes["n2"]._group.owner.replica.core
+        while core.membership_at(core.persisted_index).members["n3"].address != "n3:8000":
+            await asyncio.sleep(0.0001)
+        cluster.kill("n1")
+        await until(cluster.leaders, "the majority elects a leader", 10)
+        assert await cluster.nodes["n3"].propose(b"k=late", timeout=5) == b"ok"
+
+
+def test_a_node_without_a_leader_dials_the_newest_addresses_that_it_has():
+    run(the_leader_dies_during_a_replay(), seed=1)
+
+
 async def the_leader_is_cloned():
     async with Moving() as cluster:
         leader = await cluster.leader()
@@ -163,6 +189,7 @@ def test_no_member_dials_a_clone_of_its_leader():
     ("change", "scenario"),
     [
         ((Members.announce, "self._admission.lacks_commit", "False"), a_node_joins_after_moves),
+        ((Members.announce, "self._core.is_cut_off", "False"), the_leader_dies_during_a_replay),
         ((PeerTransport._other_address, "node == self._leader()", "False"), a_replay_is_interrupted),
         ((Admission.presumed_leader, "== claim.run.latest", ""), the_leader_is_cloned),
         ((Group._follow_addresses, "has_changed and", "False and"), a_replaying_node_proposes),
