@@ -477,8 +477,9 @@ class NodeConfig:
     code_version: str = ""
     """A name for the application's code on this node, such as a release number or a commit hash.
 
-    If empty, a fingerprint of the state machine's source and imports is used. Set it if commands
-    depend on something else, such as a data file. It must then change whenever their behaviour may.
+    If empty, a fingerprint of the state machine's source, its imports and the code that is wired
+    into it is used. Set it if commands depend on something else, such as a data file. It must then
+    change whenever their behaviour may.
     """
     assume_version_2_log: bool = False
     """Start even if the log has a command that builds before cluster version 3 applied differently.

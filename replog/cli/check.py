@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Annotated
 
 import typer
@@ -13,7 +14,7 @@ from replog.cli.groups import Commands
 from replog.cli.options import Request
 from replog.cli.output import Form, emit, say
 from replog.errors import ReplogError, Unavailable, WrongClass
-from replog.server.state_machine import MACHINE_HELP, load_application
+from replog.server.state_machine import MACHINE_HELP, load_application, module_names
 from replog.statemachine import StateMachine, internal_hooks
 
 app = Commands()
@@ -51,11 +52,11 @@ def check(
     from replog.objects.evolution.compatibility import UpgradeFinding
     from replog.server.upgrade_check import check_cluster, check_directory, trial_machine
 
-    label = label.strip()
+    label, name = label.strip(), ",".join(machine)
     try:
-        loaded = load_application(",".join(machine))
+        loaded = load_application(name)
         if isinstance(loaded, StateMachine) and not internal_hooks(loaded)._replog_has_fixed_rules:
-            _print_notes(_version_notes(loaded, label, data_dir, request))
+            _print_notes(_version_notes(loaded, label, module_names(name), data_dir, request))
             if not request.as_json:
                 say("only the code version was compared, because a StateMachine has no schema")
             return
@@ -63,7 +64,7 @@ def check(
     except WrongClass as error:
         findings = [UpgradeFinding(str(error))]
     else:
-        code.code_label = label
+        code.code_label, code.served_modules = label, module_names(name)
         if data_dir is not None:
             findings = check_directory(code, data_dir)
         else:
@@ -74,7 +75,7 @@ def check(
             findings = asyncio.run(checking)
         if not any(each.is_error for each in findings):  # the notes say how to deploy
             try:
-                notes = code.notes or _version_notes(code, label, data_dir, request)
+                notes = code.notes or _version_notes(code, label, code.served_modules, data_dir, request)
             except (ReplogError, OSError) as error:
                 notes = [f"the code version in force cannot be read: {error}"]
             _print_notes(notes)
@@ -92,18 +93,22 @@ def check(
         raise typer.Exit(EXIT_FAILURE)
 
 
-def _version_notes(machine: StateMachine, label: str, data_dir: str | None, request: Request) -> list[str]:
+def _version_notes(
+    machine: StateMachine, label: str, served_modules: Sequence[str], data_dir: str | None, request: Request
+) -> list[str]:
     from replog.cli.cluster.calls import ask
     from replog.client.cluster_report import report_of
     from replog.node.code_version import code_version
     from replog.server.code_check import version_in_directory, version_notes
 
     if data_dir is not None:
-        return version_notes(code_version(machine, label), version_in_directory(data_dir))
-    report = report_of(ask(request, lambda calls: calls.statuses()))
-    if report.cluster_id is None:
-        raise Unavailable("; ".join(report.notes))
-    return version_notes(code_version(machine, label), report.code_version_in_force)
+        in_force = version_in_directory(data_dir)
+    else:
+        report = report_of(ask(request, lambda calls: calls.statuses()))
+        if report.cluster_id is None:
+            raise Unavailable("; ".join(report.notes))
+        in_force = report.code_version_in_force
+    return version_notes(code_version(machine, label, served_modules), code_version(machine, label), in_force)
 
 
 def _print_notes(notes: list[str]) -> None:

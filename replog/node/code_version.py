@@ -7,13 +7,13 @@ same code must agree on it, so it depends on no path, module name or run-time va
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from types import MemberDescriptorType
 from typing import Any, Final
 
-from replog.node.fingerprint.classes import fingerprint_of
+from replog.node.fingerprint.classes import fingerprint_of, imported_modules, injected_modules
 from replog.node.fingerprint.contents import checksum
 from replog.statemachine import DiskStateMachine, StateMachine, internal_hooks
 
@@ -24,17 +24,19 @@ _ITEMS_MAX: Final = 64
 """How far a collection is searched for wrapped machines. It may hold the whole state."""
 
 
-def code_version(machine: StateMachine, label: str) -> str:
+def code_version(machine: StateMachine, label: str, served_modules: Sequence[str] = ()) -> str:
     """The version of the code of `machine`, such as `3fa9c2d1e07b python-3.11 sqlite-3.40.1`.
 
     `label`, unless empty, replaces the fingerprint of the source. The version is empty if only the
-    cluster version decides what the machine's commands do.
+    cluster version decides what the machine's commands do. `served_modules` are the modules that
+    MACHINE names on the command line, which may configure the machine with plain values.
     """
     if internal_hooks(machine)._replog_has_fixed_rules:
         return ""
     machines = list(_with_wrapped(machine))
     sqlite = {each._replog_sqlite_version for _, each in machines if issubclass(type(each), DiskStateMachine)}
-    words = [_shortened(label) or _fingerprint(machines), f"python-{sys.version_info[0]}.{sys.version_info[1]}"]
+    name = _shortened(label) or _fingerprint(machines, served_modules)
+    words = [name, f"python-{sys.version_info[0]}.{sys.version_info[1]}"]
     return " ".join([*words, *(f"sqlite-{each}" for each in sorted(sqlite) if each)])
 
 
@@ -47,9 +49,10 @@ def _shortened(label: str) -> str:
     return f"{start}~{checksum(text)[:_DIGITS]}"
 
 
-def _fingerprint(machines: list[tuple[str | None, Any]]) -> str:
-    parts: set[str] = set()
+def _fingerprint(machines: list[tuple[str | None, Any]], served_modules: Sequence[str]) -> str:
+    parts = {each for name in served_modules for each in imported_modules(name)}
     for path, machine in machines:
+        parts |= injected_modules(type(machine), _attributes(machine).values())
         for role, cls in [("", type(machine)), *internal_hooks(machine)._replog_hosted_classes()]:
             found = fingerprint_of(cls)
             parts |= found.modules

@@ -112,6 +112,8 @@ class Group:
         self.cluster = cluster
         self.config = config
         self.state_machine = state_machine
+        self.served_modules: Sequence[str] = ()
+        """The modules that `replog serve` was given in MACHINE, for the code version."""
         self.observations = Observations()
         self.owner: Owner | None = None
         """Set by `connect`, and kept after the owner has stopped or failed."""
@@ -149,7 +151,7 @@ class Group:
         """
         self._context, self._threads = copy_context(), workers
         application = self._new_application()
-        application.code_version = code_version(self.state_machine, self.config.code_version)
+        application.code_version = code_version(self.state_machine, self.config.code_version, self.served_modules)
         meter = MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass
             object.__setattr__(application.disk_machine, "_replog_meter", meter)

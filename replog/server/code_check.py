@@ -22,10 +22,19 @@ from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.types import EntryKind, Index
 
 
-def version_notes(new: str, in_force: str) -> list[str]:
-    """What to tell about deploying the code version `new`; nothing if it is in force already."""
+def version_notes(new: str, embedded: str, in_force: str) -> list[str]:
+    """What to tell about deploying the code version `new`; nothing if it is in force already.
+
+    `embedded` is the version that the same machine has without the modules that MACHINE names.
+    """
     if not in_force:
         return ["no code version in force was found, so it is unknown whether behaviour may change"]
+    if new != in_force == embedded:
+        note = (
+            f"in a program that embeds the node, this code has version {in_force}, which is in force. With"
+            f" `replog serve`, the module in MACHINE counts too, and gives version {new}"
+        )
+        return [note]
     change = f"behaviour may change: this code has version {new}, and {in_force} is in force"
     return [] if new == in_force else [f"{change}. Clean restarts deploy it, and keep the acknowledged results"]
 

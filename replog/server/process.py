@@ -50,7 +50,7 @@ from replog.server.etcd_variables import etcd_warnings
 from replog.server.local_files import write_atomically
 from replog.server.logs import log_to_stderr, print_always
 from replog.server.reload import Reloader
-from replog.server.state_machine import KEY_VALUE, make_machine
+from replog.server.state_machine import KEY_VALUE, make_machine, module_names
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
@@ -109,7 +109,9 @@ def make_node(configuration: Configuration) -> Node:
     services = etcd if isinstance(machine, KeyValueStore) else None
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)  # memory, descriptors and CPU, under their standard names
-    return Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)
+    node = Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)
+    node._group.served_modules = module_names(configuration.process.app)
+    return node
 
 
 def _prepare(configuration: Configuration, make: MakeNode, *, is_local: bool = True) -> Node:

@@ -65,6 +65,11 @@ def _parts(name: str) -> list[re.Match[str]]:
     return found if len(found) == len(texts) and all(map(str.isidentifier, words)) else []
 
 
+def module_names(name: str) -> list[str]:
+    """The modules that `name` refers to; none for `kv` and `sql`."""
+    return [part["module"] for part in _parts(old_settings.current_app(name))]
+
+
 def make_machine(name: str) -> StateMachine:
     """A new state machine. Raises `ConfigError`, whatever is wrong with it."""
     # Commands check configurations, too, and need no state machine.

@@ -80,6 +80,8 @@ class TrialMachine(ObjectMachine):
         self.restored: Snapshot | None = None
         self.code_label = ""
         """The setting `code_version` that this code will run with."""
+        self.served_modules: Sequence[str] = ()
+        """The modules that MACHINE names."""
         self.notes: list[str] = []
         """Changes of behaviour, which are no obstacle to the deployment."""
 
@@ -216,7 +218,7 @@ class _TrialReplay(Replay):
         super().__init__(application, marks, index)
         self._machine = machine
         self._directory = directory
-        application.code_version = code_version(machine, machine.code_label)
+        application.code_version = code_version(machine, machine.code_label, machine.served_modules)
 
     def at_stop(self, index: Index, time: Time) -> None:
         try:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from inspect import getattr_static
+from threading import Lock
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from replog.node.fingerprint.contents import Contents, checksum, constant_checksum, nested_code, of_bytecode
 from replog.node.fingerprint.modules import ImportGraph, Module, globals_of
+from replog.node.fingerprint.wiring import Wiring
 from replog.text.loggers import named_logger
 
 _DECORATORS_MAX: Final = 16
@@ -20,21 +22,48 @@ class Fingerprint(NamedTuple):
     identity: str
     """Tells the class from others in the same modules. Empty for a class of replog or Python."""
     modules: frozenset[str]
-    """The checksums of the modules of the class and its bases, and of all that they import."""
+    """The checksums of the modules of the class and its bases, and of all that they reach."""
+    wiring: Wiring | None = None
 
 
 _known: Final[WeakKeyDictionary[type, Fingerprint]] = WeakKeyDictionary()
+_computing: Final = Lock()
+"""Nodes in several threads share the import graph of a class."""
 
 
 def fingerprint_of(cls: type) -> Fingerprint:
-    """Files are read once per class, since a later edit does not change the loaded code."""
+    """Files and globals are read once per class.
+
+    A later edit does not change the loaded code, and commands may have filled the globals since.
+    """
     try:
-        if cls not in _known:
-            _known[cls] = _compute(cls)
-        return _known[cls]
+        with _computing:
+            if cls not in _known:
+                _known[cls] = _compute(cls)
+            return _known[cls]
     except Exception as error:  # noqa: BLE001 - an unusual importer must not keep a node from starting
         logger.warning("cannot fingerprint the code of %s (%r); set `code_version`", cls.__qualname__, error)
         return Fingerprint(cls.__qualname__, frozenset())
+
+
+def injected_modules(cls: type, attributes: Iterable[object]) -> frozenset[str]:
+    """The checksums of the modules that only the `attributes` of an instance of `cls` lead to."""
+    wiring = fingerprint_of(cls).wiring
+    try:
+        with _computing:
+            return wiring.of_attributes(attributes) if wiring else frozenset()
+    except Exception as error:  # noqa: BLE001 - an unusual object must not keep a node from starting
+        logger.warning("cannot fingerprint the attributes of %s (%r); set `code_version`", cls.__qualname__, error)
+        return frozenset()
+
+
+def imported_modules(name: str) -> frozenset[str]:
+    """The checksums of the loaded module `name`, and of all that it imports."""
+    module = Module.of_globals(globals_of(name))
+    if not module.file or not module.is_application:
+        return frozenset()
+    graph = ImportGraph(module)
+    return graph.checksums([(graph.contents(module), module.package)])
 
 
 def _compute(cls: type) -> Fingerprint:
@@ -55,17 +84,24 @@ def _compute(cls: type) -> Fingerprint:
             contents, line = _without_source(base), 0
             roots.append((contents, home.package))
         identities.append(checksum(base.__qualname__, str(line), contents.checksum))
-    return Fingerprint("".join(identities), graph.checksums(roots))
+    wiring = Wiring(graph)
+    wired = wiring.of_class(cls, {home: _globals(base) for base, home in homes.items() if home.file})
+    return Fingerprint("".join(identities), graph.checksums(roots) | wired, wiring)
 
 
 def _home(cls: type) -> Module | None:
     """The module that defines `cls`; None if that is part of replog or Python."""
+    module = Module.of_globals(_globals(cls))
+    return module if module.is_application else None
+
+
+def _globals(cls: type) -> Mapping[str, Any]:
+    """The globals of the module that defines `cls`."""
     # A method also knows a module that is not in `sys.modules`, or has been replaced there.
     names = next((each.__globals__ for each in _own_methods(cls)), None)
     if names is None and cls.__module__ in ("abc", "types") and cls.__name__ not in globals_of(cls.__module__):
         names = {}  # a class that is made by a call is attributed to the module of its metaclass
-    module = Module.of_globals(globals_of(cls.__module__) if names is None else names)
-    return None if module.is_standard or module.name.partition(".")[0] == "replog" else module
+    return globals_of(cls.__module__) if names is None else names
 
 
 def _own_methods(cls: type) -> Iterator[FunctionType]:
@@ -105,7 +141,7 @@ def _without_source(cls: type) -> Contents:
             pending += [] if home.file else sorted(vars(value).items())
         for function in _functions(value):
             module = Module.of_globals(function.__globals__)
-            if id(function) in seen or module.is_standard or module.name.partition(".")[0] == "replog":
+            if id(function) in seen or not module.is_application:
                 continue
             seen.add(id(function))
             contents = of_bytecode(function.__code__)

@@ -25,6 +25,8 @@ class Contents(NamedTuple):
     """Dotted names, which may be relative. `from a import b` gives `a.b`, whatever `b` is."""
     classes: frozenset[str] = frozenset()
     """The names in its `class` statements, if it has source."""
+    eager_imports: tuple[str, ...] = ()
+    """The imports that are certain to have run once the module is loaded, if it has source."""
 
 
 _parsed: Final[dict[str, Contents]] = {}
@@ -46,12 +48,13 @@ def of_source(source: bytes) -> Contents:
     if key not in _parsed:
         try:
             with _parsing, warnings.catch_warnings(action="ignore"):  # `-W error` must not change the result
-                statements = list(_statements(parse_source(source).body))
+                body = parse_source(source).body
+                statements = list(_statements(body))
         except (SyntaxError, ValueError, RecursionError):
-            statements = []
+            body, statements = [], []
         imports = (*_imports(statements), *(name.decode() for name in _IMPORT_CALL.findall(source)))
         classes = frozenset(each.name for each in statements if isinstance(each, ast.ClassDef))
-        _parsed[key] = Contents(key, imports, classes)
+        _parsed[key] = Contents(key, imports, classes, tuple(_imports(body)))
     return _parsed[key]
 
 

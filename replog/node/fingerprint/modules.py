@@ -48,6 +48,11 @@ class Module:
         library = Path(globals_of("contextlib").get("__file__", "")).parent
         return not self.file.endswith(".py") or Path(self.file).is_relative_to(library)
 
+    @property
+    def is_application(self) -> bool:
+        """Whether it belongs to the application or its libraries, and not to Python or replog."""
+        return not self.is_standard and self.name.partition(".")[0] != "replog"
+
     def read(self) -> Contents:
         """The contents of its source, bytecode or shared library, whichever it has."""
         with suppress(Exception):  # a loader may raise anything
@@ -125,6 +130,17 @@ class ImportGraph:
             pending += ((self.contents(each), each.package) for each in imported.keys() - seen)
             seen.update(imported)
         return frozenset(checksums)
+
+    def reachable(self, roots: Iterable[Module], *, eagerly: bool = False) -> set[Module]:
+        """`roots` and the modules that they import. `eagerly` leaves out the lazy imports."""
+        pending = list(found := set(roots))
+        while pending:
+            module = pending.pop()
+            contents = self.contents(module)
+            names = contents.eager_imports if eagerly else contents.imports
+            pending += (new := {each for name in names for each in self._resolve(name, module.package)} - found)
+            found |= new
+        return found
 
     def contents(self, module: Module) -> Contents:
         if module not in self._contents:

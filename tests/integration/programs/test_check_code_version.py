@@ -1,12 +1,15 @@
 """`replog check` notes another code version, for every kind of state machine."""
 
 import asyncio
+import sys
 
 import pytest
 
 import replog
 from replog.cli.main import run
 from replog.config import TEST_MIN
+from replog.server.config_file import Configuration, EtcdOptions, ProcessConfig
+from replog.server.process import make_node
 from replog.server.state_machine import load_application
 from tests.integration.cluster_of_nodes import free_ports, until
 
@@ -51,3 +54,30 @@ async def test_only_another_code_version_is_noted(app, tmp_path, capsys):
 
 def test_a_wrong_directory_is_refused(tmp_path):
     assert run(["check", "sql", "--data-dir", str(tmp_path)]) == 2
+
+
+@pytest.mark.parametrize("machine", ["examples.counter:Counter", "tests.unit.objects.releases:Store"])
+async def test_the_module_in_machine_counts(machine, tmp_path, monkeypatch, capsys):
+    module, name = machine.split(":")
+    source, data = tmp_path / "wired_service.py", str(tmp_path / "data")
+    source.write_text(f"from {module} import {name} as Machine\nRATE = 1\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, "wired_service", raising=False)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    cluster = replog.ClusterConfig(initial_members={"n1": address})
+    config = replog.NodeConfig(node_id="n1", data_dir=data, bind_address=address, **TEST_MIN)
+
+    async def notes():
+        capsys.readouterr()
+        assert await asyncio.to_thread(run, ["check", "wired_service:Machine", "--json", "--data-dir", data]) == 0
+        return capsys.readouterr().err
+
+    async with replog.Node(cluster, config, load_application("wired_service:Machine")) as node:
+        await until(lambda: node.status().code_version_in_force)
+    assert "embeds the node" in await notes()
+    process = ProcessConfig(app="wired_service:Machine", insecure=True)
+    async with make_node(Configuration(cluster=cluster, node=config, process=process, etcd=EtcdOptions())) as node:
+        await until(lambda: node.status().code_version_in_force == node.status().code_version)
+    assert await notes() == ""
+    source.write_text(source.read_text().replace("1", "2"))
+    assert "behaviour may change" in await notes()

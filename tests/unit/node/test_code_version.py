@@ -111,7 +111,7 @@ def edited(name: str, old: str, new: str) -> dict[str, str]:
 @pytest.fixture
 def version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Version:
     """Loads the files from a new directory, and returns the version of the expression `machine`."""
-    numbers, top_level = count(), {re.split("[./]", name)[0] for name in FILES}
+    numbers, top_level = count(), {re.split("[./]", name)[0] for name in [*WIRED, "program"]}
     for name in top_level:
         monkeypatch.delitem(sys.modules, name, raising=False)
 
@@ -263,3 +263,88 @@ def test_the_setting_need_not_be_quoted(tmp_path: Path, written: str) -> None:
     path.write_text(f"[node]\ncode_version = [{written}]\n")
     with pytest.raises(ConfigError, match="code_version"):
         config_file.load(str(path), required)
+
+
+MONEY = """
+import digits
+def fee(cents): return cents + 1
+class Rules:
+    def fee(self, cents): return cents
+"""
+WIRED = FILES | {
+    "money.py": MONEY,
+    "digits.py": "N = 1\n",
+    "acme.py": "def fee(cents): return 1\nclass Rules: pass\n",
+    "acme-1.dist-info/RECORD": "acme.py,,\n",
+}
+
+
+def wired(version: Version, statements: str, files: Mapping[str, str] = WIRED) -> str:
+    """The version in a program that runs `statements` before it starts a node with `machine`."""
+    program = f"import acme, functools, money, shop, shop_base, types\nmachine = shop.Shop()\n{statements}\n"
+    return version(files | {"program.py": program}, "__import__('program').machine")
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "shop.fee = money.fee",
+        "shop.rules = money",
+        "shop.rules = money.Rules()",
+        "shop.fee = money.Rules().fee",
+        "shop.fee = lambda cents: money.fee(cents)",
+        "shop.fee = functools.cache(money.fee)",
+        "shop.CACHE['fee'] = [types.SimpleNamespace(call=functools.partial(money.fee))]",
+        "shop.CACHE['mail'] = shop.Mail({money.Rules})",
+        "shop.fee = functools.singledispatch(shop.rounded); shop.fee.register(int, money.fee)",
+        "shop.Shop.fee = staticmethod(money.fee)",
+        "shop.Mail.fee = property(money.fee)",
+        "from spaces.inner import lazy; lazy.fee = money.fee",
+        "import unrelated; shop.other = unrelated; unrelated.fee = money.fee",
+        "machine = shop_base.Wrapper(money.fee)",
+        "machine = shop_base.Wrapper(shop_base.Wrapper({'fee': money.Rules()}))",
+        "shop.fee = money.fee; machine = shop.ObjectMachine(shop.Cart())",
+    ],
+)
+def test_code_that_is_wired_in_counts(version: Version, statements: str) -> None:
+    first = wired(version, statements)
+    assert first == wired(version, statements)
+    assert first != wired(version, statements, WIRED | {"money.py": MONEY.replace("1", "2")})
+    assert first != wired(version, statements, WIRED | {"digits.py": "N = 2\n"})
+
+
+@pytest.mark.parametrize("statements", ["shop_base.TABLE = {'fee': acme.fee}", "machine.rules = acme.Rules()"])
+def test_an_installed_plugin_counts(version: Version, statements: str) -> None:
+    changed = WIRED | {"acme.py": WIRED["acme.py"].replace("1", "2")}
+    assert wired(version, statements) == wired(version, statements) != wired(version, statements, changed)
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "import plugin",
+        "import pricing.report",
+        "import pricing; pricing.report_of",
+        "shop_base.load()",
+        "shop.client = acme.Rules()",
+        "import logging; shop.log = logging.Logger('shop'); shop.log.addFilter(money.fee)",
+        "import sys; shop.modules = sys.modules",
+        "shop.CACHE.update({n: [str(n)] for n in range(50_000)}); shop.CACHE[0] = shop.CACHE",
+    ],
+)
+def test_what_else_a_process_has_loaded_does_not_count(version: Version, statements: str) -> None:
+    lazy_export = "def __getattr__(name):\n if name != 'report_of': raise AttributeError(name)\n"
+    lazy_export += " globals()[name] = __import__('pri' + 'cing.report').report.report_of; return report_of\n"
+    files = WIRED | {
+        "vendor/__init__.py": "from acme import fee\n",
+        "plugin.py": "import shop\nfrom vendor import fee\nshop.CACHE['late'] = lambda: fee\n",
+        "pricing/__init__.py": lazy_export,
+        "pricing/report.py": "def report_of(): pass\n",
+        "shop_base.py": BASE + "def load():\n global fee\n from vendor import fee\n",
+    }
+    assert wired(version, statements, files) == version(files)
+
+
+def test_the_search_for_wired_code_runs_none(version: Version) -> None:
+    proxy = "class Proxy(dict):\n def __getattribute__(self, *_): raise SystemExit\n __iter__ = __len__ = __getattribute__\n"
+    assert wired(version, proxy + "shop.proxy = machine.proxy = Proxy()") != version(WIRED)
