@@ -60,6 +60,7 @@ from replog.raft.events import MembershipChanged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures, guarded
 from replog.replica.application.queries import start_answers
+from replog.replica.application.snapshot_digest import SnapshotDigest
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import Observe, Result, Waiter
 from replog.replica.inputs import Inputs
@@ -173,7 +174,8 @@ class Group:
         except StateMachineFailed as error:
             if error.hook != "restore":
                 raise
-            detail = self._kind.explain(f"{error.detail}; {self._unreadable_state()}")
+            remedy = _written_by_other_code(application) or self._unreadable_state()
+            detail = self._kind.explain(f"{error.detail}; {remedy}")
             raise StateMachineFailed(error.hook, error.index, detail) from error
         if not self.config.assume_version_2_log:
             await self._in_thread(check_unversioned_log, storage, application, self.config.directory)
@@ -704,6 +706,26 @@ class Group:
         """The id of this node's history; empty if it has none yet."""
         history = self.started().replica.admission.history
         return history.id if history is not None else ""
+
+
+def _written_by_other_code(application: Application) -> str:
+    """The remedy for a failed `restore` if other code wrote the snapshot; otherwise empty."""
+    sessions, own = application.sessions, application.code_version
+    writer = sessions.code.version
+    if sessions.snapshot_digest:
+        writer = SnapshotDigest.unpack(sessions.snapshot_digest).code_version
+    elif sessions.code.provisional_from and writer:
+        # Only a digest records the name of a version that is not in force.
+        return (
+            f"the snapshot was written by the code that was being deployed in place of code version {writer}. No data"
+            " was changed. Start that code again, or fix `restore` so that it reads the snapshots of both versions"
+        )
+    if not writer or not own or writer == own:
+        return ""
+    return (
+        f"the snapshot was written under code version {writer}, and this node has {own}. No data was changed. Start"
+        " the former again, or fix `restore` so that it reads the snapshots of both versions"
+    )
 
 
 def _random_timeouts(cluster: ClusterConfig) -> Callable[[], int]:
