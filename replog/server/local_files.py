@@ -36,6 +36,7 @@ from replog.server.config_file import load, render
 from replog.server.state_machine import KEY_VALUE, SQL
 from replog.system import platform
 from replog.system.ownership import inherit
+from replog.text.escaping import quote
 from replog.types import NodeId
 from replog.validation.parsing import decode
 
@@ -124,10 +125,11 @@ def write_node(
 def change_app(local: LocalNode, app: str) -> None:
     """Make a node that has data run `app`, which may have other objects. Raises `ConfigError`."""
     old = load(local.config_path, {}).process.app
-    if old == KEY_VALUE:
-        raise ConfigError("MACHINE", app, f"kv, as {local.data_dir} holds a key-value store; or another --dir")
-    if old != app and SQL in (old, app):
-        raise ConfigError("MACHINE", app, f"{old}, whose data {local.data_dir} holds; or another --dir")
+    if old == KEY_VALUE or (old != app and SQL in (old, app)):
+        error = ConfigError("MACHINE", app, f"{old}, or another --dir")
+        remedy = f"Run `replog up {quote(old)}`, or choose another directory with --dir"
+        error.args = (f"cannot run {app}: {local.data_dir} holds the data of {old}. {remedy}",)
+        raise error
     if old != app:
         line = render({"process": {"app": app}}).splitlines()[1]
         text = decode(Path(local.config_path).read_bytes())

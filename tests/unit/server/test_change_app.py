@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.errors import ConfigError
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
 from replog.server.local_files import change_app
@@ -21,3 +22,10 @@ def test_an_edited_file_gets_the_new_application(tmp_path, name, encoding):
 
     assert load(local.config_path, {}).process.app == "shop:New"
     assert b"r den Laden" in path.read_bytes()
+
+
+@pytest.mark.parametrize(("old", "new"), [("shop:Old", "sql"), ("sql", "shop:New"), ("kv", "sql")])
+def test_another_kind_of_application_is_refused_in_a_sentence(tmp_path, old, new):
+    local = LocalCluster.create(str(tmp_path), 1, process={"app": old}).node("n1")
+    with pytest.raises(ConfigError, match=f"^cannot run {new}: .* holds the data of {old}. Run `replog up {old}`"):
+        change_app(local, new)
