@@ -56,8 +56,11 @@ def check(
     try:
         loaded = load_application(name)
         if isinstance(loaded, StateMachine) and not internal_hooks(loaded)._replog_has_fixed_rules:
-            _print_notes(_version_notes(loaded, label, module_names(name), data_dir, request))
+            notes = _version_notes(loaded, label, module_names(name), data_dir, request)
+            _print_notes(notes)
             if not request.as_json:
+                if not notes:
+                    say("the code version equals the one in force")
                 say("only the code version was compared, because a StateMachine has no schema")
             return
         code = trial_machine(loaded)

@@ -81,3 +81,15 @@ async def test_the_module_in_machine_counts(machine, tmp_path, monkeypatch, caps
     assert await notes() == ""
     source.write_text(source.read_text().replace("1", "2"))
     assert "behaviour may change" in await notes()
+
+
+async def test_equal_versions_of_a_state_machine_are_reported(tmp_path, capsys):
+    app, address = "examples.counter:Counter", f"127.0.0.1:{free_ports(1)[0]}"
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    async with replog.Node(
+        replog.ClusterConfig(initial_members={"n1": address}), config, load_application(app)
+    ) as node:
+        await until(lambda: node.status().code_version_in_force)
+    for label, is_equal in [("", True), ("v2", False)]:
+        assert await asyncio.to_thread(run, ["check", app, "--data-dir", str(tmp_path), "--code-version", label]) == 0
+        assert ("equals the one in force" in capsys.readouterr().out) == is_equal
