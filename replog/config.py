@@ -479,7 +479,8 @@ class NodeConfig:
 
     If empty, a fingerprint of the state machine's source, its imports and the code that is wired
     into it is used. Set it if commands depend on something else, such as a data file. It must then
-    change whenever their behaviour may.
+    change whenever their behaviour may. In a file, put it in quotes: an unquoted 2.10 is a number,
+    and is read as "2.1".
     """
     assume_version_2_log: bool = False
     """Start even if the log has a command that builds before cluster version 3 applied differently.
