@@ -89,8 +89,9 @@ async def test_accepting_one_node_unblocks_a_replay_that_contradicts_the_record(
 
 
 @each_kind
+@pytest.mark.parametrize("remedy", ["keep", "accept"])
 @virtual
-async def test_a_stored_provisional_state_can_only_be_accepted(kind):
+async def test_a_leader_with_a_stored_provisional_state_offers_both_remedies(kind, remedy):
     async with Shops(kind, 2) as cluster:
         old, new = await cluster.by_role()
         await cluster.roll("fixed", new)
@@ -100,9 +101,11 @@ async def test_a_stored_provisional_state_can_only_be_accepted(kind):
         cluster.kill(old)
         await cluster.deploy("fixed", old)
         await until(cluster.blocked, "the cluster is blocked")
-        assert "restart the nodes" not in cluster.blocked()[0]
-        cluster.accept(advised_node(cluster))
-        cluster.seen.clear()
+        if remedy == "accept":
+            cluster.accept(advised_node(cluster))
+            cluster.seen.clear()
+        else:
+            await redeploy(cluster, cluster.blocked()[0])
         await cluster.check("fixed", is_routine=False)
 
 
