@@ -26,9 +26,9 @@ from replog.types import INDEX_MAX, Index, NodeId, Time
 _LOCATING_SECONDS: Final = 0.2
 """Digests before the last one only narrow down the entry, so they may take this long in total."""
 _REMEDY: Final = (
-    "Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again. If the"
-    " code is unchanged, it is not deterministic; to continue with the state of one node, run `replog accept DATA_DIR`"
-    " there, and start all nodes"
+    "Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again, with a new"
+    " `code_version` if the fingerprint has missed the change. If the code is unchanged, it is not deterministic; to"
+    " continue with the state of one node, run `replog accept DATA_DIR` there, and start all nodes"
 )
 
 
