@@ -67,8 +67,9 @@ class SnapshotRequester:
             self.corrupt_index = 0
 
     def restored(self, *, has_failed: bool) -> None:
-        """A peer's snapshot was given to the state machine. The next would likely fail too."""
+        """A peer's snapshot was given to the state machine. After a failure, try another donor."""
         if has_failed:
+            self._requests, self._has_received = self._patience, False
             self._backoff.failed(self._now_ticks)
         else:
             self._backoff = Backoff()
