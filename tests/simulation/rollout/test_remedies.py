@@ -27,7 +27,7 @@ def kept(node):
 
 
 def advised_node(cluster):
-    return re.search(r"run `replog accept \S*data` on (\w+)", cluster.blocked()[0])[1]
+    return re.search(r"run `replog accept (?:\S*data|DATA_DIR)` on (\w+)", cluster.blocked()[0])[1]
 
 
 async def crash_after_an_order(cluster):
