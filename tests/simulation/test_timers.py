@@ -136,7 +136,12 @@ def test_a_partition_delays_a_timer_by_the_time_in_which_no_write_commits(partit
             outage_seconds = loop.time() - began
             for write in writes:
                 write.cancel()
-            await until(lambda: not all(node.state_machine.pairs for node in nodes), "the alarm rings")
+            async with asyncio.timeout(60):
+                while all(node.state_machine.pairs for node in nodes):
+                    # A reconnection can hold up commits once more, until the next heartbeat.
+                    newest = max((node.status() for node in nodes if node.is_leader), key=lambda each: each.term)
+                    outage_seconds += 0.05 * (newest.committed_index < newest.last_index)
+                    await asyncio.sleep(0.05)
             cluster.heal()
             return loop.time() - due, outage_seconds
 
