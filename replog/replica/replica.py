@@ -350,7 +350,7 @@ class Replica:
     # -- while a turn waits for the disk: nothing here may depend on that write --------------------
 
     def keepalive(self) -> list[CoreMessage]:
-        """Messages that prevent an election: a leader's heartbeats, or a follower's sign of life.
+        """Messages that prevent an election: a leader's heartbeats, or a follower's keepalive.
 
         Heartbeats rely only on durable state: the term was persisted before the election, and
         committed entries are on a majority's disks. A follower addresses its leader, or else the

@@ -46,11 +46,11 @@ async def a_follower_cannot_use_the_snapshot(need, fault):
     ) as cluster:
         leader, follower, _ = await whole(cluster)
         await need(cluster, leader, follower)
-        mend = fault(cluster.nodes[follower], fail)
+        clear_fault = fault(cluster.nodes[follower], fail)
         await until(lambda: failures, "a transfer fails", 5)
         await asyncio.sleep(10)
         assert 3 <= len(failures) <= 12
-        mend()
+        clear_fault()
         await until(
             lambda: cluster.nodes[follower].state_machine.pairs.get("key", "").strip() == "39", "it catches up", 90
         )
