@@ -21,6 +21,7 @@ RELEASES = (
     "9665d1af",
     "eaf9726b",
     "9bc5ed78",
+    "e9967796",
 )
 """Add each new release here."""
 
