@@ -84,9 +84,12 @@ def _compute(cls: type) -> Fingerprint:
             contents, line = _without_source(base), 0
             roots.append((contents, home.package))
         identities.append(checksum(base.__qualname__, str(line), contents.checksum))
-    wiring = Wiring(graph)
-    wired = wiring.of_class(cls, {home: _globals(base) for base, home in homes.items() if home.file})
-    return Fingerprint("".join(identities), graph.checksums(roots) | wired, wiring)
+    wiring, modules = Wiring(graph), graph.checksums(roots)
+    try:
+        modules |= wiring.of_class(cls, {home: _globals(base) for base, home in homes.items() if home.file})
+    except Exception as error:  # noqa: BLE001 - an unusual object must not hide the edits of the source
+        logger.warning("cannot find the code that is wired into %s (%r); set `code_version`", cls.__qualname__, error)
+    return Fingerprint("".join(identities), modules, wiring)
 
 
 def _home(cls: type) -> Module | None:

@@ -20,6 +20,7 @@ import pytest
 from replog.errors import ConfigError
 from replog.kv.store import KeyValueStore
 from replog.node.code_version import code_version
+from replog.node.fingerprint.wiring import Wiring
 from replog.server import config_file
 from replog.sqlite import SQLService
 from replog.statemachine import NullMachine
@@ -348,3 +349,11 @@ def test_what_else_a_process_has_loaded_does_not_count(version: Version, stateme
 def test_the_search_for_wired_code_runs_none(version: Version) -> None:
     proxy = "class Proxy(dict):\n def __getattribute__(self, *_): raise SystemExit\n __iter__ = __len__ = __getattribute__\n"
     assert wired(version, proxy + "shop.proxy = machine.proxy = Proxy()") != version(WIRED)
+
+
+def test_the_source_counts_even_if_the_search_for_wired_code_fails(
+    version: Version, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(Wiring, "of_class", lambda *_: 1 / 0)
+    assert version(FILES) == version(FILES) != version(edited("pricing/digits.py", "1", "2"))
+    assert "set `code_version`" in caplog.text
