@@ -278,7 +278,7 @@ class Group:
             for _ in application.hooks._end_replay():
                 await asyncio.sleep(0)
             replica.state.snapshots.is_replaying = False
-        while replica.state.auditor.trust.error is not None and self.is_running:  # noqa: ASYNC110
+        while self.is_running and _may_refuse_replay(replica):  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if isinstance(self.failure, ReplayDiverged):
             self.failure.args = (self._kind.explain(str(self.failure)),)
@@ -726,6 +726,12 @@ def _written_by_other_code(application: Application) -> str:
         f"the snapshot was written under code version {writer}, and this node has {own}. No data was changed. Start"
         " the former again, or fix `restore` so that it reads the snapshots of both versions"
     )
+
+
+def _may_refuse_replay(replica: Replica) -> bool:
+    """Whether the node may be about to stop with `ReplayDiverged`, which `start` must raise."""
+    is_judging = replica.rollout.is_judging_backup and replica.refusal() is None
+    return is_judging or replica.state.auditor.trust.error is not None
 
 
 def _random_timeouts(cluster: ClusterConfig) -> Callable[[], int]:

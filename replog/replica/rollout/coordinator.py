@@ -163,6 +163,12 @@ class Rollout:
         voters = {node: each for node, each in {**peers, self._node_id: own}.items() if membership.is_voter(node)}
         return unfinished_switch(own, voters, len(membership.all_voters) // 2 + 1)
 
+    @property
+    def is_judging_backup(self) -> bool:
+        """Other code has replayed a backup on the only member, which must adopt or refuse it."""
+        is_alone = len(self._core.membership.members) == 1
+        return bool(self._application.backup_index) and is_alone and self._standing.is_provisional
+
     # -- every node -------------------------------------------------------------------------------
 
     def tick(self, now_ticks: int) -> Iterator[Effect]:

@@ -104,7 +104,8 @@ async def test_an_unverified_point_is_served_only_by_the_code_that_wrote_it(tmp_
     await asyncio.to_thread(restore_all, tmp_path / "continuous", new, "--to-index", last - 1)
 
     with pytest.raises(ReplayDiverged, match="code version int"):
-        await totals(new, round)
+        async with started(new, round):
+            pytest.fail("the node has started")
 
     assert await totals(new, int) == {3}
 
