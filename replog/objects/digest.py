@@ -15,7 +15,7 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from functools import cached_property
-from itertools import chain, islice, repeat, zip_longest
+from itertools import chain, repeat, zip_longest
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -191,26 +191,36 @@ def _sum_items(items: Any, layout: Layout, start: int) -> int:
     return _sum(enumerate(normal, start) if layout.is_ordered else normal)
 
 
-def _normal_in_steps(value: Any, layout: Layout, depth: int = 0) -> Generator[None, None, Any]:
-    """The same as `_normal`."""
-    value, layout = untagged(value, layout)
-    if type(value) not in _CONTAINERS:
-        return _normal(value, layout)
-    is_map = type(value) in (dict, tags.Pairs)
-    items, total = value.items() if is_map else value, 0
-    if len(items) <= _FEW_ITEMS and depth < _STEP_DEPTH_MAX:
-        for at, (each, inside) in enumerate(zip(items, layout.each_item(), strict=False)):
+def _normal_in_steps(raw: msgspec.Raw, layout: Layout, depth: int = 0) -> Generator[None, None, Any]:
+    """`_normal` of the decoded value.
+
+    A large value is decoded in slices, because the decoder blocks all threads until it returns.
+    """
+    if len(raw) < _STEP_BYTES_MIN:
+        return _normal(tags.parse(raw), layout)
+    yield
+    raw, layout = untagged(tags.open_tags(raw), layout)
+    if (container := tags.split_container(raw)) is None:
+        return _normal(tags.parse(raw), layout)
+    del raw  # a snapshot may need the memory meanwhile
+    (parts, is_map), total = container, 0
+    width = 2 if is_map else 1
+    if len(parts) <= width * _FEW_ITEMS and depth < _STEP_DEPTH_MAX:
+        for at, inside in zip(range(0, len(parts), width), layout.each_item(), strict=False):
             if is_map:
-                normal = yield from _normal_in_steps(each[1], layout.value(each[0]), depth + 1)
-                total += _sum_normal([(_normal(each[0], layout.keys), normal)], layout)
+                key = tags.parse(parts[at])
+                normal = yield from _normal_in_steps(parts[at + 1], layout.value(key), depth + 1)
+                total += _sum_normal([(_normal(key, layout.keys), normal)], layout)
             else:
-                normal = yield from _normal_in_steps(each, inside, depth + 1)
+                normal = yield from _normal_in_steps(parts[at], inside, depth + 1)
                 total += _sum([(at, normal) if layout.is_ordered else normal])
         return (total,)
-    remaining = iter(items)
-    for start in range(0, len(items), _STEP_ITEMS):
-        some = list(islice(remaining, _STEP_ITEMS))
-        total += _sum_pairs(some, layout) if is_map else _sum_items(some, layout, start)
+    for start in range(0, len(parts), width * _STEP_ITEMS):
+        some = tags.parse(_encode(parts[start : start + width * _STEP_ITEMS]))
+        if is_map:
+            total += _sum_pairs(zip(some[::2], some[1::2], strict=True), layout)
+        else:
+            total += _sum_items(some, layout, start)
         yield
     return (total,)
 
@@ -275,15 +285,10 @@ class Digests:
         found: Parts = {}
         while captured:
             name, raw, layout = captured.pop(0)
+            steps = _normal_in_steps(raw, layout)
+            del raw
             try:
-                if len(raw) < _STEP_BYTES_MIN:
-                    normal = _normal(tags.parse(raw), layout)
-                else:
-                    yield
-                    steps = _normal_in_steps(tags.parse(raw), layout)
-                    del raw  # a snapshot may need the memory meanwhile
-                    normal = yield from steps
-                found[name] = crc32(_encode(normal))
+                found[name] = crc32(_encode((yield from steps)))
             except (RecursionError, TypeError, ValueError, OverflowError):
                 continue  # the attribute is not compared
         return Digest(found)

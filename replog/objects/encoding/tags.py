@@ -20,6 +20,7 @@ from msgspec.msgpack import Decoder, Encoder, Ext
 CODE: Final = 82
 MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The length of a msgpack map's header, by its first byte."""
+_ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 _EXTENSION_HEADERS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
 
 
@@ -76,6 +77,23 @@ def split_map(data: bytes) -> tuple[bytes, list[msgspec.Raw]]:
     start = MAP_HEADERS[data[0]]
     count = data[0] - 0x80 if start == 1 else int.from_bytes(data[1:start])
     return data[:start], _split(b"\xdd" + (2 * count).to_bytes(4) + data[start:])  # the same bytes as an array
+
+
+def open_tags(raw: msgspec.Raw) -> Tagged | msgspec.Raw:
+    """Decode only the tags around a value, and leave the value itself encoded."""
+    extension = msgspec.msgpack.decode(raw) if is_extension(raw) else None
+    if type(extension) is not Ext or extension.code != CODE:
+        return raw
+    name, content, *details = _split(extension.data)
+    return Tagged(parse(name), open_tags(content), *map(parse, details))
+
+
+def split_container(raw: msgspec.Raw) -> tuple[list[msgspec.Raw], bool] | None:
+    """The encoded parts of an array or a map, and whether it is a map; None for other values."""
+    first = memoryview(raw)[0]
+    if first in MAP_HEADERS:
+        return split_map(bytes(raw))[1], True
+    return (_split(raw), False) if first in _ARRAY_HEADERS else None
 
 
 def parse_extension(code: int, data: memoryview) -> Tagged | Ext:

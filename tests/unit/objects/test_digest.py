@@ -11,6 +11,7 @@ import pytest
 import replog
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects.calls import encode
+from replog.objects.encoding import tags
 from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import finish
@@ -192,3 +193,27 @@ def test_values_that_change_places_change_the_digest():
 
     assert digest(dict[str, int], one) != digest(dict[str, int], other)
     assert whole_digest(dict[str, int], one) != whole_digest(dict[str, int], other)
+
+
+@pytest.mark.parametrize(
+    ("hint", "make"),
+    [
+        (dict[int, Item], lambda keys: {key: Item(key, {key}) for key in keys}),
+        (dict[tuple[int, int], float], lambda keys: {(key, 1): float(key) for key in keys}),
+        (dict[int, int], lambda keys: defaultdict(int, {key: key % 2 for key in keys})),
+        (dict[str, list[int]], lambda keys: {"up": list(keys), "down": list(keys)[::-1], "none": []}),
+        (Route, lambda keys: Route(list(keys), set(keys))),
+        (Any, lambda keys: (set(keys), deque(keys))),
+    ],
+)
+def test_a_large_value_is_decoded_in_slices_with_the_same_result(hint, make, monkeypatch):
+    machine, sizes, parse = hosting(hint), [], tags.parse
+    machine.own_objects[0].value = make(range(8_000))
+    monkeypatch.setattr(tags, "parse", lambda data: sizes.append(len(data)) or parse(data))
+
+    in_slices = finish(machine._replog_digest(0)).parts
+
+    assert max(sizes) < 16 * 1024
+    monkeypatch.setattr("replog.objects.digest._STEP_BYTES_MIN", 2**30)
+    assert [*finish(machine._replog_digest(0)).parts.values()] == [*in_slices.values()]
+    assert any(name.startswith("Holder.value") for name in in_slices)
