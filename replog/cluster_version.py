@@ -27,7 +27,9 @@ VERSION_8: Final = 8
 """SQLite commands have limits on large values and on the triggers of virtual tables."""
 VERSION_9: Final = 9
 """The log and snapshots record the application's code version (`replog.replica.rollout`)."""
-NEWEST_VERSION: Final = VERSION_9
+VERSION_10: Final = 10
+"""Members follow each other to new addresses (`replog.replica.peers.routes`)."""
+NEWEST_VERSION: Final = VERSION_10
 """The newest one that this release supports."""
 
 

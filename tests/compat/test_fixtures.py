@@ -109,7 +109,7 @@ async def test_an_exported_snapshot_is_imported_and_recovered(fixtures, tmp_path
     storage = DiskStorage.open_for(cluster, config)
     meta = storage.import_snapshot(str(fixtures / "kv.snap"))
     storage.close()
-    assert meta.cluster_version == storage.hard_state.cluster_version == int(fixtures.name[-1])
+    assert meta.cluster_version == storage.hard_state.cluster_version == int(fixtures.name.removeprefix("format-"))
     execute_lost_quorum_recovery(plan_lost_quorum_recovery(config.directory))
 
     async with Node(cluster, config, KeyValueStore()) as node:
