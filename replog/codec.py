@@ -146,6 +146,8 @@ def encode_membership(membership: Membership) -> bytes:
     }
     if membership.origin:
         value |= {"origin": membership.origin, "restored_at": membership.restored_at}
+    if membership.intended_voters or membership.retired:
+        value |= {"intended_voters": membership.intended_voters, "retired": list(membership.retired)}
     return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -180,6 +182,11 @@ def decode_membership(payload: bytes) -> Membership:
     origin, restored_at = value.get("origin", ""), value.get("restored_at", 0)
     if not isinstance(origin, str) or type(restored_at) is not int or not 0 <= restored_at < 2**63:
         raise MalformedMessage("membership: origin is not a string or restored_at is not a time")
+    intended_voters, retired = value.get("intended_voters", 0), value.get("retired", [])
+    if not isinstance(retired, list) or not all(
+        type(each) is int and each >= 0 for each in (intended_voters, *retired)
+    ):
+        raise MalformedMessage("membership: intended_voters is not a count or retired is not a list of incarnations")
     return Membership(
         voters=_names(value, "voters"),
         voters_outgoing=_names(value, "voters_outgoing"),
@@ -190,6 +197,8 @@ def decode_membership(payload: bytes) -> Membership:
         epoch=epoch,
         origin=origin,
         restored_at=restored_at,
+        intended_voters=intended_voters,
+        retired=tuple(retired),
     )
 
 

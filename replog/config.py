@@ -308,16 +308,28 @@ class NodeConfig:
     """Seed addresses (`host:port`) at which a node with an empty directory finds its cluster.
 
     The leader adds it as a learner. A name may resolve to several addresses, including this node's.
-    A member ignores the seeds. They cannot be combined with `initial_members`.
+    A member asks them only while it has no leader. They cannot be combined with `initial_members`.
     """
     expected_size: int = 0
     """Found a new cluster once this many empty nodes, at most 7, have met through `join`.
 
     They must also be a majority of the seed addresses, and know of no existing cluster. With 0 this
-    node never initiates that.
+    node never initiates that. Once the cluster has this many voters, `auto_replace` keeps them.
     """
     accept_joins: bool = True
     """Whether this node, as leader, adds nodes that ask to `join`. Set it on all nodes."""
+    auto_replace: bool = True
+    """Whether this node, as leader, replaces absent members of a cluster that nodes `join`.
+
+    A new node then takes the place of a voter that does not answer, and may reuse its id or its
+    address. Dead members are removed, but never below the intended size. If false, all of that
+    needs an operator. Set it on all nodes.
+    """
+    dead_member_seconds: float = 600.0
+    """How long a member is silent before `auto_replace` removes it; `inf` disables removals.
+
+    It is at least five maximum election timeouts. A removed member that returns joins again.
+    """
     certificates: StrPath = ""
     """Directory with `tls.crt`, `tls.key` and `ca.crt`, as created by `replog cert node`.
 
@@ -533,6 +545,7 @@ class NodeConfig:
         object.__setattr__(self, "join", tuple(dict.fromkeys(self.join)))
         if len(self.join) > SEEDS_MAX:
             raise ConfigError("join", len(self.join), f"at most {SEEDS_MAX} addresses")
+        check_range("dead_member_seconds", self.dead_member_seconds, 0, math.inf)
         if self.expected_size and not self.join:
             raise ConfigError("expected_size", self.expected_size, "0, unless `join` has the nodes' addresses")
 

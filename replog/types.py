@@ -183,6 +183,13 @@ class Membership:
     """For a cluster that was restored from a backup: identifies the backup and the point in it."""
     restored_at: int = 0
     """The time of that restore, in microseconds since the Unix epoch."""
+    intended_voters: int = 0
+    """The size below which the leader never demotes or removes dead members; 0 if not recorded.
+
+    Only a cluster that nodes join by address records it, from cluster version 10 on.
+    """
+    retired: tuple[int, ...] = ()
+    """The incarnations of the latest members that were removed as dead. They may join again."""
 
     @property
     def history(self) -> int:

@@ -67,6 +67,10 @@ def serve(
             help="Found a new cluster once this many empty nodes have met through --join.",
         ),
     ] = None,
+    no_auto_replace: Annotated[
+        bool,
+        typer.Option("--no-auto-replace", help="As leader, leave the replacement of absent members to an operator."),
+    ] = False,
     insecure: Annotated[
         bool, typer.Option("--insecure", help="Disable TLS. Allowed only on a loopback address.")
     ] = False,
@@ -93,6 +97,7 @@ def serve(
         "REPLOG_BACKUP_RECIPIENTS": ",".join(backup_recipient) if backup_recipient else None,
         "REPLOG_JOIN": ",".join(join) if join else None,
         "REPLOG_EXPECTED_SIZE": expected_size,
+        "REPLOG_AUTO_REPLACE": "false" if no_auto_replace else None,
         "REPLOG_INSECURE": "true" if insecure else None,
         "REPLOG_INSECURE_ANYWHERE": "true" if insecure_anywhere else None,
     }

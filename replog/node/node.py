@@ -596,7 +596,9 @@ class Node(ObjectAccess):
         if self._group.owner is None or self._endpoints is None or self._stop is not None:
             return "not running"
         reason = not_ready_reason(self._group.owner, self._endpoints.transport)
-        return "; ".join(filter(None, (reason, self._joiner.waiting_for))) if reason else ""
+        return (
+            "; ".join(filter(None, (reason, self._joiner.waiting_for))) if reason else self._joiner.awaited_promotion()
+        )
 
     @property
     def is_leader(self) -> bool:

@@ -30,7 +30,7 @@ from replog.raft.messages import (
 from replog.raft.progress import REPLICATE, SNAPSHOT, Progress
 from replog.raft.ready import EntriesToWrite, ReadReady, Ready
 from replog.raft.rules import election, failover, follower, leader, read_index, repair, replication, thrifty, transfer
-from replog.raft.rules.membership import MembershipChange
+from replog.raft.rules.membership import AnyChange
 from replog.raft.rules.read_index import is_newest, lease_is_valid
 from replog.raft.rules.reconfiguration import change
 from replog.raft.rules.replication import is_active, quorum_is_active
@@ -226,7 +226,7 @@ class RaftCore:
 
     def change_membership(
         self,
-        changes: Sequence[MembershipChange],
+        changes: Sequence[AnyChange],
         *,
         force: bool = False,
         joint: bool | None = None,
@@ -395,6 +395,10 @@ class RaftCore:
             self._s.unfit_to_vote[node] = reason
         else:
             self._s.unfit_to_vote.pop(node, None)
+
+    def defer_promotions(self, *, is_deferred: bool) -> None:
+        """Suspend `auto_promote`, because the driver decides when a learner is promoted."""
+        self._s.defers_promotions = is_deferred
 
     def learn_term(self, term: Term) -> None:
         """Adopt a member's term if it is higher, from a message that the core does not handle."""
@@ -707,6 +711,11 @@ class RaftCore:
     def hears_quorum(self, within_ticks: int) -> bool:
         """Whether this node is the leader and has heard from a quorum within `within_ticks`."""
         return self._s.role is _LEADER and quorum_is_active(self._s, within_ticks)
+
+    def silent_ticks(self, node: NodeId) -> int:
+        """Ticks since the follower `node` last answered this leader; 0 for any other node."""
+        peer = self._s.peers.get(node)
+        return self._s.ticks - peer.active_at_tick if peer is not None else 0
 
     def lease_is_valid(self) -> bool:
         """Whether this node holds a leader lease at the last observed time."""

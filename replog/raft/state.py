@@ -60,6 +60,7 @@ class State:
         "conditional_votes",
         "config",
         "connection_lost_at",
+        "defers_promotions",
         "discard_from",
         "draw_timeout",
         "election_elapsed",
@@ -155,6 +156,8 @@ class State:
         """What the node lacks that a leader needs. It does not campaign until this is empty."""
         self.unfit_to_vote: dict[NodeId, str] = {}
         """See `RaftCore.bar_from_promotion`."""
+        self.defers_promotions = False
+        """See `RaftCore.defer_promotions`."""
 
         # Role.
         self.role = Role.FOLLOWER

@@ -17,14 +17,17 @@ from collections.abc import Callable
 from typing import Final
 
 from replog.codec import encode_membership
+from replog.config import VOTERS_MAX
 from replog.errors import ConfigError, ReplogError
 from replog.net.scheduling import cancel_and_wait
 from replog.node.group import Group
 from replog.node.joining import founding
 from replog.node.joining.profile import Profile, View
+from replog.node.joining.returning import return_when_removed
 from replog.node.joining.seeds import Seeds
 from replog.node.status import machine_name
 from replog.replica.log.entries import range_with_memberships
+from replog.replica.peers.replacement import GONE_TIMEOUTS
 from replog.replica.replica import Replica
 from replog.rpc import methods
 from replog.storage.data_directory import data_directory_of
@@ -32,7 +35,7 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
 from replog.storage.join_record import NO_RECORD, JoinRecord, JoinRecordFile, Pledge
 from replog.text.loggers import named_logger
-from replog.types import EntryKind, Membership
+from replog.types import EntryKind, Membership, NodeId
 
 logger = named_logger("replog")
 
@@ -73,6 +76,9 @@ class Joiner:
         """The leader has reported that this node's membership is committed."""
         self._outcome = "asking the seeds"
         self._task: asyncio.Task[None] | None = None
+        self._return: asyncio.Task[None] | None = None
+        self._learner_since: float | None = None
+        """When this node was first found to be ready but for its promotion."""
 
     def open(self, storage: Storage, address: Callable[[], str]) -> None:
         """`address` returns the advertised address. Raises `StorageError` or `ConfigError`."""
@@ -87,15 +93,44 @@ class Joiner:
         if self._record != NO_RECORD or (self._config.join and not self._is_done()):
             name = f"replog-join-{self._config.node_id}"
             self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
+        self._return = asyncio.get_running_loop().create_task(
+            return_when_removed(self._group, Seeds(self._group.config), self.profile),
+            name=f"replog-return-{self._config.node_id}",
+        )
 
     async def stop(self) -> None:
         await cancel_and_wait(self._task)
+        await cancel_and_wait(self._return)
 
     @property
     def waiting_for(self) -> str:
         """Why this node, which has seeds, is not a member yet; otherwise empty."""
         is_joining = self._config.join and self._task is not None and not self._task.done() and not self._is_done()
         return f"joining: {self._outcome}" if is_joining else ""
+
+    def awaited_promotion(self) -> str:
+        """Why this node, which is otherwise ready, does not count as ready yet; empty if it does.
+
+        A supervisor stops the next machine once this one is ready. If this one had no vote by then,
+        two voters would be missing. The wait is bounded, since the leader may never promote it.
+        """
+        config, core = self._config, self._replica.core
+        if not (config.join and config.auto_promote and config.auto_replace):
+            return ""
+        membership = core.membership_at(core.committed_index)
+        member = membership.members.get(config.node_id)
+        has_vote = config.node_id in (membership.voters_outgoing or membership.voters)
+        is_spare = len(membership.voters) >= VOTERS_MAX and all(map(self._is_connected, membership.all_voters))
+        if has_vote or is_spare or (member is not None and member.stays_learner):
+            self._learner_since = None
+            return ""
+        now = self._group.clock()
+        self._learner_since = now if self._learner_since is None else self._learner_since
+        is_overdue = now - self._learner_since > 2 * GONE_TIMEOUTS * self._group.election_seconds_max
+        return "" if is_overdue else "joining: this node has caught up, and waits to become a voter"
+
+    def _is_connected(self, node: NodeId) -> bool:
+        return node == self._config.node_id or self._replica.peers.announcer.is_connected(node)
 
     @property
     def _replica(self) -> Replica:

@@ -38,6 +38,8 @@ class Profile:
     """The random id of its own proposal to found a cluster; 0 if none is open."""
     pledged_to: NodeId = ""
     """The node whose proposal binds it, which may be itself; otherwise empty."""
+    member_of: str = ""
+    """The id of its history, if it asks to return with its data; otherwise empty."""
 
     def is_same_node(self, other: Profile) -> bool:
         return (self.node_id, self.incarnation) == (other.node_id, other.incarnation)

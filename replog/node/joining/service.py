@@ -5,9 +5,8 @@ A node certificate authorizes these calls for the id that it names, and for no o
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
-from typing import Final
 
 from replog.errors import MalformedMessage, MembershipRefused, ReplogError
 from replog.net import streams
@@ -18,17 +17,15 @@ from replog.node.joining.joiner import Joiner
 from replog.node.joining.profile import Profile
 from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
+from replog.replica.peers.replacement import MEMBERS_MAX
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.security.audit import AuditLog
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
-from replog.types import EntryId, Membership
+from replog.types import EntryId, Membership, NodeId
 
 logger = named_logger("replog")
-
-MEMBERS_MAX: Final = 32
-"""Every member connects to every other, so joins must not grow a cluster without bound."""
 
 _Handler = Callable[[Profile, Callable[[str], None]], Awaitable[None]]
 """Takes the caller, and a function that audits a change. Raises a `ReplogError` to refuse."""
@@ -89,16 +86,23 @@ class JoinService:
 
     async def _join(self, joiner: Profile, audit: Callable[[str], None]) -> None:
         group = self._group
-        core = group.running().replica.core
+        replica = group.running().replica
+        core = replica.core
         if is_member(joiner, core.membership_at(core.committed_index)):
             return
         self._check(joiner)
         await self._check_reachable(joiner)
+        await self._check_predecessor(joiner)
 
         def add() -> EntryId:
             self._check(joiner)  # again, inside the turn: another node may have taken the id meanwhile
-            learner = AddLearner(node=joiner.node_id, address=joiner.address, incarnation=joiner.incarnation)
+            former = core.membership.members.get(joiner.node_id)
+            stays = former is not None and former.stays_learner
+            learner = AddLearner(
+                node=joiner.node_id, address=joiner.address, incarnation=joiner.incarnation, stays=stays
+            )
             entry = core.change_membership([learner])
+            replica.peers.replacement.joined(joiner.expected_size)
             audit(f"adding {joiner.node_id} at {joiner.address} as a learner")
             logger.info("%s: %s at %s is joining as a learner", group.config.node_id, joiner.node_id, joiner.address)
             return entry
@@ -110,15 +114,49 @@ class JoinService:
         replica = self._group.running().replica
         if not replica.core.is_leader:
             raise replica.not_leader()
+        if joiner.member_of:
+            history = replica.admission.history
+            if refusal := return_refusal(joiner, replica.core.membership, history.id if history is not None else ""):
+                raise MembershipRefused(refusal)
         refusal = join_refusal(
             joiner,
             self._joiner.profile(),
             replica.core.membership,
             required_version=replica.peers.announcer.required_version(),
-            is_open=self.accepts_joins,
+            is_open=self.accepts_joins or bool(joiner.member_of),
+            replaceable=self._replaceable(joiner),
         )
         if refusal:
             raise MembershipRefused(refusal)
+
+    def _replaceable(self, joiner: Profile) -> list[NodeId] | None:
+        """The members whose id or address `joiner` may take now; None if only an operator decides.
+
+        A member that loses its id cannot return with its data, so it gets the time for a restart.
+        """
+        config, replica = self._group.config, self._group.running().replica
+        replacement, members = replica.peers.replacement, replica.core.membership.members
+        if not (config.auto_replace and (self.accepts_joins or joiner.member_of)):
+            return None
+        if joiner.node_id in members and not config.auto_readmit:
+            return None
+        return [
+            node
+            for node in members
+            if (replacement.is_gone(node) if node == joiner.node_id else replacement.is_absent(node))
+        ]
+
+    async def _check_predecessor(self, joiner: Profile) -> None:
+        """A member may be running although it is silent, as while its settings are refused."""
+        member = self._group.running().replica.core.membership.members.get(joiner.node_id)
+        if member is None:
+            return
+        try:
+            found, _ = await self._joiner.seeds.call(member.address, methods.DISCOVER, self._joiner.profile())
+        except ReplogError:
+            return
+        if found.node_id == joiner.node_id and not found.is_same_node(joiner):
+            raise MembershipRefused(_id_is_taken(joiner, member.address))
 
     async def _check_reachable(self, sender: Profile) -> None:
         """An address that no member can reach must not enter the log."""
@@ -131,16 +169,44 @@ def is_member(joiner: Profile, membership: Membership) -> bool:
     return member is not None and (member.incarnation, member.address) == (joiner.incarnation, joiner.address)
 
 
+def return_refusal(joiner: Profile, membership: Membership, history_id: str) -> str:
+    """Why `joiner`, which has data, does not join again; empty if it may."""
+    node = joiner.node_id
+    if joiner.member_of != history_id:
+        return f"{node} has the data of history {joiner.member_of[:64]}, but the cluster's history is {history_id}"
+    if (member := membership.members.get(node)) is not None:
+        return f"{node} is a member at {member.address}"
+    if joiner.incarnation not in membership.retired:
+        return f"{node} was removed; to add it again, run `replog member add-learner {node} {quote(joiner.address)}`"
+    return ""
+
+
+def _id_is_taken(joiner: Profile, address: str) -> str:
+    return f"{joiner.node_id} is a member at {address}; stop that node to replace it, or give this one another id"
+
+
 def join_refusal(
-    joiner: Profile, leader: Profile, membership: Membership, *, required_version: int, is_open: bool
+    joiner: Profile,
+    leader: Profile,
+    membership: Membership,
+    *,
+    required_version: int,
+    is_open: bool,
+    replaceable: Collection[NodeId] | None = None,
 ) -> str:
-    """Why `joiner` is not added to `membership`; empty if it is. No member is ever changed."""
+    """Why `joiner` is not added to `membership`; empty if it is.
+
+    It may take the id or the address of a member in `replaceable`. If that is None, the refusal
+    names the command with which an operator replaces the member.
+    """
     node, address = joiner.node_id, joiner.address
     if difference := leader.difference(joiner):
         return difference
     if joiner.cluster_version_max < required_version:
         return f"the cluster version is {required_version}: upgrade replog on {node}, or raise its cluster_version_max"
     member = membership.members.get(node)
+    if member is not None and member.address != address and replaceable is not None:
+        return "" if node in replaceable else _id_is_taken(joiner, member.address)
     if member is not None and member.address != address:
         return (
             f"{node} is a member at {member.address}; give this node another id, or if it replaces that one, run "
@@ -156,7 +222,7 @@ def join_refusal(
     if not is_open:
         return f"accept_joins is off on {leader.node_id}; run `replog member add-learner {node} {quote(address)}`"
     for other, member in membership.members.items():
-        if member.address == address:
+        if member.address == address and other not in (replaceable or ()):
             return (
                 f"{address} is the address of the member {other}; if that is gone, run `replog member remove {other}`"
             )

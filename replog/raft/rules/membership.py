@@ -67,7 +67,26 @@ class UpdateMember:
 MembershipChange = AddVoter | AddLearner | RemoveNode | UpdateMember
 
 
-def simple(current: Membership, changes: Sequence[MembershipChange]) -> Membership:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetireNode(RemoveNode):
+    """Remove `node`, and list its data directory in `Membership.retired`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IntendVoters:
+    """Set `Membership.intended_voters`."""
+
+    count: int
+
+
+AnyChange = MembershipChange | IntendVoters
+"""Includes the changes that only the leader itself makes."""
+
+RETIRED_MAX = 64
+"""Older directories are forgotten, and return only by an operator's command."""
+
+
+def simple(current: Membership, changes: Sequence[AnyChange]) -> Membership:
     """`current` with `changes`, in one step.
 
     Raises `MembershipRefused` if `current` is joint, if no voter would be left, or if more than one
@@ -85,7 +104,7 @@ def simple(current: Membership, changes: Sequence[MembershipChange]) -> Membersh
     return changed
 
 
-def enter_joint(current: Membership, changes: Sequence[MembershipChange], *, auto_leave: bool) -> Membership:
+def enter_joint(current: Membership, changes: Sequence[AnyChange], *, auto_leave: bool) -> Membership:
     """The joint membership of `current` and of `current` with `changes`.
 
     Raises `MembershipRefused` if `current` is joint, or if no voter would be left.
@@ -114,19 +133,18 @@ def leave_joint(current: Membership) -> Membership:
     )
 
 
-def voters_changed(current: Membership, changes: Sequence[MembershipChange]) -> int:
+def voters_changed(current: Membership, changes: Sequence[AnyChange]) -> int:
     """How many nodes become a voter or stop being one."""
     return len(frozenset(current.voters) ^ frozenset(_apply(current, changes).voters))
 
 
-def _apply(current: Membership, changes: Sequence[MembershipChange]) -> Membership:
+def _apply(current: Membership, changes: Sequence[AnyChange]) -> Membership:
     """Apply `changes` in order. A change without effect is not an error."""
     voters, learners, learners_next = set(current.voters), set(current.learners), set(current.learners_next)
     outgoing = frozenset(current.voters_outgoing)
     members = dict(current.members)
     for change in changes:
-        node = change.node
-        if not node:
+        if isinstance(change, IntendVoters) or not (node := change.node):
             continue
         match change:
             case AddVoter():
@@ -154,7 +172,31 @@ def _apply(current: Membership, changes: Sequence[MembershipChange]) -> Membersh
                     )
     if not voters:
         raise MembershipRefused("the change would leave no voters")
-    return _with_members(current, voters, outgoing, learners, learners_next, members, auto_leave=current.auto_leave)
+    changed = _with_members(current, voters, outgoing, learners, learners_next, members, auto_leave=current.auto_leave)
+    return replace(
+        changed,
+        intended_voters=_intended_voters(current, changed, changes),
+        retired=_retired(current, changed, changes),
+    )
+
+
+def _intended_voters(current: Membership, changed: Membership, changes: Sequence[AnyChange]) -> int:
+    """The size falls when an operator removes a member, or makes it a read replica.
+
+    A voter that is demoted to an ordinary learner is expected back, and so still counts.
+    """
+    size = next((one.count for one in changes if isinstance(one, IntendVoters)), current.intended_voters)
+    eligible = {*changed.voters, *changed.learners, *changed.learners_next}
+    eligible = {node for node in eligible if not changed.members[node].stays_learner}
+    has_shrunk = len(changed.voters) < len(current.voters) and not eligible.issuperset(current.voters)
+    return min(size, len(changed.voters) if has_shrunk else len(eligible))
+
+
+def _retired(current: Membership, changed: Membership, changes: Sequence[AnyChange]) -> tuple[int, ...]:
+    """A directory that has returned leaves the list, so that an operator can remove it for good."""
+    added = [current.members[one.node].incarnation for one in changes if isinstance(one, RetireNode)]
+    present = {member.incarnation for member in changed.members.values()}
+    return tuple(each for each in (*current.retired, *added) if each not in present)[-RETIRED_MAX:]
 
 
 def _merged(known: Member | None, address: str, incarnation: int, *, stays: bool = False) -> Member:

@@ -18,6 +18,8 @@ from replog.raft.progress import PROBE, Progress
 from replog.raft.rules import thrifty, transfer
 from replog.raft.rules.membership import (
     AddVoter,
+    AnyChange,
+    IntendVoters,
     MembershipChange,
     UpdateMember,
     enter_joint,
@@ -39,9 +41,7 @@ REMOVED_TIMEOUTS = 10
 # -- validation ----------------------------------------------------------------------------------
 
 
-def change(
-    state: State, changes: Sequence[MembershipChange], *, force: bool, joint: bool | None, auto_leave: bool
-) -> EntryId:
+def change(state: State, changes: Sequence[AnyChange], *, force: bool, joint: bool | None, auto_leave: bool) -> EntryId:
     """Append the membership that `changes` make. See `RaftCore.change_membership`."""
     current = state.membership
     if state.transfer_target is not None:
@@ -54,7 +54,8 @@ def change(
         membership = leave_joint(current)
     else:
         for one in changes:
-            check_change(current, one)
+            if not isinstance(one, IntendVoters):
+                check_change(current, one)
         if joint is None:
             joint = voters_changed(current, changes) > 1
         membership = enter_joint(current, changes, auto_leave=auto_leave) if joint else simple(current, changes)
@@ -203,7 +204,7 @@ def on_match(state: State, peer: Progress) -> None:
     if not peer.caught_up_reported:
         peer.caught_up_reported = True
         state.events.append(LearnerCaughtUp(learner=peer.node, match_index=peer.match_index))
-    if state.config.auto_promote and not state.membership.members[peer.node].stays_learner:
+    if state.config.auto_promote and not (state.defers_promotions or state.membership.members[peer.node].stays_learner):
         promote(state, peer.node)
 
 

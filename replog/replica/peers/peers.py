@@ -10,6 +10,7 @@ from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.peers.members import Members, Relocation
+from replog.replica.peers.replacement import Replacement
 from replog.replica.peers.settings import PeerSettings
 from replog.replica.proposals import Proposals
 from replog.replica.start import base_membership
@@ -34,6 +35,7 @@ class Peers:
         self.admission = Admission(context, self.announcer, recovered, random_bits)
         self.relocation = Relocation(context, state.applier)
         self.members = Members(context, self.admission, state.reads, self.relocation, recovered)
+        self.replacement = Replacement(context, self.announcer)
         self.announcer.history = lambda: self.admission.history
         state.auditor.trust.takes_part = self._takes_part_in_audits
         context.log.begin_term = self.admission.begin_term
@@ -71,6 +73,7 @@ class Peers:
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self._journal.report(RepairKind.MEMBER_READMITTED, text)
+        self.replacement.tick()
 
     def log_changes(self) -> None:
         """As the leader, record the members' versions and incarnations in the log."""

@@ -20,8 +20,10 @@ THREE = ("n1", "n2", "n3")
 class Running(SeededCluster):
     """Three initial members that have committed k=1. The others have seeds, and are stopped."""
 
-    def __init__(self, count=4):
+    def __init__(self, count=4, **node_options):
         super().__init__(count, initial=THREE)
+        for options in self.options.values():
+            options |= node_options
 
     async def __aenter__(self):
         await self.start(*THREE)
@@ -158,8 +160,8 @@ async def test_a_wiped_member_is_readmitted_also_if_joins_are_refused():
 
 
 @virtual
-async def test_a_member_at_another_address_is_replaced_only_by_an_operator():
-    async with Running() as cluster:
+async def test_without_auto_replace_a_member_at_another_address_is_replaced_only_by_an_operator():
+    async with Running(auto_replace=False) as cluster:
         await cluster.change(AddLearner(node="n4", address="n1:7009", incarnation=7))
         await cluster.refuses("n4", "n4 is a member at n1:7009")
 
@@ -169,8 +171,8 @@ async def test_a_member_at_another_address_is_replaced_only_by_an_operator():
 
 
 @virtual
-async def test_the_address_of_a_member_is_not_given_to_another_id():
-    async with Running() as cluster:
+async def test_without_auto_replace_the_address_of_a_member_is_not_given_to_another_id():
+    async with Running(auto_replace=False) as cluster:
         cluster.options["n4"]["advertise_address"] = "n4:7000"
         await cluster.change(AddLearner(node="old", address="n4:7000"))
         await cluster.refuses("n4", "n4:7000 is the address of the member old")
@@ -196,7 +198,8 @@ def test_a_member_is_not_displaced_by_a_node_that_asked_before_it():
     run(two_nodes_claim_one_id())
 
 
-def test_mutant_that_does_not_check_again_inside_the_turn():
+def test_mutant_that_does_not_check_again_inside_the_turn(monkeypatch):
+    monkeypatch.setattr(service.JoinService, "_check_predecessor", lambda *_: asyncio.sleep(0))
     edit = "self._check(joiner)  # again", "pass  #"
     with edited(mutant("service", "JoinService._join", *edit)), pytest.raises(AssertionError, match="displaced"):
         run(two_nodes_claim_one_id())

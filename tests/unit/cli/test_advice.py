@@ -321,8 +321,8 @@ async def test_lost_state_files_are_restored_after_the_advice(checkpointed, foll
     ("node_id", "address", "data", "settings", "advice"),
     [
         ("n4", "new", "empty", {"accept_joins": False}, ["member add-learner"]),
-        ("n4", "same", "empty", {}, ["member remove"]),
-        ("n3", "new", "empty", {}, ["member update"]),
+        ("n4", "same", "empty", {"auto_replace": False}, ["member remove"]),
+        ("n3", "new", "empty", {"auto_replace": False}, ["member update"]),
         ("n3", "new", "empty", {"auto_readmit": False}, ["member update", "member readmit"]),
         ("n3", "same", "empty", {"auto_readmit": False}, ["member readmit"]),
         ("n3", "same", "copy", {"auto_readmit": False}, ["member readmit"]),

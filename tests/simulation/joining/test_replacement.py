@@ -1,0 +1,457 @@
+"""The machines of a cluster that joins by address are replaced without a command."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import product
+
+import pytest
+
+from replog.cluster_version import VERSION_9
+from replog.node.joining import service
+from replog.raft.events import MembershipChanged
+from replog.raft.rules import membership as rules
+from replog.raft.rules.membership import AddLearner, RemoveNode
+from replog.replica.peers import replacement
+from replog.replica.peers.replacement import Replacement
+from replog.testing.mutants.planting import edit, edited
+from replog.testing.shell import run
+from tests.simulation.disks.support import until, virtual
+from tests.simulation.joining.support import SeededCluster
+from tests.simulation.joining.test_joining import THREE, Running
+from tests.sweeps import sweep
+
+GONE = 4
+"""Seconds after which a silent member is no longer taken to be restarting."""
+DEAD = 8
+"""The value of `dead_member_seconds`."""
+
+
+class Fleet(SeededCluster):
+    """Machines n1, n2, ..., of which the first `size` found a cluster. Ids may differ from them."""
+
+    def __init__(self, count=4, size=3, **options):
+        super().__init__(count, **{"expected_size": size, "dead_member_seconds": DEAD, **options})
+        self._founders = self.names[:size]
+        self.network.aliases["all"] = list(self._founders)
+        self.memberships = []
+        """Those that any node has adopted since the founding."""
+        self.written = []
+
+    async def __aenter__(self):
+        await self.start(*self._founders)
+        await self.formed()
+        self.network.aliases["all"] = list(self.names)
+        await asyncio.sleep(0.5)
+        await self.write()
+        self.memberships.clear()
+        return self
+
+    def _observe(self, observed):
+        self.memberships += [each.membership for each in observed.events if isinstance(each, MembershipChanged)]
+
+    def id_of(self, machine):
+        return self.options[machine].get("node_id", machine)
+
+    async def launch(self, machine, node_id=None, **options):
+        """Start `machine` with an empty disk."""
+        self.disks[machine].wipe()
+        self.options[machine] |= {"node_id": node_id or machine, **options}
+        await self.start(machine)
+
+    async def ready(self, machine):
+        await until(lambda: not self.nodes[machine].not_ready_reason(), f"{machine} is ready", 20)
+
+    async def write(self):
+        key = f"k{len(self.written)}"
+        await until(self.leaders, "a leader", 10)
+        await self.nodes[await self.leader()].propose(f"{key}=1".encode(), timeout=10)
+        self.written.append(key)
+
+    async def change(self, *changes):
+        await self.nodes[await self.leader()].change_membership(changes)
+
+    async def becomes(self, voters, learners=(), seconds=3 * DEAD):
+        wanted = tuple(sorted(voters)), (), tuple(sorted(learners))
+
+        def found():
+            held = [self.nodes[name].status().membership for name in self.leaders()]
+            return [(each.voters, each.voters_outgoing, each.learners) for each in held]
+
+        await until(lambda: found() == [wanted], f"the membership is {wanted}", seconds)
+
+    async def settles(self):
+        """The running nodes become the only members, and have every acknowledged write."""
+        await self.becomes(map(self.id_of, self.nodes))
+        for machine, node in self.nodes.items():
+            await self.ready(machine)
+            await node.read_barrier(timeout=10)
+            assert set(self.written) <= set(node.state_machine.pairs)
+
+    async def follower(self):
+        leader = await self.leader()
+        return next(name for name in self.nodes if name != leader)
+
+    async def replace(self, old, new, node_id, *, starts_first, power=False):
+        """As a supervisor does it, which waits for nothing but readiness."""
+        if starts_first:
+            await self.launch(new, node_id)
+            await (asyncio.sleep(1) if node_id == self.id_of(old) else self.ready(new))
+        if power:
+            self.kill(old, power=True)
+        else:
+            await self.stop(old)
+        if not starts_first:
+            await self.launch(new, node_id)
+        await self.ready(new)
+        await self.write()
+
+
+async def all_machines_are_replaced(*, new_id=True, new_address=True, starts_first=False, power=False, rounds=1):
+    async with Fleet(3 + 3 * rounds) as fleet:
+        machines = list(THREE)
+        for number in range(4, 4 + 3 * rounds):
+            old = machines.pop(0)
+            machines.append(f"n{number}" if new_address else old)
+            node_id = f"n{number}" if new_id else fleet.id_of(old)
+            await fleet.replace(old, machines[-1], node_id, starts_first=starts_first, power=power)
+        await fleet.settles()
+        assert (await fleet.membership()).intended_voters == 3
+
+
+WAYS = [
+    {"new_id": new_id, "new_address": new_address, "starts_first": starts_first}
+    for new_id, new_address, starts_first in product((True, False), repeat=3)
+    if new_address or not starts_first  # two nodes cannot listen at one address
+]
+
+
+def _name(way):
+    return "-".join(key for key, value in way.items() if value) or "same"
+
+
+@pytest.mark.parametrize("way", WAYS, ids=_name)
+def test_all_machines_are_replaced(way):
+    run(all_machines_are_replaced(**way), seed=1)
+
+
+@pytest.mark.parametrize("way", WAYS, ids=_name)
+def test_all_machines_lose_power_and_are_replaced_twice(way):
+    run(all_machines_are_replaced(**way, power=True, rounds=2), seed=2)
+
+
+@pytest.mark.parametrize("seed", sweep(range(40), always=range(1), in_ci=4))
+def test_machines_are_replaced_in_any_way_while_leadership_moves(seed):
+    async def main():
+        async with Fleet(8) as fleet:
+            chance = fleet._chance
+            for number in range(4, 9):
+                old, way = chance.choice(sorted(fleet.nodes)), chance.choice(WAYS)
+                new = chance.choice(sorted({*fleet.names} - {*fleet.nodes})) if way["new_address"] else old
+                node_id = f"m{number}" if way["new_id"] else fleet.id_of(old)
+                await fleet.replace(old, new, node_id, starts_first=way["starts_first"], power=chance.random() < 0.5)
+                await until(lambda: len(fleet.memberships[-1].all_voters) == 3, "three voters")
+                await asyncio.sleep(chance.choice((0.1, 1, DEAD)))
+                if chance.random() < 0.5:
+                    await fleet.restart(restarted := await fleet.leader())
+                    await fleet.ready(restarted)
+            await fleet.settles()
+
+    run(main(), seed=seed)
+
+
+@pytest.mark.parametrize(
+    "mutant",
+    [
+        edit(Replacement._promote, "[promotion, AddLearner(node=absent[0])]", "[promotion]"),
+        edit(Replacement._promote, "have_answered and not absent", "not absent"),
+    ],
+    ids=["keeps the absent voter", "does not wait for answers"],
+)
+def test_mutant_that_promotes_beside_a_dead_voter(mutant):
+    with edited(mutant), pytest.raises(AssertionError, match="is ready"):
+        run(all_machines_are_replaced(), seed=1)
+
+
+def test_mutant_that_is_ready_without_a_vote():
+    mutant = edit(service.Joiner.awaited_promotion, "if has_vote or", "if True or")
+    with edited(mutant), pytest.raises(AssertionError, match="never"):
+        run(all_machines_are_replaced(), seed=1)
+
+
+@virtual
+async def test_one_joint_change_swaps_the_voters_and_the_absent_one_can_vote_again():
+    async with Fleet() as fleet:
+        await fleet.stop("n1")
+        await fleet.launch("n4")
+        await fleet.becomes(["n2", "n3", "n4"], ["n1"])
+        assert {each.voters for each in fleet.memberships} == {THREE, ("n2", "n3", "n4")}
+
+        await fleet.start("n1")
+
+        await fleet.settles()
+
+
+@virtual
+async def test_a_surplus_voter_is_demoted_so_that_the_next_machine_may_stop_first():
+    async with Fleet(5) as fleet:
+        await fleet.replace("n1", "n4", "n4", starts_first=True)
+        await fleet.becomes(["n2", "n3", "n4"], ["n1"], GONE + 1)
+
+        await fleet.replace("n2", "n5", "n5", starts_first=False)
+
+        await fleet.settles()
+
+
+async def dead_voter_has_no_replacement(size):
+    async with Fleet(size, size) as fleet:
+        fleet.kill(await fleet.follower())
+        await asyncio.sleep(2 * DEAD)
+        assert not fleet.memberships, "it has shrunk"
+
+
+@pytest.mark.parametrize("size", [3, 4, 5])
+def test_a_cluster_never_shrinks_below_its_intended_size(size):
+    run(dead_voter_has_no_replacement(size))
+
+
+def test_mutant_that_ignores_the_intended_size():
+    mutant = edit(Replacement._demote, "max(membership.intended_voters, _VOTERS_MIN)", "_VOTERS_MIN")
+    with edited(mutant), pytest.raises(AssertionError, match="it has shrunk"):
+        run(dead_voter_has_no_replacement(4))
+
+
+@pytest.mark.parametrize(("expected_size", "seconds"), [(5, 0.5), (0, DEAD + 1)])
+@virtual
+async def test_a_cluster_grows_and_keeps_its_new_size(expected_size, seconds):
+    async with Fleet(5) as fleet:
+        for name in ("n4", "n5"):
+            await fleet.launch(name, expected_size=expected_size)
+        await fleet.settles()
+        await asyncio.sleep(seconds)
+
+        fleet.kill(await fleet.leader())
+        await asyncio.sleep(DEAD + 3)
+
+        membership = await fleet.membership()
+        assert (membership.voters, membership.intended_voters) == (fleet.names, 5)
+
+
+@virtual
+async def test_two_nodes_that_start_before_two_others_stop_are_no_growth():
+    async with Fleet(5) as fleet:
+        await fleet.start("n4", "n5")
+        await fleet.settles()
+
+        await fleet.stop("n1")
+        await fleet.stop("n2")
+
+        await fleet.settles()
+
+
+@virtual
+async def test_an_operator_lowers_the_intended_size_by_removing_voters():
+    async with Fleet(6, 5) as fleet:
+        for _ in range(2):
+            await fleet.change(RemoveNode(node=(name := await fleet.follower())))
+            await fleet.stop(name)
+        assert (await fleet.membership()).intended_voters == 3
+
+        await fleet.replace(await fleet.follower(), "n6", "n6", starts_first=True)
+
+        await fleet.settles()
+
+
+@virtual
+async def test_a_rolling_restart_changes_no_membership_even_above_the_intended_size():
+    async with Fleet() as fleet:
+        await fleet.start("n4")
+        await fleet.settles()
+        before = fleet.nodes["n4"].status().membership_index
+
+        for name in fleet.names:
+            await fleet.stop(name)
+            await asyncio.sleep(2)
+            await fleet.start(name)
+            await fleet.ready(name)
+
+        assert fleet.nodes["n4"].status().membership_index == before
+
+
+@virtual
+async def test_read_replicas_and_nodes_that_have_yet_to_start_are_not_removed():
+    async with Fleet(5) as fleet:
+        await fleet.change(
+            AddLearner(node="n4", address="n4:7000", stays=True), AddLearner(node="n5", address="n5:7000")
+        )
+        fleet.options["n4"] = {}
+        await fleet.start("n4")
+        await fleet.ready("n4")
+        await fleet.stop("n4")
+
+        await asyncio.sleep(DEAD + 2)
+
+        assert (await fleet.membership()).learners == ("n4", "n5")
+
+
+@virtual
+async def test_dead_learners_make_room_at_the_limit_on_members(monkeypatch):
+    for module in (replacement, service):
+        monkeypatch.setattr(module, "MEMBERS_MAX", 4)
+    async with Fleet(5, dead_member_seconds=float("inf")) as fleet:
+        await fleet.replace("n1", "n4", "n4", starts_first=False)
+        await fleet.replace("n2", "n5", "n5", starts_first=False)
+        await fleet.settles()
+
+
+# -- a reused id ---------------------------------------------------------------------------------
+
+
+async def member_still_answers(*, is_connected):
+    async with Fleet() as fleet:
+        name = await fleet.follower()
+        before = (await fleet.membership()).members[name]
+        if not is_connected:  # its peers refuse it
+            fleet.settings[name]["entry_bytes_max"] = 64 << 20
+            await fleet.restart(name)
+        await fleet.launch("n4", name)
+
+        await asyncio.sleep(DEAD)
+
+        assert (await fleet.membership()).members[name] == before, "displaced"
+        await fleet.says("n4", f"{name} is a member at {before.address}; stop that node")
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_a_newcomer_never_displaces_a_member_that_answers(is_connected):
+    run(member_still_answers(is_connected=is_connected))
+
+
+def test_mutant_that_does_not_call_the_recorded_address():
+    mutant = edit(service.JoinService._join, "await self._check_predecessor(joiner)", "pass")
+    with edited(mutant), pytest.raises(AssertionError, match="displaced"):
+        run(member_still_answers(is_connected=False))
+
+
+@virtual
+async def test_a_member_that_restarts_keeps_its_id_although_a_newcomer_waits_for_it():
+    async with Fleet() as fleet:
+        name = await fleet.follower()
+        await fleet.launch("n4", name)
+        await fleet.stop(name)
+        await asyncio.sleep(2)
+        await fleet.start(name)
+
+        await asyncio.sleep(GONE)
+
+        assert not fleet.memberships
+
+
+# -- the way back --------------------------------------------------------------------------------
+
+
+async def removed_member_returns():
+    async with Fleet(6) as fleet:
+        for old, new in zip(THREE, fleet.names[3:], strict=True):
+            await fleet.replace(old, new, new, starts_first=False)
+        await fleet.settles()
+
+        await fleet.start("n1")  # it knows none of the members
+        await fleet.settles()
+
+        fleet.kill("n1")
+        await fleet.change(RemoveNode(node="n1"))
+        await asyncio.sleep(DEAD)
+        await fleet.start("n1")
+        await asyncio.sleep(DEAD)
+        assert "n1" not in (await fleet.membership()).nodes, "it is back"
+
+
+def test_a_member_that_was_removed_as_dead_returns_with_its_data_until_an_operator_removes_it():
+    run(removed_member_returns())
+
+
+def test_mutant_that_keeps_a_returned_member_on_the_list():
+    mutant = edit(rules._retired, "if each not in present", "")
+    with edited(mutant), pytest.raises(AssertionError, match="it is back"):
+        run(removed_member_returns())
+
+
+@virtual
+async def test_a_removed_member_does_not_take_back_an_id_that_was_reused():
+    async with Fleet(5) as fleet:
+        await fleet.replace("n1", "n4", "n4", starts_first=False)
+        await fleet.settles()
+        await fleet.launch("n5", "n1")
+        await fleet.settles()
+        successor = (await fleet.membership()).members["n1"]
+
+        await fleet.stop("n5")
+        await fleet.start("n1")
+        await asyncio.sleep(DEAD - 1)
+
+        assert (await fleet.membership()).members["n1"] == successor
+
+
+@virtual
+async def test_an_initial_member_without_seeds_is_replaced_by_a_joiner_and_returns():
+    async with Running(dead_member_seconds=DEAD) as cluster:
+        await cluster.stop("n1")
+        await cluster.start("n4")
+        await cluster.formed()
+
+        await cluster.start("n1")
+
+        await cluster.formed()
+
+
+# -- clusters in which nothing is replaced -------------------------------------------------------
+
+
+@virtual
+async def test_a_cluster_that_no_node_has_joined_by_address_is_left_alone():
+    async with Running(dead_member_seconds=DEAD, join=()) as cluster:
+        await cluster.stop("n1")
+        await cluster.change(AddLearner(node="n4", address="n4:7000"))
+        await cluster.start("n4")
+
+        await asyncio.sleep(2 * DEAD)
+
+        membership = await cluster.membership()
+        assert (membership.voters, membership.intended_voters) == (cluster.names, 0)
+
+
+@virtual
+async def test_an_operator_can_turn_it_off():
+    async with Fleet(5, auto_replace=False) as fleet:
+        await fleet.stop("n1")
+        await fleet.launch("n4")
+        await fleet.launch("n5", "n1")
+
+        await asyncio.sleep(2 * DEAD)
+
+        assert (await fleet.membership()).voters == (*THREE, "n4")
+        await fleet.says("n5", "replog member update n1")
+
+
+@virtual
+async def test_before_version_10_voters_are_swapped_and_nothing_is_recorded():
+    async with Fleet(cluster_version_max=VERSION_9) as fleet:
+        await fleet.replace("n1", "n4", "n4", starts_first=False)
+
+        await asyncio.sleep(DEAD + 2)
+
+        membership = await fleet.membership()
+        assert (membership.voters, membership.learners) == (("n2", "n3", "n4"), ("n1",))
+        assert not any(each.intended_voters or each.retired for each in fleet.memberships)
+
+
+@virtual
+async def test_a_joiner_that_is_not_promoted_becomes_ready_in_the_end():
+    async with Fleet(auto_promote=False) as fleet:
+        await fleet.launch("n4", auto_promote=True)
+        await until(lambda: "waits to become a voter" in fleet.nodes["n4"].not_ready_reason())
+
+        await fleet.ready("n4")
+
+        assert (await fleet.membership()).learners == ("n4",)
