@@ -188,7 +188,7 @@ class VirtualCluster:
             raise
 
     def _boot(self, name: NodeId) -> VirtualNode:
-        self.network.power_on(name)
+        self.network.power_on(self._host_name(name))
         node = self.nodes[name] = self._make(name)
         self._killed[name] = self._loop.create_future()
         return node
@@ -207,24 +207,28 @@ class VirtualCluster:
                     state_machine.discard(files.path)
             return storage
 
-        with self.network.host(name):  # the application's code runs in the node's process
+        with self.network.host(self._host_name(name)):  # the application's code runs in the node's process
             state_machine = self._make_state_machine()
         return VirtualNode(
-            self.network.host(name),
+            self.network.host(self._host_name(name)),
             self.config,
-            NodeConfig(
-                node_id=name,
-                data_dir="data",
-                bind_address=self.addresses[name],
-                insecure_anywhere=True,
-                **self._node_options,
-            ),
+            self._node_config(name),
             state_machine,
             open_storage=open_storage,
             draw_timeout=lambda: chance.randint(*ticks),
             observers=self._observers,
             services=self._services,
             clock=self._loop.time,
+        )
+
+    def _host_name(self, name: NodeId) -> str:
+        """The host on which the node runs. A subclass can move nodes to other hosts."""
+        return name
+
+    def _node_config(self, name: NodeId) -> NodeConfig:
+        address = self.addresses[name]
+        return NodeConfig(
+            node_id=name, data_dir="data", bind_address=address, insecure_anywhere=True, **self._node_options
         )
 
     def state_directory(self, name: NodeId) -> str:
@@ -258,7 +262,7 @@ class VirtualCluster:
 
     async def _on_machine(self, name: NodeId, work: Coroutine[Any, Any, None]) -> None:
         """Run `work` in the node's process. Also returns if that is killed meanwhile."""
-        with self.network.host(name):
+        with self.network.host(self._host_name(name)):
             task = self._loop.create_task(work)
         try:
             await asyncio.wait([task, self._killed[name]], return_when=asyncio.FIRST_COMPLETED)
@@ -314,7 +318,7 @@ class VirtualCluster:
         node = self._running(name)
         del self.nodes[name]
         self._killed[name].set_result(None)
-        self._loop.crash(name, power=power)
+        self._loop.crash(self._host_name(name), power=power)
         node.killed()
         if isinstance(node.state_machine, DiskStateMachine):
             node.state_machine.close()  # releases its files, and must not flush

@@ -1,4 +1,4 @@
-"""Run sequences of faults on a cluster in virtual time, and check that it keeps one history."""
+"""Run sequences of faults in virtual time, and check that a cluster serves one history."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 
 from tests.simulation.sequences.oracle import EXCEPTIONS
 from tests.simulation.sequences.search import Tally, enumerate_sequences, replay, sample
-from tests.simulation.sequences.steps import KINDS, SAMPLED_KINDS, Sequence
+from tests.simulation.sequences.steps import ALL_KINDS, FAMILIES, Sequence
 
 say = partial(print, flush=True)
 
@@ -26,7 +26,8 @@ def _shard(text: str) -> tuple[int, int]:
 
 
 def _parser() -> argparse.ArgumentParser:
-    tables = {"steps": KINDS, "steps of samples only": SAMPLED_KINDS, "exceptions": EXCEPTIONS}
+    families = {name: " ".join(family.enumerated) for name, family in FAMILIES.items()}
+    tables = {"steps": ALL_KINDS, "families (their samples add variants)": families, "exceptions": EXCEPTIONS}
     epilog = "\n\n".join(
         "\n".join([f"{title}:", *(f"  {name:27}{text}" for name, text in table.items())])
         for title, table in tables.items()
@@ -38,6 +39,7 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
+    add("--family", choices=FAMILIES, default="disks", help="the steps to combine (default disks)")
     add("--depth", type=int, default=4, help="enumerate sequences of up to this many steps (default 4)")
     add("--sizes", type=_sizes, help="initial cluster sizes (default 1,2,3, and 5 for samples too)")
     add("--merge", action="store_true", help="continue one of the sequences whose states look alike; may miss defects")
@@ -50,13 +52,14 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _tallies(options: argparse.Namespace) -> Iterator[Tally]:
+    family = FAMILIES[options.family]
     for size in options.sizes or (1, 2, 3):
         yield from enumerate_sequences(
-            size, options.depth, seed=options.seed, shard=options.shard, merge=options.merge, report=say
+            size, options.depth, family=family, seed=options.seed, shard=options.shard, merge=options.merge, report=say
         )
     seeds = range(options.seed, options.seed + options.sample)[options.shard[0] :: options.shard[1]]
     for size in (options.sizes or (1, 2, 3, 5)) if seeds else ():
-        yield sample(size, options.length, seeds, say)
+        yield sample(size, options.length, seeds, family, say)
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -18,8 +18,8 @@ from functools import partial
 from random import Random
 
 from tests.simulation.sequences.oracle import Violation
-from tests.simulation.sequences.steps import Sequence, Step
-from tests.simulation.sequences.world import NoEffect, World, founded
+from tests.simulation.sequences.steps import FAMILIES, Family, Sequence, Step
+from tests.simulation.sequences.world import NoEffect, Undecidable, World, founded
 
 
 @dataclass(slots=True)
@@ -76,6 +76,7 @@ def enumerate_sequences(
     size: int,
     depth: int,
     *,
+    family: Family = FAMILIES["disks"],
     seed: int = 0,
     shard: tuple[int, int] = (0, 1),
     merge: bool = False,
@@ -94,7 +95,7 @@ def enumerate_sequences(
             tally, began = Tally(f"size {size}, length {length}"), time.monotonic()
             prefixes, frontier = frontier[shard[0] :: shard[1]] if length == depth else frontier, []
             for prefix in prefixes:
-                for outcome in _in_fork(partial(_continuations, world, prefix)):
+                for outcome in _in_fork(partial(_continuations, world, prefix, family)):
                     tally.add(outcome, report)
                     if merge and outcome.summary in seen:
                         tally.merged += 1
@@ -105,21 +106,23 @@ def enumerate_sequences(
             yield tally
 
 
-def sample(size: int, length: int, seeds: Iterable[int], report: Callable[[str], None] | None = None) -> Tally:
+def sample(
+    size: int, length: int, seeds: Iterable[int], family: Family, report: Callable[[str], None] | None = None
+) -> Tally:
     """Run one random sequence for each seed, which also determines its timing."""
     tally, began = Tally(f"size {size}, samples of length {length}"), time.monotonic()
     for seed in seeds:
-        tally.add(_in_fork(partial(_sample, size, length, seed)), report)
+        tally.add(_in_fork(partial(_sample, size, length, seed, family)), report)
     tally.seconds = time.monotonic() - began
     return tally
 
 
-def _sample(size: int, length: int, seed: int) -> Outcome:
+def _sample(size: int, length: int, seed: int, family: Family) -> Outcome:
     chance = Random(f"sample {size} {length} {seed}")
 
     def steps(world: World) -> Iterator[Step]:
         for _ in range(length):
-            choices = world.choices(sampled=True)
+            choices = world.choices(family.sampled)
             kind = chance.choice(sorted({step.kind for step in choices}))
             choices = [step for step in choices if step.kind == kind]
             # Faults of many nodes leave little for the later steps to break.
@@ -129,11 +132,11 @@ def _sample(size: int, length: int, seed: int) -> Outcome:
         return _run(world, Sequence(size, seed=seed), steps(world))
 
 
-def _continuations(world: World, prefix: Sequence) -> list[Outcome]:
+def _continuations(world: World, prefix: Sequence, family: Family) -> list[Outcome]:
     for step in prefix.steps:
         world.run(world.step(step))
     world.oracle.exceptions.clear()
-    return [_in_fork(partial(_run, world, prefix, [step])) for step in world.choices()]
+    return [_in_fork(partial(_run, world, prefix, [step])) for step in world.choices(family.enumerated)]
 
 
 def _run(world: World, prefix: Sequence, steps: Iterable[Step]) -> Outcome:
@@ -146,6 +149,8 @@ def _run(world: World, prefix: Sequence, steps: Iterable[Step]) -> Outcome:
         outcome.had_to_heal = world.run(world.finish())
     except NoEffect:
         outcome.has_effect = False
+    except Undecidable as exception:
+        world.oracle.exceptions.add(str(exception))
     except Violation as violation:
         outcome.violation = str(violation)
     except Exception as error:  # noqa: BLE001 - reported with its sequence

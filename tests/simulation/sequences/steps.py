@@ -20,6 +20,24 @@ KINDS = {
     "restore": "restart the nodes from the backup that was taken before the first step",
     "recover": "restart each node as a cluster of its own, as `replog recover` does",
 }
+MACHINE_KINDS = {
+    "readdress": "restart the members at new addresses; from then on, every member starts with the right seeds",
+    "move": "as readdress, but with file-level copies of their directories, which nobody confirms",
+    "clone": "start images of the members' disks at other addresses, while the cluster is idle",
+    "drill": "as clone, but the images are a round old, and their seeds name each other",
+    "recover-copy": "start an image of each member's disk at another address, after `replog recover`",
+    "join-copy": "start empty nodes with these ids at other addresses, with the copies as seeds",
+    "replace": "one at a time, destroy each member, and then let a node with a new id and address join",
+    "replace-id": "as replace, but the new node has the old one's id",
+}
+"""What operators do to healthy machines. Copies keep running until the end of the sequence."""
+SAMPLED_MACHINE_KINDS = {
+    "copy": "as clone, but with file-level copies",
+    "replace-address": "as replace, but the new node has the old one's address",
+    "replace-both": "as replace, but the new node has the old one's id and address",
+    "overlap": "as replace, but the new node starts before the old one is destroyed",
+    "overlap-id": "as overlap, but the new node has the old one's id",
+}
 SAMPLED_KINDS = {
     "rewind": "restart the nodes with the first image of their disks",
     "shorten": "as truncate, but the applied mark remains",
@@ -28,6 +46,24 @@ SAMPLED_KINDS = {
     "strand": "as partition, but each leader among the nodes then appends entries that it may never commit",
 }
 """Variants that are left out of the enumeration, to keep it small."""
+ALL_KINDS = KINDS | MACHINE_KINDS | SAMPLED_KINDS | SAMPLED_MACHINE_KINDS
+
+
+class Family(NamedTuple):
+    """The kinds of steps that a search combines."""
+
+    enumerated: tuple[str, ...]
+    sampled: tuple[str, ...]
+
+
+FAMILIES = {
+    "disks": Family((*KINDS,), (*KINDS, *SAMPLED_KINDS)),
+    "machines": Family(
+        ("crash", "start", "partition", "heal", *MACHINE_KINDS),
+        ("crash", "start", "partition", "heal", "wipe", "snapshot", *MACHINE_KINDS, *SAMPLED_MACHINE_KINDS),
+    ),
+    "all": Family((*KINDS, *MACHINE_KINDS), (*ALL_KINDS,)),
+}
 
 
 class Step(NamedTuple):
@@ -55,7 +91,7 @@ class Sequence(NamedTuple):
         size, _, seed = head.partition("/")
         steps = tuple(Step(words[0], tuple(words[1:])) for part in tail.split(",") if (words := part.split()))
         for step in steps:
-            if step.kind not in KINDS | SAMPLED_KINDS:
+            if step.kind not in ALL_KINDS:
                 raise ValueError(f"unknown step {step.kind}")
         return cls(int(size), steps, int(seed or 0))
 

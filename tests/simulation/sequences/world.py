@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import logging
 import re
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from random import Random
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
-from replog import BytesSnapshot, Node, StateMachine
+from replog import Node
 from replog.backup.archive import ArchiveWriter
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
@@ -25,16 +24,12 @@ from replog.restore.plan import RestorePlan, plan_restore, restore_node
 from replog.storage import hard_state
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.shell import VirtualCluster
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.shell.running import Steps
+from tests.simulation.sequences.machines import STORAGE, Cluster, Copies, file_number, files_of, image_of
 from tests.simulation.sequences.oracle import Command, History, Memory, Oracle, View, Violation, extends, mark
-from tests.simulation.sequences.steps import KINDS, SAMPLED_KINDS, Step, subsets
+from tests.simulation.sequences.steps import Step, subsets
 
-# Ticks are coarse, but the election timeout stays near its default: the transport's backoff is
-# fixed in seconds, and the founding rules depend on the ratio of the two.
-TIMING = {"tick_ms": 200, "heartbeat_ticks": 1, "election_timeout_ticks_min": 4, "election_timeout_ticks_max": 7}
-STORAGE = {"segment_bytes_max": 16384, "preallocate": True, "disk_reserve_bytes": 0, "scrub_interval_seconds": 0}
 ROUND_SECONDS = 7.0
 """Time for a majority to found a cluster without the rest, or for a redial after a partition."""
 HEAL_SECONDS = 30.0
@@ -45,6 +40,11 @@ _POLL_SECONDS = 0.2
 _FIRST_ENTRY_OFFSET = 40
 _STRANDED = 40
 """More entries than the next rounds write, so that such a log stays the longest."""
+_SPARE_IDS = 12
+"""For the nodes that replace members."""
+_COPIES_MAX = 6
+_COPYING = ("clone", "copy", "drill", "recover-copy", "join-copy")
+_REPLACING = ("replace", "replace-id", "replace-address", "replace-both", "overlap", "overlap-id")
 _NEED_AN_OPERATOR = {"replaced", "too early to repair"}
 _CORRUPTION = frozenset({"corrupt", "lost its end"})
 _WRITE = re.compile(rb"<(w\d+)>")
@@ -54,43 +54,8 @@ class NoEffect(Exception):
     """The step was refused, or changes nothing."""
 
 
-class Writes(StateMachine):
-    """The list of all writes, which every response carries."""
-
-    def __init__(self) -> None:
-        self._history = b""
-
-    def apply(self, entry):
-        self._history += entry.payload
-        return self._history
-
-    def after_recovery(self, floor):
-        self._history += b"<%d>" % floor
-
-    def query(self, request):
-        return self._history
-
-    def snapshot(self):
-        return BytesSnapshot(self._history)
-
-    def restore(self, source):
-        self._history = source.read()
-
-
-class Cluster(VirtualCluster):
-    """Each node has its own `initial_members`."""
-
-    def __init__(self, size: int) -> None:
-        super().__init__(Writes, count=max(3, size + 1), cluster_options=TIMING, node_options=STORAGE)
-        self.initial = dict.fromkeys(self.names[:size], self.names[:size])
-        """By node that is in use."""
-
-    def config_with(self, members: Iterable[str]):
-        return replace(self.config, initial_members={name: self.addresses[name] for name in members})
-
-    def _make(self, name):
-        self.config = self.config_with(self.initial[name])
-        return super()._make(name)
+class Undecidable(Exception):
+    """No node can tell which processes are the real members. The argument names the exception."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +97,7 @@ def _running(size: int, seed: int) -> Iterator[World]:
         stack.enter_context(patch("random._urandom", chance.randbytes))  # the source of `secrets`
         stack.enter_context(patch("replog.storage.quorum_recovery.time_ns", lambda: _floor(loop.time()) * 1000))
         stack.enter_context(patch("replog.node.on_sigterm.stop_on_sigterm"))  # it disables a node in a fork
+        stack.enter_context(patch("replog.storage.hard_state.file_number", file_number))
         stack.callback(logging.disable, logging.root.manager.disable)
         logging.disable()
         stack.callback(steps.end)
@@ -158,7 +124,9 @@ def _floor(seconds: float) -> int:
 
 class World:
     def __init__(self, size: int, steps: Steps) -> None:
-        self.cluster = cluster = Cluster(size)
+        self.cluster = cluster = Cluster(max(3, size + 1) + _SPARE_IDS)
+        cluster.initial = dict.fromkeys(cluster.names[:size], cluster.names[:size])
+        self.copies = Copies(cluster)
         self.oracle = Oracle(cluster.names)
         self.backup: tuple[RestorePlan, History] | None = None
         self.log: Callable[[str], None] | None = None
@@ -182,8 +150,17 @@ class World:
         """A membership change may or may not have been committed."""
         self._branches = 1
         self._writes = 0
-        for name, disk in cluster.disks.items():
-            disk.run_keys = Random(f"runs {name} {steps.loop.seed}")
+        self._spare = list(cluster.names[-_SPARE_IDS:])
+        self._growable = set(cluster.names[:-_SPARE_IDS])
+        self._seeded: set[str] = set()
+        """The nodes that start with the members' addresses as their seeds."""
+        self._copied: dict[str, Memory] = {}
+        """By copy that could take its original's place: what its disk knew at first."""
+        self._absent: set[str] = set()
+        """The nodes that this step has stopped, even if it has started them again."""
+        run_keys = Random(f"runs {steps.loop.seed}")  # shared, so that a clone draws other keys
+        for disk in cluster.disks.values():
+            disk.run_keys = run_keys
 
     def run(self, work):
         return self._steps.run(work, 10 * HEAL_SECONDS)
@@ -198,10 +175,12 @@ class World:
 
     async def kill_all(self) -> None:
         self._kill(self.cluster.names)
+        for name in list(self.copies.nodes):
+            self.copies.kill(name)
 
     # -- steps ------------------------------------------------------------------------------------
 
-    def choices(self, *, sampled: bool = False) -> list[Step]:
+    def choices(self, kinds: Iterable[str]) -> list[Step]:
         """The next steps, up to symmetry. A step is left out if it is known to spare a node."""
         cluster = self.cluster
         used, running = set(cluster.initial), set(cluster.nodes)
@@ -220,13 +199,20 @@ class World:
             "snapshot": set(self._serving),
             "strand": set(cluster.leaders()) if len(used) > 1 else (),
             "partition": used - {min(used)},
-            "grow": set(cluster.names) - self._members if has_leader else (),
+            "grow": self._growable - self._members if has_leader else (),
             "shrink": self._members if has_leader else (),
             "restore": self._members,
             "recover": {name for name in used if self._copies(name)},
+            "readdress": self._members,
+            "move": self._members & with_log,
         }
+        if len(self.copies.names) < _COPIES_MAX:
+            candidates |= dict.fromkeys(_COPYING, self._members & with_log)
+            candidates["join-copy"] = {*self._members, self._spare[-1]} if self.copies.nodes else ()
+        if len(self._members) >= 3 and len(self._spare) > len(self._members) + 1 and self._majority():
+            candidates |= dict.fromkeys(_REPLACING, self._members)
         steps = [Step("heal")] if self._side else []
-        for kind in KINDS | SAMPLED_KINDS if sampled else KINDS:
+        for kind in kinds:
             for nodes in subsets({name: self._past[name] for name in sorted(candidates.get(kind, ()))}):
                 is_same_partition = kind == "partition" and {*nodes} == self._side
                 if not is_same_partition and not (kind == "shrink" and {*nodes} == self._members):
@@ -237,24 +223,36 @@ class World:
         """Raises `NoEffect` or `Violation`."""
         self.say(f"{step}")
         await asyncio.sleep(self._chance.random() * _POLL_SECONDS)
-        restarted = await self._inject(step)
+        self._absent.clear()
         for name in self._past:
             self._past[name] += (name in step.nodes,)
-        self._begin()
-        await self._start(restarted)
-        if step.kind in ("grow", "shrink"):
-            await self._change_members(step)
-        await self._clients(ROUND_SECONDS)
+        if step.kind in _COPYING:
+            await self._run_copies(step)
+        elif step.kind in _REPLACING:
+            for name in step.nodes:
+                await self._replace(name, step.kind)
+        else:
+            restarted = await self._inject(step)
+            self._begin()
+            await self._start(restarted)
+            if step.kind in ("grow", "shrink"):
+                await self._change_members(step)
+            await self._clients(ROUND_SECONDS)
+        await self._check_available()
 
     async def finish(self) -> bool:
         """Start every node and heal the network. Returns whether the cluster had to heal."""
         self.say("the end: start every node, and heal")
         down = self.cluster.initial.keys() - self.cluster.nodes.keys() - self._refusals.keys()
-        if down or self._side:
+        displaced = self._copied.keys() - self.copies.nodes.keys()
+        self._absent = set(down | self._side)
+        if down or displaced or self._side:
             self._partition(())
             self._begin()
             await self._start(down)
+            await self._start_copies(displaced)
             await self._clients(ROUND_SECONDS)
+            await self._check_available()
         why = self._why_it_can_heal()
         if why and any(self._faults[name] or name not in self._serving for name in self._members):
             self._begin()
@@ -263,6 +261,9 @@ class World:
                 if name not in self._serving or not self._is_voter(name):
                     reason = self._reason(name) or "it is no voter with its recorded directory"
                     raise Violation("not healed", f"{why}, but {name} says: {reason}")
+        if self._majority():
+            self.say(f"the end: {self._spare[0]} joins")
+            await self._join(self._spare.pop(0))
         return bool(why)
 
     async def _inject(self, step: Step) -> Iterable[str]:
@@ -300,11 +301,15 @@ class World:
         for name in names:
             if name in self.cluster.nodes:
                 self.cluster.kill(name)
+                self._absent.add(name)
 
     async def _start(self, names: Iterable[str]) -> None:
         for name in self._chance.sample(sorted(names), k=len([*names])):
             self._starts[name] += 1
             self._refusals.pop(name, None)
+            self.cluster.seeds.pop(name, None)
+            if name in self._seeded:
+                self.cluster.seeds[name] = tuple(self.cluster.members_at(sorted(self._members)).values())
             try:
                 await self.cluster.start(name)
             except ReplogError as error:
@@ -313,9 +318,7 @@ class World:
 
     def _partition(self, names: Iterable[str]) -> None:
         self._side = frozenset(names)
-        for source in self.cluster.names:
-            for target in self.cluster.names:
-                self.cluster.network.link(source, target).change(cut=(source in self._side) != (target in self._side))
+        self.cluster.partition(self._side)
 
     def _wipe(self, name: str) -> None:
         self.cluster.disks[name].wipe()
@@ -327,6 +330,17 @@ class World:
             self._wipe(name)
         self._faults[name].add("new")
         self.cluster.initial[name] = ()
+        self._seeded.discard(name)
+
+    def _readdress(self, name: str) -> None:
+        self.cluster.addresses[name] = self.cluster.new_address()
+        self._seeded |= self._members
+        self._partition(self._side)
+
+    def _move(self, name: str) -> None:
+        self._readdress(name)
+        self.cluster.disks[name] = files_of(self.cluster.disks[name])
+        self._faults[name].add("copied")
 
     def _older_images(self, name: str) -> list[Image]:
         """For each other set of writes that the disk has had, its latest image."""
@@ -340,7 +354,6 @@ class World:
         images, image = self._images[name], older[position]
         del images[images.index(image) :]
         self.cluster.disks[name] = image.disk
-        image.disk.process_exit()
         self._faults[name] |= image.corruption
         self._faults[name].add("forgot" if self._is_current(image.memory) else "replaced")
         self.oracle.forget(name, image.memory)
@@ -397,11 +410,12 @@ class World:
             node = NodeConfig(node_id=name, data_dir="data", **STORAGE)
             restore_node(plan, config, node, force=True, filesystem=self.cluster.disks[name])
             self.cluster.initial[name] = tuple(config.initial_members)
+            self._seeded.discard(name)
 
     def _recover(self, name: str) -> None:
         disk, served = self.cluster.disks[name], self.oracle.memories[name].served
         try:
-            plan = plan_lost_quorum_recovery("data", fs=disk)
+            plan = plan_lost_quorum_recovery("data", address=self.cluster.addresses[name], fs=disk)
             execute_lost_quorum_recovery(plan, fs=disk)
         except ReplogError as error:
             raise NoEffect(str(error)) from error
@@ -429,6 +443,7 @@ class World:
                 self._is_in_doubt = True
                 return
             self._members = self._members | {name} if is_added else self._members - {name}
+            self._seeded.discard(name)
 
     async def _try_change(self, change: AddLearner | RemoveNode) -> bool:
         with suppress(ReplogError):
@@ -440,6 +455,134 @@ class World:
                 await node.change_membership([change], timeout=ROUND_SECONDS)
                 return True
         return False
+
+    # -- copies -----------------------------------------------------------------------------------
+
+    async def _run_copies(self, step: Step) -> None:
+        """Start copies beside the real members, which must not notice any difference."""
+        copies = self.copies
+        seeds = tuple(copies.addresses[name] for name in copies.nodes)
+        names = [self._add_copy(node, step.kind) for node in step.nodes]
+        if step.kind == "drill":
+            seeds = tuple(copies.addresses[name] for name in names)
+            await self.round()
+        if step.kind in ("drill", "join-copy"):
+            copies.seeds.update(dict.fromkeys(names, seeds))
+        before = self._standing(self._majority() & self._serving.keys())
+        self._begin()
+        await self._start_copies(names)
+        await asyncio.sleep(ROUND_SECONDS)  # without writes, a clone's log stays as new as any
+        # Empty commands give the copies writes of their own, and leave any history as it is.
+        await asyncio.gather(
+            *(node.propose(b"", timeout=_PROBE_SECONDS) for node in copies.nodes.values()), return_exceptions=True
+        )
+        await self._clients(ROUND_SECONDS)
+        if before.keys() == self._members and (after := self._standing(before)) != before:
+            await self._check_available()
+            raise Violation("disturbed by a copy", f"terms and incarnations were {before}, and are {after}")
+
+    def _add_copy(self, node: str, kind: str) -> str:
+        disk = (files_of if kind == "copy" else image_of)(self.cluster.disks[node])
+        name = self.copies.add(node, disk)
+        if kind == "recover-copy":
+            try:
+                plan = plan_lost_quorum_recovery("data", address=self.copies.addresses[name], fs=disk)
+                execute_lost_quorum_recovery(plan, fs=disk)
+            except ReplogError as error:
+                raise NoEffect(str(error)) from error
+        elif kind == "join-copy":
+            disk.wipe()
+            self._copied[name] = Memory()
+        else:
+            self._copied[name] = self.oracle.memories[node]
+        return name
+
+    async def _start_copies(self, names: Iterable[str]) -> None:
+        for name in sorted(names):
+            with suppress(ReplogError):
+                await self.copies.start(name)
+            await asyncio.sleep(self._chance.random() * 0.02)
+
+    def _standing(self, names: Iterable[str]) -> dict[str, tuple[int, int]]:
+        statuses = {name: self.cluster.nodes[name].status() for name in sorted(self.cluster.nodes.keys() & {*names})}
+        return {name: (status.term, status.incarnation) for name, status in statuses.items()}
+
+    def _follow_admitted_copies(self) -> bool:
+        """A copy that is admitted in the absence of its original is the real member from then on.
+
+        Returns whether there was one.
+        """
+        cluster, copies, majority = self.cluster, self.copies, self._majority()
+        leaders = [cluster.nodes[name].status() for name in cluster.leaders() if name in self._serving]
+        admitted = [
+            name
+            for name, node in copies.ids.items()
+            for status in leaders[:1]
+            if node in status.membership.members and status.membership.members[node].address == copies.addresses[name]
+        ]
+        for name in admitted:
+            node = copies.ids[name]
+            if node in majority - self._absent:
+                raise Violation("copy admitted", f"{name} has taken the place of {node}, which is up")
+            if node not in self._members or name not in copies.nodes:
+                self._is_in_doubt = True  # a copy has referred an empty node to the real leader
+                return False
+            self.say(f"    {name} has taken the place of {node}")
+            former = self.oracle.memories[node]
+            copies.exchange(name)
+            self.oracle.forget(node, self._copied.get(name, Memory()))
+            self._copied[name] = former
+            self._faults[node].add("forgot")
+            self._refusals.pop(node, None)
+            self._seeded |= self._members
+            self._partition(self._side - {node} if leaders[0].node_id not in self._side else self._side | {node})
+        return bool(admitted)
+
+    # -- replacements -----------------------------------------------------------------------------
+
+    async def _replace(self, old: str, kind: str) -> None:
+        """As an autoscaling group does: with no command, it waits for the new node to be ready."""
+        cluster, others = self.cluster, self._majority() - {old}
+        if old not in self._members or 2 * len(others) <= len(self._members):
+            raise NoEffect
+        new = old if kind.endswith(("-id", "-both")) else self._spare.pop(0)
+        if kind == "overlap":
+            await self._join(new)
+        elif kind == "overlap-id":
+            early = self._add_copy(old, "join-copy")
+            self.copies.seeds[early] = tuple(cluster.members_at(sorted(self._members)).values())
+            await self._start_copies([early])
+            await asyncio.sleep(ROUND_SECONDS)
+        self._kill([old])
+        self._wipe(old)
+        address, cluster.addresses[old] = cluster.addresses[old], cluster.new_address()
+        if kind == "overlap-id":
+            self.copies.exchange(early)
+            del self._copied[early]
+        elif new != old:
+            del cluster.initial[old]
+            self._members.discard(old)
+            self._growable.discard(old)
+        if kind == "overlap":
+            await self.round()
+        else:
+            if kind.endswith(("-address", "-both")):
+                cluster.addresses[new] = address
+            await self._join(new, beside=min(others))
+
+    async def _join(self, name: str, beside: str = "") -> None:
+        """Start an empty node with seeds, on the side of a member. It must become a voter."""
+        beside = beside or min(self._majority())
+        self._partition(self._side | {name} if beside in self._side else self._side - {name})
+        self.cluster.initial[name] = ()
+        self._faults[name] = {"new"}
+        self._members.add(name)
+        self._seeded |= self._members
+        self._begin()
+        await self._start({name} - self.cluster.nodes.keys())
+        await self._clients(HEAL_SECONDS, {name})
+        if not (self._is_in_doubt or (name in self._serving and self._is_voter(name))):
+            raise Violation("cannot add a node", f"{name} says: {self._reason(name) or 'it is no voter'}")
 
     # -- clients ----------------------------------------------------------------------------------
 
@@ -470,6 +613,8 @@ class World:
             await asyncio.gather(*requests)
         await asyncio.sleep(_IDLE_SECONDS if self._serving else 0)
         await self._end_round()
+        if self._follow_admitted_copies():
+            await self.round()
 
     async def _early_client(self, name: str, deadline: float) -> None:
         async def repeat(*, writes: bool) -> None:
@@ -492,6 +637,8 @@ class World:
         history = tuple(map(self._element, re.findall(r"<(\w+)>", response.decode())))
         if not all(extends(history, tip) for tip in earlier):
             self._update_views()
+            if self.copies.nodes and not self._majority():
+                raise Undecidable("a copy stood in")
         self.oracle.served(name, history, earlier, self._now(), is_settled=is_settled, is_local=not writes)
         if writes != is_settled:  # the second of the two requests
             self._serving[name] = history
@@ -547,8 +694,7 @@ class World:
                 self._faults[name].clear()
             self._past[name] += (node is not None and node.is_leader, name in self._serving)
             if node is not None:
-                shared = {id(each): each for each in (disk.random, disk.run_keys)}  # randomness is not on the disk
-                image, corruption = copy.deepcopy(disk, shared), _CORRUPTION & self._faults[name]
+                image, corruption = image_of(disk), _CORRUPTION & self._faults[name]
                 self._images[name].append(Image(image, copies[name], memory, self._starts[name], corruption))
 
     def _follow_newest_branch(self) -> None:
@@ -570,6 +716,34 @@ class World:
         return {name: self._copies(name) for name in self.cluster.names}
 
     # -- liveness ---------------------------------------------------------------------------------
+
+    def _majority(self) -> set[str]:
+        """The members that are intact, up and connected, if they are a majority; otherwise none."""
+        members, faults = self._members, self._faults
+        if self._is_in_doubt or self.oracle.has_branched or any(faults[name] & _NEED_AN_OPERATOR for name in members):
+            return set()
+        intact = {name for name in members if name in self.cluster.nodes and not faults[name]}
+        return next(
+            (side for side in (intact & self._side, intact - self._side) if 2 * len(side) > len(members)), set()
+        )
+
+    async def _check_available(self) -> None:
+        """Every member of an intact and connected majority serves."""
+        majority = self._majority()
+        fenced = {
+            name for name in self._members & self.cluster.nodes.keys() if self.cluster.nodes[name].status().fenced
+        }
+        if self.copies.names and fenced:
+            if not majority:
+                raise Undecidable("a copy stood in")
+            for name in sorted(fenced & majority):
+                raise Violation("fenced by a copy", f"{name} says: {self._reason(name)}")
+        if majority - self._serving.keys():
+            self._begin()
+            await self._clients(HEAL_SECONDS, majority)
+        for name in sorted(majority - self._serving.keys()):
+            intact = " ".join(sorted(majority))
+            raise Violation("unavailable", f"{intact} are intact and connected, but {name} says: {self._reason(name)}")
 
     def _why_it_can_heal(self) -> str:
         """Why every member must serve again without an operator; empty if that is not certain."""
@@ -606,6 +780,9 @@ class World:
                 )
                 line += "".join(f"\n        {peer}: {error}" for peer, error in status.peer_errors.items())
             self.say(f"    {name}: {line}")
+        for name, node in self.copies.nodes.items() if self.log is not None else ():
+            status, where = node.status(), f"as {self.copies.ids[name]} at {self.copies.addresses[name]}"
+            self.say(f"    {name} {where}: {status.role} in term {status.term}; {node.not_ready_reason() or 'ready'}")
 
     def summary(self) -> Hashable:
         """What an operator can see of the state, without the names of nodes and writes."""
@@ -628,6 +805,13 @@ class World:
                 sum((other in self._side) == (name in self._side) for other in cluster.initial),
                 (name in self._members, name in self._serving, len(cluster.initial[name]), sorted(self._faults[name])),
                 (position(oracle.memories[name]), older[-1:]),
+                (name in cluster.seeds, cluster.addresses[name].startswith(name)),
             )
 
-        return self._is_in_doubt, *sorted(repr(of_node(name)) for name in cluster.initial)
+        def of_copy(name: str) -> Hashable:
+            node, original = self.copies.nodes[name], self.copies.ids[name]
+            reason = re.sub(r"\b\w*\d\w*", "", node.not_ready_reason())[:40]
+            return node.is_leader, reason, name in self.copies.seeds, original in cluster.initial and of_node(original)
+
+        states = [*map(of_node, cluster.initial), *map(of_copy, self.copies.nodes)]
+        return self._is_in_doubt, *sorted(map(repr, states))
