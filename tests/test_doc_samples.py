@@ -19,11 +19,11 @@ from types import SimpleNamespace
 import pytest
 
 import replog
-from replog.objects.encoding.annotations import parse_source
 from replog.server import config_file
 from replog.server.local import LocalCluster
 from replog.server.local_files import free_ports
 from replog.testing.shell import VirtualCluster, run
+from replog.text.source import parse_source
 from tests import ROOT
 from tests.test_documentation import PAGES
 

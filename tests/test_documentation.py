@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.objects.encoding.annotations import parse_source
+from replog.text.source import parse_source
 from tests import ROOT
 
 PAGES = (*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")))

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
+from itertools import chain
+from time import perf_counter
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -13,11 +15,14 @@ import msgspec
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
+from replog.objects.code_search import writing_special_method
 from replog.objects.encoding import tags
 from replog.objects.encoding.survey import has_more_values
 from replog.objects.replicated import Applying, Binding, Replicated, set_state
 from replog.objects.rollback.copying import Copier
+from replog.objects.rollback.dry_run import DryRun
 from replog.objects.rollback.imprint import Imprint
+from replog.objects.rollback.muting import muted_logging
 from replog.objects.rollback.undo import ShadowCopy
 from replog.objects.state import SMALL, TINY, Attributes, StateCodec
 from replog.system.interrupts import reraise_if_interrupt
@@ -30,6 +35,7 @@ REPEATED_CALLS: Final = 10
 COMPARED_EVERY: Final = 16
 """The shadow copy is compared with the object once in this many catch-ups."""
 
+_SLOW_ROLLBACK_SECONDS: Final = 0.01
 _READ_BUDGET: Final = 1_000
 """How many values an `Imprint` records for each query."""
 _ADVICE: Final = (
@@ -71,6 +77,7 @@ class Hosted:
         needs_shadow = any(method.kind == "command" and method.undo for method in self.methods.values())
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
         self.shadow = ShadowCopy(instance, self._run) if needs_shadow else None
+        self._dry_run = DryRun()
         self.attributes_count = len(vars(instance))
         self._reads = Counter[str]()
         self._is_built_in = cls.__module__.startswith("replog.objects.recipes.")
@@ -259,18 +266,48 @@ class Hosted:
             self._differed.add(message)
             logger.error("%s", message)
 
-    def undo(self, method: ObjectMethod | None) -> None:
-        """Roll back after `method` has raised. For `advance`, `method` is None."""
+    def undo(self, method: ObjectMethod | None, payload: bytes, error: BaseException) -> None:
+        """Roll back the call `payload`, which raised `error`. For `advance`, `method` is None."""
         if self.shadow is None or (method is not None and not method.undo):
             return
         try:
-            if self._by.cluster_version >= VERSION_4:
-                self.shadow.undo()
-            else:
+            if self._by.cluster_version < VERSION_4:
                 self.shadow.undo_before_version_4()
+            elif not self.shadow.catch_up():
+                pass  # the previous state is unknown
+            elif method is None:
+                self.shadow.undo()
+            elif obstacle := self._obstacle(self.shadow, method, payload, error):
+                began = perf_counter()
+                self.shadow.undo()
+                self._report_rollback(method, obstacle, perf_counter() - began)
         except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
+
+    def _obstacle(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, error: BaseException) -> str:
+        """Why the failed call needs a full rollback; empty if the object has its previous state."""
+        if self._writing_special_method:
+            return f"{self._writing_special_method} may change the state"
+        with muted_logging:
+            arguments = msgspec.structs.astuple(self._decode(payload))
+            return self._dry_run.obstacle(method.run, arguments, error, shadow.instance, self.instance)
+
+    @cached_property
+    def _writing_special_method(self) -> str:
+        codecs = chain(self.state.codecs.values(), *(method.codecs for method in self.methods.values()))
+        return writing_special_method({type(self.instance)}.union(*(each.model.classes for each in codecs)))
+
+    def _report_rollback(self, method: ObjectMethod, obstacle: str, seconds: float) -> None:
+        if seconds >= _SLOW_ROLLBACK_SECONDS and (subject := f"{method.name}: {obstacle}") not in self._differed:
+            self._differed.add(subject)
+            logger.warning(
+                "%s raised, and its rollback blocked the node for %.0f ms, because %s. Raise before the first change"
+                " of the state. If the command does that already, declare it with @replog.command(undo=False)",
+                method.name,
+                seconds * 1000,
+                obstacle,
+            )
 
     def normalize_numbers(self) -> None:
         """Make the state what an untagged snapshot would restore, before results become exact.
@@ -289,8 +326,8 @@ class Hosted:
             self.instance.advance(time)
             if len(vars(self.instance)) != self.attributes_count:
                 self.check_attributes()
-        except BaseException:
-            self.undo(None)
+        except BaseException as error:
+            self.undo(None, b"", error)
             raise
         if self.shadow is not None:
             self.shadow.steps.append(time)

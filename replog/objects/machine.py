@@ -204,7 +204,7 @@ class ObjectMachine(VersionedStateMachine):
             exact = self.cluster_version >= VERSION_4 and is_exact(payload)
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
-        hosted.undo(method)
+        hosted.undo(method, payload, error)
         if is_of_result(error):
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
         is_outcome = isinstance(error, Exception) and not isinstance(error, _BUGS)

@@ -163,8 +163,9 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
     `since` is the application version that introduced the command. Calls fail with `UpgradePending`
     until every member of the cluster runs that version.
 
-    `undo=False` disables rollback, which is faster for a large state. Use it only if the method
-    changes nothing before it raises.
+    Raising before the first change is cheap in a state of any size. `undo=False` disables rollback,
+    and saves the object's shadow copy if all commands have it. Use it only if the method changes
+    nothing before it raises.
 
     `frees_space=True` marks a command that shrinks the state. It is accepted even while the disks
     are nearly full, when other commands fail with `DiskFull`.

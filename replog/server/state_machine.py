@@ -104,8 +104,8 @@ def load_application(name: str) -> StateMachine | Objects:
 
 def _made(part: re.Match[str]) -> Any:
     """The state machine or the objects that one part of a name refers to."""
-    from replog.objects.encoding.annotations import parse_source
     from replog.objects.replicated import Replicated
+    from replog.text.source import parse_source
 
     module, path = _imported(part["module"]), part["path"]
     found: Any = module

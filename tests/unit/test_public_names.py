@@ -12,7 +12,7 @@ import sys
 import pytest
 
 import replog
-from replog.objects.encoding.annotations import parse_source
+from replog.text.source import parse_source
 from tests import ROOT
 
 PACKAGES = ["replog", *(f"replog.{name}" for name in replog.__all__ if inspect.ismodule(getattr(replog, name)))]

@@ -9,10 +9,11 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from replog.node.fingerprint.contents import Contents, checksum, constant_checksum, nested_code, of_bytecode
+from replog.node.fingerprint.contents import Contents, checksum, constant_checksum, of_bytecode
 from replog.node.fingerprint.modules import ImportGraph, Module, globals_of
 from replog.node.fingerprint.wiring import Wiring
 from replog.text.loggers import named_logger
+from replog.text.source import nested_code
 
 _DECORATORS_MAX: Final = 16
 logger = named_logger("replog.node")

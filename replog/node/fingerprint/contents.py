@@ -5,14 +5,12 @@ from __future__ import annotations
 import ast
 import dis
 import re
-import warnings
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
-from threading import Lock
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
-from replog.objects.encoding.annotations import parse_source
+from replog.text.source import nested_code, parse_source, without_warnings
 
 _IMPORT_CALL: Final = re.compile(rb"""(?:import_module|__import__)\(\s*["']([\w.]+)["']""")
 _BLOCKS: Final = ("body", "handlers", "cases", "orelse", "finalbody")
@@ -30,8 +28,6 @@ class Contents(NamedTuple):
 
 
 _parsed: Final[dict[str, Contents]] = {}
-_parsing: Final = Lock()
-"""Threads that overlap in `catch_warnings` would leave all warnings disabled."""
 
 
 def checksum(*words: str) -> str:
@@ -47,7 +43,7 @@ def of_source(source: bytes) -> Contents:
     key = source_checksum(source)
     if key not in _parsed:
         try:
-            with _parsing, warnings.catch_warnings(action="ignore"):  # `-W error` must not change the result
+            with without_warnings():
                 body = parse_source(source).body
                 statements = list(_statements(body))
         except (SyntaxError, ValueError, RecursionError):
@@ -91,14 +87,6 @@ def of_bytecode(code: CodeType) -> Contents:
             if step.opname == "IMPORT_NAME":
                 imports += (_dotted(level.argval, step.argval, name) for name in names.argval or [""])
     return Contents(constant_checksum(code), tuple(imports))
-
-
-def nested_code(code: CodeType) -> Iterator[CodeType]:
-    """`code`, and that of the functions and classes inside it."""
-    yield code
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from nested_code(each)
 
 
 def constant_checksum(value: Any) -> str:

@@ -8,7 +8,6 @@ session, attributes must be annotated in the class body.
 from __future__ import annotations
 
 import ast
-import gc
 import inspect
 import sys
 from collections import deque
@@ -19,6 +18,7 @@ from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
 from replog.errors import WrongClass
 from replog.objects.encoding.records import Variables, class_variables, substitute
 from replog.objects.replicated import Replicated
+from replog.text.source import parse_source
 
 _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
 
@@ -116,21 +116,6 @@ def _method_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
                     if name.startswith("__") and not name.endswith("__"):
                         name = f"_{cls.__name__.lstrip('_')}{name}"  # Python's name mangling
                     yield name, _evaluate(cls, name, ast.unparse(hint), scope)
-
-
-def parse_source(source: str | bytes, mode: str = "exec") -> Any:
-    """`ast.parse`, with the garbage collector paused.
-
-    Before Python 3.11.8 the parser is not reentrant, and raises `SystemError` if a finalizer parses
-    too or lets another thread do so. The finalizer of a failed task parses to format a traceback.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        return ast.parse(source, mode=mode)
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 def _source_of(function: Callable[..., Any]) -> ast.FunctionDef | None:

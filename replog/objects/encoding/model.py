@@ -68,6 +68,8 @@ class TypeModel:
         """Raises `WrongClass`, which begins with `where`, if the type is not supported."""
         self._where, self._options = where, options
         self._records: dict[Any, Record] = {}
+        self.classes: set[type] = set()
+        """The classes that the annotation names, also in the fields of records."""
         self._has_extensions = False
         """A converter's encoding is not msgspec's."""
         self.has_post_init = self.has_constraints = False
@@ -145,6 +147,7 @@ class TypeModel:
             return self._union(bare)
         if not isinstance(cls, type):
             raise _Unsupported(hint)
+        self.classes.add(cls)
         extension = self._extension(cls, arguments)
         if extension is not None:
             self._has_extensions = True

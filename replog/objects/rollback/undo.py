@@ -1,12 +1,13 @@
 """Rollback of a command that raised, using a shadow copy of the object.
 
 The shadow copy lags behind the object and replays its successful commands in batches. A command
-that raises is never replayed, so the copy holds the previous state. Each attribute is copied back,
+that raises is never replayed, so the copy holds the previous state. Most such commands have changed
+nothing, which `replog.objects.rollback.dry_run` shows. Otherwise each attribute is copied back,
 unless a comparison shows that it is unchanged (`replog.objects.rollback.comparison`).
 
 The cost is a second run of each command, memory for a second state, and a pass over the state for
-each failure. `@command(undo=False)` opts out for commands that raise before they change anything.
-If all commands of an object opt out, it has no shadow copy.
+each failure after a change. `@command(undo=False)` opts out for commands that raise before they
+change anything. If all commands of an object opt out, it has no shadow copy.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from replog.objects.calls import encode
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.rollback.comparison import unchanged_attributes
 from replog.objects.rollback.copying import Copier, DeepCopier
+from replog.objects.rollback.muting import muted_logging
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
@@ -50,11 +52,12 @@ class ShadowCopy:
         """
         steps, self.steps[:] = self.steps[:], []
         try:
-            for step in steps:
-                if type(step) is int:
-                    self.instance.advance(step)
-                else:
-                    self._run(self.instance, step)  # type: ignore[arg-type]  # the line above has narrowed it
+            with muted_logging:
+                for step in steps:
+                    if type(step) is int:
+                        self.instance.advance(step)
+                    else:
+                        self._run(self.instance, step)  # type: ignore[arg-type]  # the line above has narrowed it
         except Exception:
             logger.exception(
                 "a command of %r failed when it was replayed: commands must not depend on a clock, randomness or"
@@ -74,13 +77,12 @@ class ShadowCopy:
         """
         copy = type(self._original).__new__(type(self._original))
         set_state(copy, _copy_state(self.instance, _SetReorderer if reorder_sets else Copier))
-        result = encode_result(self._run(copy, step))
+        with muted_logging:
+            result = encode_result(self._run(copy, step))
         return vars(copy), result
 
     def undo(self) -> None:
-        """Restore the original's state from before the step that has just raised."""
-        if not self.catch_up():
-            return  # the previous state is unknown
+        """Give the original the state of the copy, which has caught up."""
         self._original._replog_cache = self.instance._replog_cache = None
         now, before, copier = vars(self._original), vars(self.instance), Copier()
         try:

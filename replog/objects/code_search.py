@@ -1,0 +1,73 @@
+"""Searches the bytecode of a replicated class, without running it."""
+
+from __future__ import annotations
+
+import dis
+from collections.abc import Iterable, Iterator
+from types import FunctionType
+from typing import Any, Final
+
+from replog.text.source import nested_code
+
+_STORES: Final = frozenset({"STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"})
+_WRITERS: Final = frozenset(
+    {"append", "appendleft", "extend", "insert", "add", "update", "setdefault", "sort", "reverse", "rotate", "clear"}
+    | {"pop", "popleft", "popitem", "remove", "discard", "move_to_end", "heappush", "heappop", "setattr", "__setattr__"}
+)
+_NOT_IMPLICIT: Final = frozenset(
+    {"__new__", "__init__", "__post_init__", "__attrs_post_init__", "__init_subclass__", "__call__", "__setstate__"}
+    | {
+        "__getattr__",
+        "__setattr__",
+        "__delattr__",
+        "__getitem__",
+        "__setitem__",
+        "__delitem__",
+        "__enter__",
+        "__exit__",
+    }
+    | {"__iadd__", "__isub__", "__imul__", "__ior__", "__iand__", "__ixor__", "__copy__", "__deepcopy__"}
+)
+"""A dry run intercepts these special methods, or never calls them."""
+_LIBRARIES: Final = ("builtins", "typing", "replog", "pydantic", "msgspec", "attr", "enum", "collections")
+
+
+def writing_special_method(classes: Iterable[type]) -> str:
+    """The name of a special method, such as `__len__`, that seems to change something; or empty."""
+    for cls in classes:
+        members = _own_members(cls)
+        for name in members.keys() - _NOT_IMPLICIT:
+            if name.startswith("__") and name.endswith("__") and _writes(name, members, set()):
+                return f"{cls.__name__}.{name}"
+    return ""
+
+
+def _writes(name: str, members: dict[str, Any], seen: set[str]) -> bool:
+    seen.add(name)
+    for function in _functions(members[name]):
+        if function.__code__.co_filename.startswith("<") or _is_library(function.__globals__.get("__name__", "")):
+            continue  # such as the `__repr__` of a dataclass
+        for code in nested_code(function.__code__):
+            if not _WRITERS.isdisjoint(code.co_names) or any(it.opname in _STORES for it in dis.get_instructions(code)):
+                return True
+            if any(_writes(each, members, seen) for each in code.co_names if each in members and each not in seen):
+                return True
+    return False
+
+
+def _is_library(module: str) -> bool:
+    return module.partition(".")[0] in (*_LIBRARIES, "dataclasses", "reprlib")
+
+
+def _own_members(cls: type) -> dict[str, Any]:
+    bases = [base for base in reversed(cls.__mro__) if not _is_library(base.__module__)]
+    return {name: value for base in bases for name, value in vars(base).items()}
+
+
+def _functions(member: Any) -> Iterator[FunctionType]:
+    """The function behind a method or a property, and those that it decorates."""
+    if isinstance(member, property | staticmethod | classmethod):
+        member = member.fget if isinstance(member, property) else member.__func__
+    while type(member) is FunctionType:
+        yield member
+        member = vars(member).get("__wrapped__")

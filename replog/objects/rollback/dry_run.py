@@ -1,0 +1,500 @@
+"""Shows that a command has raised before it changed anything, so that it needs no rollback.
+
+Successful commands pay nothing for this. After a failure, the command runs again on the shadow
+copy, which has the previous state, as `replog.objects.rollback.instrumentation` has compiled it.
+That run stops before any operation that could change the state. If it reaches the exception
+instead, the first run has changed nothing either, because commands are deterministic. The one
+change that it allows is the key that a `defaultdict` adds when it is read, which is removed again.
+
+Any mutable value is taken for a part of the state unless the run knows where it came from. Code
+that is given no part of the state cannot change it, so it runs as it is: a regular expression, or
+the constructor of a pydantic model. Python code that is given a part is instrumented in turn.
+
+Operators, iteration and formatting are not intercepted. So the special methods that they call must
+not change the state; `replog.objects.code_search.writing_special_method` looks for ones that do.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+from abc import ABCMeta
+from bisect import bisect_left, bisect_right
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable
+from enum import Enum
+from functools import partial
+from itertools import chain, islice
+from math import fsum
+from operator import getitem
+from traceback import walk_tb
+from types import (
+    BuiltinFunctionType,
+    CodeType,
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodDescriptorType,
+    MethodType,
+    MethodWrapperType,
+    ModuleType,
+    WrapperDescriptorType,
+)
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from replog.objects.encoding import records
+from replog.objects.encoding.converters import MAPPINGS
+from replog.objects.rollback.copying import IMMUTABLE
+from replog.objects.rollback.instrumentation import instrumented_code
+from replog.system.interrupts import reraise_if_interrupt
+from replog.text.source import nested_code
+
+_SHARED, _CLEAN, _MIXED = range(3)
+"""What a value outside the state is: a global or a part of one; created by this run, without any
+reference to the state; or created by this run, and possibly with such references.
+"""
+_VALUES: Final = IMMUTABLE | {slice, range, re.Pattern, re.Match}
+_CONTAINERS: Final = frozenset({*MAPPINGS, list, deque, set, frozenset, tuple, bytearray})
+_SURVEYED_ITEMS_MAX: Final = 1_000
+_ABSENT: Final[Any] = object()
+_PLAIN_DESCRIPTORS: Final = frozenset(
+    {FunctionType, staticmethod, classmethod, MemberDescriptorType, GetSetDescriptorType, MethodDescriptorType}
+    | {WrapperDescriptorType, type(vars(dict)["fromkeys"]), type(vars(records.Default)["value"])}
+)
+"""Reading one of these runs no application code."""
+_COPYING_FUNCTIONS: Final = frozenset(map(id, (list, set, dict, sorted, deque, Counter, OrderedDict)))
+_READING_FUNCTIONS: Final = _COPYING_FUNCTIONS | frozenset(
+    map(
+        id,
+        (
+            *(len, isinstance, sum, min, max, any, all, tuple, frozenset, enumerate, zip, reversed, next, type, super),
+            *(str, repr, format, bool, int, float, bytes, abs, round, id, hash, callable, vars),
+            *(chain, islice, fsum, bisect_left, bisect_right, Counter.most_common, Counter.total),
+        ),
+    )
+)
+_READING_METHODS: Final = frozenset(
+    {"get", "keys", "values", "items", "count", "index", "copy", "join", "format", "__contains__", "__len__"}
+    | {"issubset", "issuperset", "isdisjoint", "union", "intersection", "difference", "symmetric_difference"}
+)
+_REMOVING_METHODS: Final = frozenset({"pop", "popleft", "popitem", "remove", "discard"})
+_NEED_THEIR_CALLER: Final = frozenset(map(id, (locals, globals, vars, dir, eval, exec)))
+_OUTPUT: Final = frozenset(
+    id(each)
+    for cls in (logging, logging.Logger, logging.LoggerAdapter)
+    for each in (print, cls.debug, cls.info, cls.warning, cls.error, cls.exception, cls.critical, cls.log)
+)
+_IN_PLACE: Final = tuple(
+    f"__i{name}__"
+    for name in (
+        "add",
+        "sub",
+        "mul",
+        "matmul",
+        "truediv",
+        "floordiv",
+        "mod",
+        "pow",
+        "and",
+        "or",
+        "xor",
+        "lshift",
+        "rshift",
+    )
+)
+
+
+class _Stopped(BaseException):
+    """The next operation could change the state."""
+
+
+class DryRun:
+    """The guard that instrumented code calls. It serves one object, and one run at a time."""
+
+    def __init__(self) -> None:
+        self._instrumented: dict[CodeType, tuple[CodeType, tuple[str, ...]] | None] = {}
+        """By plain code: the instrumented code, and the global names that it may use."""
+        self._own_code: set[int] = set()
+        self._kinds: dict[int, tuple[int, object]] = {}
+        """By `id`, the values that are known to be outside the state."""
+        self._paths: dict[int, tuple[Any, Callable[[Any, Any], Any], Any, object]] = {}
+        """By `id`, how a part of the state was reached: from which value, how, and by which key."""
+        self._defaults: list[tuple[dict[Any, Any], Any]] = []
+        """The keys that a `defaultdict` of the state has added when they were read."""
+        self._obstacle = ""
+
+    def obstacle(
+        self,
+        function: Callable[..., Any],
+        arguments: tuple[Any, ...],
+        error: BaseException,
+        shadow: object,
+        live: object,
+    ) -> str:
+        """Why `live` needs a rollback after `function` has raised `error`; empty if it does not.
+
+        `shadow` has the previous state, and keeps it.
+        """
+        self._obstacle, is_repeated = "", False
+        try:
+            try:
+                self._adopt(arguments)
+                self._call_instrumented(function, (shadow, *arguments), {})
+            except BaseException as again:  # noqa: BLE001 - a command may raise anything
+                reraise_if_interrupt(again)
+                is_repeated = self._is_same_failure(error, again)
+            if self._obstacle or not is_repeated:
+                return self._obstacle or "it was not the command that raised, or it did not raise alike when repeated"
+            return self._drop_live_defaults(shadow, live) if self._defaults else ""
+        finally:
+            for mapping, key in self._defaults:
+                mapping.pop(key, None)
+            self._kinds, self._paths, self._defaults = {}, {}, []
+
+    def _is_same_failure(self, first: BaseException, again: BaseException) -> bool:
+        """Instrumented code needs more memory and stack, so it would run out of them earlier."""
+        if type(again) is not type(first) or isinstance(first, RecursionError | MemoryError):
+            return False
+        lines = {line for frame, line in walk_tb(again.__traceback__) if id(frame.f_code) in self._own_code}
+        return bool(lines) and lines <= {line for _, line in walk_tb(first.__traceback__)}
+
+    def _drop_live_defaults(self, shadow: object, live: object) -> str:
+        def counterpart(value: object) -> Any:
+            if value is shadow:
+                return live
+            parent, read, key, _ = self._paths.pop(id(value))  # popped, in case the state has a cycle
+            found = read(counterpart(parent), key)
+            self._paths[id(value)] = parent, read, key, value
+            return found
+
+        try:
+            added = [(counterpart(mapping), key) for mapping, key in self._defaults]
+        except (LookupError, AttributeError):
+            return "it read a missing key of a defaultdict that it had found by iteration; use `get`"
+        for mapping, key in added:
+            mapping.pop(key, None)
+        return ""
+
+    def _stop(self, what: str) -> NoReturn:
+        """The cause is recorded, because the command may catch the exception."""
+        if not self._obstacle:
+            frame = sys._getframe()
+            while frame.f_back is not None and id(frame.f_code) not in self._own_code:
+                frame = frame.f_back
+            is_found = id(frame.f_code) in self._own_code
+            self._obstacle = f"{frame.f_code.co_filename}, line {frame.f_lineno}, {what}" if is_found else f"it {what}"
+        raise _Stopped
+
+    # -- what is outside the state ----------------------------------------------------------------
+
+    def _is_harmless(self, value: Any) -> bool:
+        """Whether no code can reach the state through `value`."""
+        if type(value) in _VALUES:
+            return True
+        if (known := self._kinds.get(id(value))) is not None:
+            return known[0] != _MIXED
+        if type(value) is tuple or type(value) is frozenset:
+            return self._are_harmless(value)
+        return issubclass(type(value), (Enum, type, ModuleType))
+
+    def _are_harmless(self, values: Any) -> bool:
+        return len(values) <= _SURVEYED_ITEMS_MAX and all(map(self._is_harmless, values))
+
+    def _note(self, value: Any, kind: int) -> Any:
+        if type(value) not in _VALUES:
+            self._kinds.setdefault(id(value), (kind, value))
+        return value
+
+    def _adopt(self, values: Iterable[Any]) -> None:
+        """Note newly decoded values, and everything inside them."""
+        for value in values:
+            if (cls := type(value)) not in _VALUES and id(value) not in self._kinds:
+                self._kinds[id(value)] = _CLEAN, value
+                if cls in _CONTAINERS:
+                    self._adopt(value.values() if cls in MAPPINGS else value)
+                else:
+                    self._adopt([getattr(value, name, None) for name in records.field_names(cls)])
+
+    def _part_of(self, owner: object, part: Any) -> Any:
+        """Note a part of the harmless `owner`."""
+        return self._note(part, self._kinds.get(id(owner), (_SHARED,))[0])
+
+    def _found(self, owner: object, read: Callable[[Any, Any], Any], key: Any) -> Any:
+        part = read(owner, key)
+        if type(part) not in _VALUES:
+            self._paths.setdefault(id(part), (owner, read, key, part))
+        return part
+
+    def _check_store(self, target: object, *values: Any) -> None:
+        """Stop unless `target` is outside the state, and may receive `values`."""
+        kind = self._kinds.get(id(target), (None,))[0]
+        if kind is None:
+            self._stop("changes the state")
+        if kind != _MIXED and not self._are_harmless(values):
+            if kind == _SHARED:
+                self._stop("stores a part of the state in a global variable")
+            self._mix()
+
+    def _mix(self) -> None:
+        """A clean value now refers to the state, and any other clean value may contain that one."""
+        self._kinds = {key: (_MIXED if kind == _CLEAN else kind, each) for key, (kind, each) in self._kinds.items()}
+
+    # -- what instrumented code calls -------------------------------------------------------------
+
+    def view(self, value: object) -> object:
+        return value if type(value) in _VALUES else _View((self, value))
+
+    def updated_view(self, value: object) -> object:
+        return _UpdatedView((self, value))
+
+    def created(self, value: Any) -> Any:
+        is_clean = self._are_harmless(value) and (type(value) is not dict or self._are_harmless(value.values()))
+        return self._note(value, _CLEAN if is_clean else _MIXED)
+
+    def opaque_use(self, value: object) -> object:
+        if not self._is_harmless(value):
+            self._stop("uses a part of the state in a `with` statement or a class pattern")
+        return value
+
+    def check_update(self, value: Any) -> Any:
+        """`value` is the left side of an operator such as `+=`."""
+        cls = type(value)
+        if cls not in _VALUES and any(hasattr(cls, name) for name in _IN_PLACE):
+            self._check_store(value)
+            if cls not in _CONTAINERS:
+                self._stop(f"updates a {cls.__name__} in place")
+        return value
+
+    def merged(self, value: Any) -> Any:
+        """`value` is the right side of an operator such as `+=`."""
+        if not self._is_harmless(value):
+            self._mix()
+        return value
+
+    # -- attributes and items ---------------------------------------------------------------------
+
+    def get_attribute(self, owner: Any, name: str) -> Any:
+        if self._is_harmless(owner):
+            return self._part_of(owner, getattr(owner, name))
+        cls: Any = type(owner)
+        bases = cls.__mro__
+        if cls is super:
+            bases = owner.__self_class__.__mro__
+            bases = bases[bases.index(owner.__thisclass__) + 1 :]
+        elif type(cls.__getattribute__) is not WrapperDescriptorType:
+            self._stop(f"reads an attribute of {cls.__name__}, which has a `__getattribute__`")
+        inherited = _class_attribute(bases, name)
+        if type(inherited) is property:
+            return self.call(inherited.fget, owner.__self__ if cls is super else owner)
+        is_descriptor = hasattr(type(inherited), "__get__")
+        if is_descriptor and type(inherited) not in _PLAIN_DESCRIPTORS:
+            self._stop(f"reads the {type(inherited).__name__} `{name}`")
+        try:
+            part = self._found(owner, cls.__getattribute__, name)
+        except AttributeError:
+            if (fallback := _class_attribute(bases, "__getattr__")) is _ABSENT:
+                raise
+            return self.call(fallback, owner, name)
+        return self._note(part, _SHARED) if part is inherited and not is_descriptor else part
+
+    def set_attribute(self, owner: Any, name: str, *value: Any) -> None:
+        """Without a `value`, the attribute is deleted."""
+        self._check_store(owner, *value)
+        cls: Any = type(owner)
+        is_plain = {type(cls.__setattr__), type(cls.__delattr__)} == {WrapperDescriptorType}
+        inherited = type(_class_attribute(cls.__mro__, name))
+        has_setter = hasattr(inherited, "__set__") and inherited not in _PLAIN_DESCRIPTORS
+        if (has_setter or not is_plain) and not self._is_harmless(owner):
+            self._stop(f"calls a setter of {cls.__name__}")
+        (setattr if value else delattr)(owner, name, *value)
+
+    def get_item(self, owner: Any, key: Any) -> Any:
+        cls = type(owner)
+        if self._is_harmless(owner) and self._is_harmless(key):
+            return self._part_of(owner, owner[key])
+        if cls is defaultdict and owner.default_factory is not None and key not in owner:
+            default = self.call(owner.default_factory)
+            if id(owner) in self._kinds:
+                self._check_store(owner, key, default)
+            else:
+                self._defaults.append((owner, key))
+            owner[key] = default
+            return default
+        if cls in _CONTAINERS or records.is_named_tuple(cls):
+            return self._found(owner, getitem, key)
+        if type(method := _class_attribute(cls.__mro__, "__getitem__")) is not FunctionType:
+            self._stop(f"reads an item of a {cls.__name__}")
+        return self.call(method, owner, key)
+
+    def set_item(self, owner: Any, key: Any, *value: Any) -> None:
+        """Without a `value`, the item is deleted."""
+        if value or type(owner) not in MAPPINGS or key in owner:
+            self._check_store(owner, key, *value)
+            if type(owner) not in _CONTAINERS and not self._is_harmless(owner):
+                self._stop(f"changes an item of a {type(owner).__name__}")
+        if value:
+            owner[key] = value[0]
+        else:
+            del owner[key]
+
+    # -- calls ------------------------------------------------------------------------------------
+
+    def call(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if type(function) is MethodType:
+            function, args = function.__func__, (function.__self__, *args)
+        cls, key = type(function), id(function)
+        if key in _OUTPUT:
+            return None  # the first run has written it
+        if key in _NEED_THEIR_CALLER and not (function is vars and args):
+            self._stop(f"calls `{function.__name__}`")
+        if cls is FunctionType and id(function.__code__) in self._own_code:
+            return function(*args, **kwargs)  # the run has created it, so its closure may have the state
+        is_builtin = issubclass(cls, (BuiltinFunctionType, MethodWrapperType))
+        holder = function.__self__ if is_builtin else None if cls is FunctionType else function
+        if self._is_harmless(holder) and self._are_harmless(args) and self._are_harmless(kwargs.values()):
+            result = function(*args, **kwargs)
+            return (
+                self._part_of(holder, result)
+                if is_builtin and id(holder) in self._kinds
+                else self._note(result, _CLEAN)
+            )
+        if key in _READING_FUNCTIONS:
+            result = function(*args, **self._with_guarded_key(kwargs))
+            return self.created(result) if key in _COPYING_FUNCTIONS else result
+        if cls is FunctionType:
+            return self._call_instrumented(function, args, kwargs)
+        if is_builtin and holder is not None and type(holder) is not ModuleType:
+            return self._call_method(function, holder, args, kwargs)
+        return self._call_other(function, args, kwargs)
+
+    def _with_guarded_key(self, kwargs: dict[str, Any]) -> dict[str, Any]:
+        return {**kwargs, "key": partial(self.call, kwargs["key"])} if callable(kwargs.get("key")) else kwargs
+
+    def _call_instrumented(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if function.__code__ not in self._instrumented:
+            code = instrumented_code(function, self)
+            parts = list(nested_code(code)) if code is not None else []
+            self._own_code.update(map(id, parts))
+            used = tuple({name for each in nested_code(function.__code__) for name in each.co_names})
+            self._instrumented[function.__code__] = (code, used) if code is not None else None
+        if (known := self._instrumented[function.__code__]) is None:
+            self._stop(f"runs {function.__qualname__}, whose source file is missing or has changed")
+        names = function.__globals__
+        for name in names.keys() & known[1]:
+            self._note(names[name], _SHARED)
+        guarded = FunctionType(known[0], names, None, function.__defaults__, function.__closure__)
+        guarded.__kwdefaults__ = function.__kwdefaults__
+        return guarded(*args, **kwargs)
+
+    def _call_method(self, method: Any, owner: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a method that is written in C."""
+        name, cls = method.__name__, type(owner)
+        if cls not in _CONTAINERS and cls not in _VALUES and not (name == "__init__" and id(owner) in self._kinds):
+            self._stop(f"calls {cls.__name__}.{name} with a part of the state")
+        if name == "get" and args and args[0] in owner:
+            return self._found(owner, getitem, args[0])
+        if name in _READING_METHODS:
+            return self.created(method()) if name == "copy" else method(*args, **kwargs)
+        is_by_value = bool(args) and (cls in MAPPINGS or name != "pop") and name != "popitem"
+        if name not in _REMOVING_METHODS or kwargs or (args[0] in owner if is_by_value else owner):
+            self._check_store(owner, *args, *kwargs.values())
+        return method(*args, **self._with_guarded_key(kwargs))
+
+    def _call_other(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if function is map or function is filter:
+            return function(args[0] and partial(self.call, args[0]), *args[1:], **kwargs)
+        if function is iter and len(args) == 1:
+            return iter(*args)
+        if (function is getattr or function is hasattr) and len(args) > 1:
+            try:
+                found = self.get_attribute(args[0], args[1])
+            except AttributeError:
+                if function is getattr and len(args) == 2:
+                    raise
+                return args[2] if function is getattr else False
+            return found if function is getattr else True
+        made = self._construct(function, args, kwargs) if isinstance(function, type) else None
+        if made is None:
+            self._stop(f"passes a part of the state to {getattr(function, '__qualname__', type(function).__name__)}")
+        return made
+
+    def _construct(self, cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
+        """None for a class whose constructor cannot be instrumented."""
+        init, has_hook = cls.__init__, records.post_init(cls) is not None
+        is_plain = type(cls) in (type, ABCMeta) and type(cls.__new__) is BuiltinFunctionType
+        is_generated = type(init) is FunctionType and init.__code__.co_filename == "<string>"
+        if is_plain and type(init) is FunctionType and not is_generated:
+            if cls.__new__ is not object.__new__ and not issubclass(cls, BaseException):
+                return None
+            made = self._note(cls.__new__(cls, *args), _MIXED)
+            self._call_instrumented(init, (made, *args), kwargs)
+            return made
+        only_stores = (
+            (is_plain and (issubclass(cls, BaseException) or (is_generated and _has_plain_fields(cls))))
+            or records.is_named_tuple(cls)
+            or issubclass(cls, msgspec.Struct)
+        )
+        return self._note(cls(*args, **kwargs), _MIXED) if only_stores and not has_hook else None
+
+
+def _class_attribute(bases: tuple[type, ...], name: str) -> Any:
+    for base in bases:
+        if name in base.__dict__:
+            return base.__dict__[name]
+    return _ABSENT
+
+
+def _has_plain_fields(cls: type) -> bool:
+    """Whether `cls` is a dataclass whose `__init__` calls no setter."""
+    if not hasattr(cls, "__dataclass_fields__"):
+        return False
+    kinds = {type(_class_attribute(cls.__mro__, name)) for name in records.field_names(cls)}
+    has_setter = any(hasattr(each, "__set__") for each in kinds - _PLAIN_DESCRIPTORS)
+    return not has_setter and (records.is_frozen(cls) or type(cls.__setattr__) is WrapperDescriptorType)
+
+
+class _View(tuple[DryRun, Any]):
+    """Stands in for a value during one access to an attribute or an item."""
+
+    __slots__ = ()
+
+    def __getattribute__(self, name: str) -> Any:
+        guard, value = self
+        return guard.get_attribute(value, name)
+
+    def __setattr__(self, name: str, new: Any) -> None:
+        guard, value = self
+        guard.set_attribute(value, name, new)
+
+    def __delattr__(self, name: str) -> None:
+        guard, value = self
+        guard.set_attribute(value, name)
+
+    def __getitem__(self, key: Any) -> Any:
+        guard, value = self
+        return guard.get_item(value, key)
+
+    def __setitem__(self, key: Any, new: Any) -> None:
+        guard, value = self
+        guard.set_item(value, key, new)
+
+    def __delitem__(self, key: Any) -> None:
+        guard, value = self
+        guard.set_item(value, key)
+
+
+class _UpdatedView(_View):
+    """In `self.items += more`, the list is changed before the attribute is assigned."""
+
+    __slots__ = ()
+
+    def __getattribute__(self, name: str) -> Any:
+        guard, value = self
+        return guard.check_update(guard.get_attribute(value, name))
+
+    def __getitem__(self, key: Any) -> Any:
+        guard, value = self
+        return guard.check_update(guard.get_item(value, key))

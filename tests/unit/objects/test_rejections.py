@@ -1,0 +1,427 @@
+"""A command that raises before it changes anything needs no rollback, and the result is exact."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import heapq
+import importlib
+import logging
+import re
+import threading
+from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from decimal import Decimal
+from enum import Enum
+from functools import partial, wraps
+from operator import setitem
+from typing import NamedTuple
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import replog
+from replog.cluster_version import NEWEST_VERSION
+from replog.objects.rollback.dry_run import DryRun
+from replog.objects.rollback.muting import muted_logging
+from replog.objects.rollback.undo import ShadowCopy
+from tests.unit.objects.samples import alone, apply
+from tests.unit.objects.value_samples import exact
+
+log = logging.getLogger("shop")
+NAME = re.compile(r"\w+")
+LIMITS = {"daily": [5]}
+
+
+class Status(Enum):
+    OPEN = "open"
+    PAID = "paid"
+
+
+@dataclass
+class Order:
+    total: int = 0
+    lines: list[int] = field(default_factory=list)
+    status: Status = Status.OPEN
+
+    @property
+    def is_open(self):
+        return self.status is Status.OPEN
+
+    @property
+    def touched(self):
+        self.total += 1
+        return self.total
+
+    def __getitem__(self, at):
+        return self.lines[at] if at >= 0 else self.lines.pop()
+
+
+class Model(pydantic.BaseModel):
+    notes: list[int]
+
+
+class Struct(msgspec.Struct):
+    notes: list[int]
+
+
+@attrs.define
+class Defined:
+    notes: list[int]
+
+
+class Pair(NamedTuple):
+    notes: list[int]
+
+
+@dataclass
+class Claiming:
+    order: Order
+
+    def __post_init__(self):
+        self.order.total = -1
+
+
+class Refused(Exception):
+    def __init__(self, order):
+        super().__init__(f"{order} has {order.total}", order)
+        self.order = order
+
+
+class Wrapper:
+    def __init__(self, inner):
+        self.inner = inner
+
+    def size(self):
+        return len(self.inner)
+
+    def spoil(self):
+        self.inner.append(-1)
+
+
+def audited(function):
+    @wraps(function)
+    def run(*args, **kwargs):
+        log.info("called with %s", args)
+        return function(*args, **kwargs)
+
+    return run
+
+
+class Shop(replog.Replicated):
+    LIMIT = 5
+
+    def __init__(self) -> None:
+        self.orders: dict[int, Order] = {each: Order(each, [each, 7]) for each in range(3)}
+        self.stock: dict[int, int] = {0: 1, 1: 2}
+        self.credit: defaultdict[int, int] = defaultdict(int, {0: 1})
+        self.groups: dict[int, defaultdict[int, list[int]]] = {0: defaultdict(list, {0: [1]})}
+        self.tally: Counter[int] = Counter([0, 0, 1])
+        self.recent: OrderedDict[int, int] = OrderedDict({0: 0, 1: 1})
+        self.numbers: list[int] = [2, 0, 1]
+        self.ring: deque[int] = deque()
+        self.seen: set[int] = {0, 1}
+        self.model: Model = Model(notes=[1])
+        self.struct: Struct = Struct([1])
+        self.defined: Defined = Defined([1])
+        self.pair: Pair = Pair([1])
+        self.__secret = 1
+
+    @replog.command
+    def run(self, steps: list[tuple[str, int]], *, fails: bool = True) -> None:
+        for name, number in steps:
+            (READS | WRITES)[name](self, number)
+        if fails:
+            raise ValueError("no")
+
+    @replog.command
+    def require(self, number: int) -> None:
+        if self.__secret and number not in self.orders:
+            raise LookupError(number)
+
+    @audited
+    def open_order(self, number):
+        if not (order := self.orders[number]).is_open or number == 2:
+            raise Refused(order)
+        return order
+
+    def lines(self):
+        for order in self.orders.values():
+            yield from order.lines
+
+    @contextmanager
+    def counting(self):
+        self.numbers.append(5)
+        yield
+
+
+def _sum_lines(s, n):
+    needed, total, found = Counter(), 0, []
+    for order in s.orders.values():
+        needed[n] += order.total
+        total += order.total
+        found += [order]
+        found.append(order.lines)
+    found.sort(key=lambda each: len(repr(each)))
+
+
+def _prepare_order(s, n):
+    order = Order(n, [n])
+    order.total += s.orders[0].total
+    order.lines.append(n)
+
+
+def _catch(s, n):
+    with suppress(KeyError):
+        s.stock[n + 9] -= 1
+    try:
+        del s.stock[n + 9]
+    except KeyError as error:
+        log.warning("no %s in %s", error, s.stock)
+
+
+def _extend_alias(s, n):
+    numbers = s.numbers
+    numbers += [n]
+
+
+def _extend_in_tuple(s, n):
+    s.pair[0] += [n]
+
+
+def _extend_field(s, n):
+    s.orders[0].lines += [n]
+
+
+def _hide_in_list(s, n):
+    inner = []
+    wrapper = Wrapper([inner])
+    inner += [s.numbers]
+    wrapper.inner[0][0].append(n)
+
+
+def _swallow(s, n):
+    with suppress(BaseException):
+        s.numbers.append(n)
+
+
+def _finally(s, n):
+    try:
+        s.stock[99]
+    finally:
+        s.seen.add(n + 5)
+
+
+def _with(s, n):
+    with s.counting():
+        pass
+
+
+def _pattern(s, n):
+    match s.orders[0]:
+        case Order(touched=0):
+            pass
+
+
+def _loop_target(s, n):
+    for s.orders[0].total in [n + 5]:
+        pass
+
+
+def _delete(s, n):
+    del s.numbers[:1]
+
+
+READS = {
+    "lookup": lambda s, n: s.orders[n + 1].total,
+    "get": lambda s, n: s.orders.get(n + 1, Order()).lines[:1],
+    "helper": lambda s, n: s.open_order(n),
+    "other command": lambda s, n: s.require(n + 1),
+    "property and item": lambda s, n: s.orders[n].is_open and s.orders[n][1],
+    "generator": lambda s, n: sum(s.lines()) + max(each.total for each in s.orders.values()),
+    "sorted": lambda s, n: sorted(s.stock, key=s.stock.get) + list(map(len, [s.numbers])),
+    "records": lambda s, n: (s.model.notes[0], s.struct.notes[0], s.defined.notes[0], s.pair.notes[0], s.pair[0]),
+    "constructors": lambda s, n: (Model(notes=[n]), Defined([n]), Struct(s.numbers), Order(n, s.numbers), Pair(s.ring)),
+    "library": lambda s, n: NAME.match(str(Decimal(n).quantize(Decimal("0.1")))).group() + ",".join(map(str, s.seen)),
+    "constants": lambda s, n: min(LIMITS["daily"][0], s.LIMIT),
+    "counter": lambda s, n: (s.tally[n + 1], s.tally.most_common(1)),
+    "default": lambda s, n: s.credit[n],
+    "nested default": lambda s, n: s.groups.get(0)[n + 10].count(1),
+    "pop a missing key": lambda s, n: (s.stock.pop(9, None), s.seen.discard(9), s.recent.pop(9)),
+    "remove a missing item": lambda s, n: s.numbers.remove(9),
+    "pop from an empty deque": lambda s, n: deque().popleft(),
+    "getattr": lambda s, n: hasattr(s.struct, "other") or getattr(s.orders[0], "other", None),
+    "copy": lambda s, n: (s.numbers.copy().append(n), list(s.numbers).pop(), {**s.stock}.clear()),
+    "wrapper": lambda s, n: Wrapper(s.numbers).size(),
+    "locals": _sum_lines,
+    "new record": _prepare_order,
+    "caught": _catch,
+}
+WRITES = {
+    "field": lambda s, n: setattr(s.orders[n], "total", 9),
+    "item": lambda s, n: setitem(s.stock, n, 9),
+    "method": lambda s, n: s.orders[n].lines.append(n),
+    "unbound method": lambda s, n: list.append(s.numbers, n),
+    "setdefault": lambda s, n: s.stock.setdefault(n + 2, 0),
+    "pop": lambda s, n: s.stock.pop(n, None),
+    "pop the last": lambda s, n: s.numbers.pop(),
+    "popitem": lambda s, n: s.recent.popitem(False),
+    "discard": lambda s, n: s.seen.discard(n),
+    "ring": lambda s, n: s.ring.append(n),
+    "counter": lambda s, n: s.tally.update([n]),
+    "counter in place": lambda s, n: s.tally.subtract([n]),
+    "fill a default": lambda s, n: s.groups[0][n].append(n),
+    "default by iteration": lambda s, n: [each[n + 5] for each in s.groups.values()],
+    "writing property": lambda s, n: s.orders[n].touched,
+    "writing getattr": lambda s, n: hasattr(s.orders[n], "touched"),
+    "writing item": lambda s, n: s.orders[n][-1],
+    "writing key": lambda s, n: sorted([n], key=s.numbers.append),
+    "writing map": lambda s, n: list(map(s.seen.add, [n + 5])),
+    "writing callback": lambda s, n: NAME.sub(lambda _: str(s.numbers.append(n)), "a"),
+    "writing constructor": lambda s, n: Claiming(s.orders[n]),
+    "partial": lambda s, n: partial(s.numbers.append, n)(),
+    "heap": lambda s, n: heapq.heappush(s.numbers, n),
+    "vars": lambda s, n: vars(s).update(numbers=[]),
+    "shallow copy": lambda s, n: s.orders.copy()[n].lines.append(n),
+    "replaced": lambda s, n: dataclasses.replace(s.orders[n]).lines.append(n),
+    "in a record": lambda s, n: Struct(s.numbers).notes.append(n),
+    "in a wrapper": lambda s, n: Wrapper(s.numbers).spoil(),
+    "in a tuple": lambda s, n: (s.numbers,)[0].append(n),
+    "model": lambda s, n: s.model.notes.append(n),
+    "locals": lambda s, n: locals()["s"].numbers.append(n),
+    "alias": _extend_alias,
+    "tuple": _extend_in_tuple,
+    "extend a field": _extend_field,
+    "hidden": _hide_in_list,
+    "swallowed": _swallow,
+    "finally": _finally,
+    "with": _with,
+    "pattern": _pattern,
+    "loop target": _loop_target,
+    "slice": _delete,
+}
+WRITES = {f"write: {name}": each for name, each in WRITES.items()}
+
+
+def hosted(instance):
+    machine = alone(instance)
+    machine.set_cluster_version(NEWEST_VERSION)
+    return instance, machine
+
+
+@pytest.fixture
+def rollbacks(monkeypatch):
+    found, undo = [], ShadowCopy.undo
+    monkeypatch.setattr(ShadowCopy, "undo", lambda *args: found.append(undo(*args)))
+    return found
+
+
+def states(machine):
+    (each,) = machine.own_hosted
+    assert each.shadow.catch_up()
+    return [exact(copy.deepcopy(vars(instance))) for instance in (each.instance, each.shadow.instance)]
+
+
+@pytest.mark.parametrize("name", [*READS, *WRITES])
+def test_the_state_is_unchanged_and_only_a_change_needs_a_rollback(name, rollbacks):
+    shop, machine = hosted(Shop())
+    before = states(machine)
+
+    for number in range(3):
+        assert apply(machine, shop.run, [(name, number)]).kind
+        assert states(machine) == before
+
+    assert bool(rollbacks) == (name in WRITES)
+
+
+class AlwaysRollsBack(DryRun):
+    def obstacle(self, *_):
+        return "the reference"
+
+
+STEPS = st.lists(st.tuples(st.sampled_from([*READS] * 4 + [*WRITES]), st.integers(0, 2)), max_size=4)
+
+
+@pytest.mark.long
+@settings(max_examples=150, deadline=None)
+@given(st.lists(st.tuples(STEPS, st.booleans()), max_size=6))
+def test_any_history_gives_the_results_and_the_state_of_the_full_rollback(calls):
+    (shop, machine), (other, reference) = hosted(Shop()), hosted(Shop())
+    reference.hosted["Shop"]._dry_run = AlwaysRollsBack()
+
+    for steps, fails in calls:
+        results = apply(machine, shop.run, steps, fails=fails), apply(reference, other.run, steps, fails=fails)
+        assert len({each and (each.kind, each.message) for each in results}) == 1
+        assert states(machine) == states(reference)
+
+
+def test_a_special_method_that_changes_the_state_is_rolled_back():
+    class Cache(replog.Replicated):
+        def __init__(self) -> None:
+            self.keys: list[int] = [1]
+
+        def __contains__(self, key):
+            self._expire()
+            return key in self.keys
+
+        def _expire(self):
+            self.keys.clear()
+
+        @replog.command
+        def require(self, key: int) -> None:
+            if key not in self:
+                raise KeyError(key)
+
+    cache, machine = hosted(Cache())
+    assert apply(machine, cache.require, 2).kind == "KeyError"
+    assert cache.keys == [1]
+
+
+def test_a_source_file_that_was_edited_after_the_import_is_not_trusted(tmp_path, monkeypatch):
+    source = (
+        "import replog\nclass Till(replog.Replicated):\n def __init__(self): self.total = 0\n"
+        " @replog.command\n def add(self):\n  self.total += 1\n  raise ValueError\n"
+    )
+    (tmp_path / "edited_till.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    till, machine = hosted(importlib.import_module("edited_till").Till())
+    (tmp_path / "edited_till.py").write_text(source.replace("self.total += 1", "pass"))
+
+    assert apply(machine, till.add).kind == "ValueError"
+    assert till.total == 0
+
+
+def test_a_slow_rollback_is_logged_once_with_its_cause_and_the_remedy(monkeypatch, caplog):
+    monkeypatch.setattr("replog.objects.hosted._SLOW_ROLLBACK_SECONDS", 0)
+    shop, machine = hosted(Shop())
+
+    for name in ("lookup", "write: alias", "write: alias"):
+        apply(machine, shop.run, [(name, 0)])
+
+    (message,) = caplog.messages
+    assert f"{__file__}, line {_extend_alias.__code__.co_firstlineno + 2}, changes the state. Raise before" in message
+
+
+def test_each_call_writes_its_log_lines_once(caplog):
+    caplog.set_level(logging.INFO, "shop")
+    shop, machine = hosted(Shop())
+
+    for number in (0, 1, 2):
+        apply(machine, shop.run, [("helper", number)], fails=False)
+
+    assert len(caplog.messages) == 3
+
+
+def test_other_threads_log_during_a_repeated_run(caplog):
+    with muted_logging:
+        log.error("repeated")
+        thread = threading.Thread(target=log.error, args=["elsewhere"])
+        thread.start()
+        thread.join()
+
+    assert caplog.messages == ["elsewhere"]
