@@ -127,7 +127,13 @@ class LostQuorumPlan:
                 "they rejoin as new learners with empty directories"
             ),
             "revisions and fencing tokens jump ahead, older watches end, and the cluster version becomes at least 3",
+            *self.warnings(),
         ]
+        return "\n".join(map(escape, lines))
+
+    def warnings(self) -> list[str]:
+        """What is wrong with the directory's data."""
+        lines = []
         if self.diverged_since:
             lines.append(
                 f"warning: its state differs from the majority's since index {self.diverged_since}, and may stay so; "
@@ -142,7 +148,7 @@ class LostQuorumPlan:
             lines.append(f"{self.shortfall}; any entry after index {self.last_index} that it held is given up")
         if self.cut_bytes:
             lines.append(f"a torn write of {self.cut_bytes} bytes at the end of the log is truncated")
-        return "\n".join(map(escape, lines))
+        return lines
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON."""
@@ -167,8 +173,8 @@ def plan_lost_quorum_recovery(
     Raises `DirectoryLocked` if the node is running, `UnknownNode` if it is not a member, and the
     errors of `DiskStorage.open`.
     """
-    with _locked(fs, directory), storage_errors(f"{directory}: reading the data directory"):
-        return _plan(directory, _StoppedDirectory(fs, directory), address)
+    with locked(fs, directory), storage_errors(f"{directory}: reading the data directory"):
+        return _plan(directory, StoppedDirectory(fs, directory), address)
 
 
 def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FILE_SYSTEM) -> LostQuorumRecovery:
@@ -177,12 +183,7 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
     Raises `CommittedEntriesLost` if the directory has changed since it was planned, and the errors
     of `DiskStorage.open` and `persist`.
     """
-    survey = _StoppedDirectory(fs, plan.directory)
-    now = _plan(plan.directory, survey, plan.address)
-    if now != plan:
-        raise CommittedEntriesLost(
-            f"{plan.directory}: changed since the recovery was planned (its log ends at {now.last_index}); plan again"
-        )
+    survey = survey_again(fs, plan)
     _forget_what_is_lost(fs, plan, survey)
     node = NodeConfig(node_id=plan.node_id, data_dir=plan.directory, snapshots_retained=100)
     storage = DiskStorage.open(plan.directory, survey.cluster, node, fs, prepare_segments=False)
@@ -232,9 +233,9 @@ def record_move(
     for node, address in addresses.items():
         check_name("addresses", node)
         check_address(f"addresses.{node}", address)
-    with _locked(fs, directory):
+    with locked(fs, directory):
         with storage_errors(f"{directory}: reading the data directory"):
-            survey = _StoppedDirectory(fs, directory, with_moves=False)  # a corrupt file is replaced
+            survey = StoppedDirectory(fs, directory, with_moves=False)  # a corrupt file is replaced
         members = survey.membership.members if survey.membership is not None else {}
         # This log may lack the entry that added or removed a node. Both at once suggest a typo.
         missing = ", ".join(sorted(members.keys() - addresses.keys()))
@@ -249,11 +250,22 @@ def record_move(
     return {node: (member.address, new[node]) for node, member in members.items()}
 
 
-def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _StoppedDirectory) -> None:
+def survey_again(fs: FileSystem, plan: LostQuorumPlan) -> StoppedDirectory:
+    """Raises `CommittedEntriesLost` if the directory has changed since it was planned."""
+    survey = StoppedDirectory(fs, plan.directory)
+    now = _plan(plan.directory, survey, plan.address)
+    if now != plan:
+        raise CommittedEntriesLost(
+            f"{plan.directory}: changed since the recovery was planned (its log ends at {now.last_index}); plan again"
+        )
+    return survey
+
+
+def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: StoppedDirectory) -> None:
     """Make hard state, snapshot and log agree, so that a log that lost entries can be opened."""
     if not (plan.snapshot_alone or plan.maybe_promised or plan.shortfall):
         return
-    with _locked(fs, plan.directory):
+    with locked(fs, plan.directory):
         stored = replace(survey.stored, durable_index=min(survey.stored.durable_index, plan.last_index))
         migration.store_hard_state(fs, plan.directory, stored)
         applied_mark.remove(fs, plan.directory)
@@ -269,7 +281,7 @@ def _forget_what_is_lost(fs: FileSystem, plan: LostQuorumPlan, survey: _StoppedD
 
 
 @contextmanager
-def _locked(fs: FileSystem, directory: str) -> Iterator[None]:
+def locked(fs: FileSystem, directory: str) -> Iterator[None]:
     """Raises DirectoryLocked while the node runs."""
     lock = lock_directory(fs, directory)
     try:
@@ -279,7 +291,7 @@ def _locked(fs: FileSystem, directory: str) -> Iterator[None]:
         lock.release()
 
 
-def _plan(directory: str, survey: _StoppedDirectory, address: str | None) -> LostQuorumPlan:
+def _plan(directory: str, survey: StoppedDirectory, address: str | None) -> LostQuorumPlan:
     stored, former = survey.stored, survey.membership
     node_id = stored.node_id
     if former is None:
@@ -313,7 +325,7 @@ def _plan(directory: str, survey: _StoppedDirectory, address: str | None) -> Los
     )
 
 
-class _StoppedDirectory:
+class StoppedDirectory:
     """What a stopped node's directory holds. It reads everything, and changes nothing."""
 
     def __init__(self, fs: FileSystem, directory: str, *, with_moves: bool = True) -> None:

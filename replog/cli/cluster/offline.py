@@ -16,6 +16,7 @@ import typer
 
 from replog import wal
 from replog.cli import values
+from replog.cli.cluster import old_leader
 from replog.cli.exit_codes import EXIT_FAILURE
 from replog.cli.groups import Commands
 from replog.cli.output import (
@@ -40,8 +41,14 @@ from replog.storage import migration
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import storage_error
+from replog.storage.new_cluster import describe_new_cluster, make_new_cluster
 from replog.storage.opening import claim_copy, lock_directory
-from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
+from replog.storage.quorum_recovery import (
+    LostQuorumPlan,
+    execute_lost_quorum_recovery,
+    plan_lost_quorum_recovery,
+    record_move,
+)
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import CORRUPT_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
@@ -283,6 +290,22 @@ def recover(
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Apply the recovery. Without it, only print the plan.")] = False,
     as_json: bool = JSON_OPTION,
+    as_new_cluster: Annotated[
+        bool,
+        typer.Option(
+            "--as-new-cluster",
+            help="Make a copy of a data directory an unrelated cluster, such as for tests. It needs --address.",
+        ),
+    ] = False,
+    certificates: Annotated[
+        str | None,
+        typer.Option(
+            "--certificates",
+            envvar="REPLOG_CERTIFICATES",
+            parser=values.path,
+            help="Certificate directory with which to ask the old members for their leader.",
+        ),
+    ] = None,
 ) -> None:
     """Recover from quorum loss as a single-node cluster.
 
@@ -290,7 +313,10 @@ def recover(
     changes nothing without --yes.
 
     Stop every node first. If several nodes survive, choose the one whose last log entry has the
-    highest term, and then the highest index.
+    highest term, and then the highest index. It warns if the old cluster still has a leader.
+
+    With --as-new-cluster, DIR is a copy, and its original keeps running. The two clusters have the
+    same data at first, and never affect each other.
     """
     if not hard_state_file.exists(_FS, directory):
         raise ConfigError("DIR", directory, "the data directory of a node (it has a file hard_state)")
@@ -306,9 +332,17 @@ def recover(
             "a data directory that records a membership. If this one was wiped, recover another node; "
             "if it has the data, pass --address",
         ) from None
+    if as_new_cluster:
+        _make_new_cluster(plan, has_address=bool(address), yes=yes, as_json=as_json)
+        return
     if not as_json:
         for line in plan.describe().splitlines():
             say(line)
+    if leader := old_leader.find_leader(plan.former, certificates):
+        print_warning(
+            f"the cluster still has a leader, {leader}, so it needs no recovery, and a recovered node can stop it. "
+            f"To make an independent cluster from a copy, run `replog recover {quote(directory)} --as-new-cluster`"
+        )
     if not yes:
         print_result(as_json, {**plan.as_dict(), "executed": False}, "nothing was changed; pass --yes to recover")
         return
@@ -320,6 +354,26 @@ def recover(
         f"done: start {plan.node_id} again, wipe the others' directories (`replog reset DATA_DIR --yes`), start them "
         "without initial_members, and add them as learners (`replog member add-learner NODE ADDRESS`)",
     )
+
+
+def _make_new_cluster(plan: LostQuorumPlan, *, has_address: bool, yes: bool, as_json: bool) -> None:
+    if yes and not has_address:  # nodes that join would dial the original at the recorded one
+        raise ConfigError("--address", "", f"the host:port of the new cluster's node; {plan.address} is its original's")
+    if not as_json:
+        for line in describe_new_cluster(plan).splitlines():
+            say(line)
+    if yes:
+        with keeping_owner(plan.directory):
+            make_new_cluster(plan)
+        message = (
+            f"done: start {plan.node_id} at {plan.address}, without the original's initial_members, join and "
+            f"backup_to. Other nodes can join it with join = {plan.address}"
+        )
+    else:
+        options = "--yes" if has_address else "--address HOST:PORT and --yes"
+        message = f"nothing was changed; pass {options} to make it a new cluster"
+    result: Json = {name: getattr(plan, name) for name in ("directory", "cluster_id", "node_id", "last_index")}
+    print_result(as_json, {**result, "address": plan.address if has_address else None, "executed": yes}, message)
 
 
 # -- a directory that was moved ------------------------------------------------------------------

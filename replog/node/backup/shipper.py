@@ -46,6 +46,7 @@ from replog.node.backup.exporter import Exporter
 from replog.node.backup.losses import Losses
 from replog.node.backup.verifier import Verifier
 from replog.node.group import Group
+from replog.storage.new_cluster import original_of
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, Term, Time
 
@@ -437,7 +438,25 @@ class _Tenure:
                     defect = str(error)
         return ends, defect
 
+    async def _check_not_the_originals(self) -> None:
+        """A test cluster usually starts with its original's settings.
+
+        Its folder beside the original's would make a restore from the whole location ambiguous.
+        """
+        original = original_of(self._group.started().replica.core.membership)
+        if original is None:
+            return
+        _, folders = await self._worker.run(self._store.children)
+        for folder in layout.folders_of(folders, self._group.cluster.cluster_id):
+            ends, _ = await self._worker.run(self._inspect_ends, await self._worker.run(self._newest_chain, folder))
+            if any(original in (each.manifest.source.history_id, *each.manifest.source.ancestry) for each in ends):
+                raise BackupStoreFailed(
+                    f"{self._store.describe()} has the backups of the cluster that this one was copied from; "
+                    "set another backup_to, or none"
+                )
+
     async def _start_folder(self) -> None:
+        await self._check_not_the_originals()
         await self._losses.check_snapshots(self._worker)  # the upload may fail, or take long
         if not self.index:  # no leader has uploaded anything since this node started
             self.complete_at = min(self.complete_at, self._target.started_at)

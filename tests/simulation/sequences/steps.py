@@ -33,6 +33,7 @@ MACHINE_KINDS = {
 """What operators do to healthy machines. Copies keep running until the end of the sequence."""
 SAMPLED_MACHINE_KINDS = {
     "copy": "as clone, but with file-level copies",
+    "new-cluster": "as recover-copy, but with `--as-new-cluster`",
     "replace-address": "as replace, but the new node has the old one's address",
     "replace-both": "as replace, but the new node has the old one's id and address",
     "overlap": "as replace, but the new node starts before the old one is destroyed",

@@ -22,6 +22,7 @@ from replog.errors import ReplogError
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.restore.plan import RestorePlan, plan_restore, restore_node
 from replog.storage import hard_state
+from replog.storage.new_cluster import make_new_cluster
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.shell.loop import VirtualLoop
@@ -43,7 +44,7 @@ _STRANDED = 40
 _SPARE_IDS = 12
 """For the nodes that replace members."""
 _COPIES_MAX = 6
-_COPYING = ("clone", "copy", "drill", "recover-copy", "join-copy")
+_COPYING = ("clone", "copy", "drill", "recover-copy", "new-cluster", "join-copy")
 _REPLACING = ("replace", "replace-id", "replace-address", "replace-both", "overlap", "overlap-id")
 _NEED_AN_OPERATOR = {"replaced", "too early to repair"}
 _CORRUPTION = frozenset({"corrupt", "lost its end"})
@@ -484,10 +485,10 @@ class World:
     def _add_copy(self, node: str, kind: str) -> str:
         disk = (files_of if kind == "copy" else image_of)(self.cluster.disks[node])
         name = self.copies.add(node, disk)
-        if kind == "recover-copy":
+        if kind in ("recover-copy", "new-cluster"):
             try:
                 plan = plan_lost_quorum_recovery("data", address=self.copies.addresses[name], fs=disk)
-                execute_lost_quorum_recovery(plan, fs=disk)
+                (make_new_cluster if kind == "new-cluster" else execute_lost_quorum_recovery)(plan, fs=disk)
             except ReplogError as error:
                 raise NoEffect(str(error)) from error
         elif kind == "join-copy":

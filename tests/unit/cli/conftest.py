@@ -36,6 +36,8 @@ get_command = cache(typer.main.get_command)
 def replog(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Replog:
     """Runs `replog` with the arguments given."""
     monkeypatch.setenv("COLUMNS", "100")
+    # The addresses in old data directories belong to nobody here, so `recover` must not dial them.
+    monkeypatch.setattr("replog.cli.cluster.old_leader.find_leader", lambda *_: "")
     monkeypatch.setattr(main, "make_app", make_app)
     monkeypatch.setattr(typer.main, "get_command", get_command)
 

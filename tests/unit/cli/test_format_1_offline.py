@@ -55,6 +55,15 @@ def test_reading_does_not_migrate(replog, tmp_path, command):
     assert files_in(directory) == files_in(FIXTURES / "kv/n1")
 
 
+def test_a_copy_becomes_a_new_cluster_with_the_same_keys(replog, tmp_path):
+    recovered, new = copy("kv/n1", tmp_path / "recovered"), copy("kv/n1", tmp_path / "new")
+    assert replog("recover", recovered, "--yes").code == 0
+
+    assert replog("recover", new, "--as-new-cluster", "--address", "n1:7000", "--yes").code == 0
+
+    assert items_of(state_in(new, KeyValueStore())) == items_of(state_in(recovered, KeyValueStore()))
+
+
 def test_an_exported_key_value_snapshot_is_imported_whole(replog, tmp_path):
     imported = replog(
         "snapshot", "import", tmp_path / "n1", FIXTURES / "kv.snap", "--node-id=n1", "--cluster-id", CLUSTER_ID
