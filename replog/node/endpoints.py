@@ -23,7 +23,7 @@ from replog.node.event_log import RepairLog
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.machine_kind.peers import other_kind
-from replog.node.member_address import check_member_address
+from replog.node.member_address import check_member_address, may_have_moved
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.node.pages import MonitoringPages
@@ -125,7 +125,7 @@ class Endpoints:
         )
         self._repair_log = repair_log
         self.certificates, self._audit = certificates, audit = host.certificates, host.audit
-        self.transport, self.ticker = host.connect(self.identity, replica.admission.presumed_leader)
+        self.transport, self.ticker = host.connect(self.identity)
         roles = self._roles = Roles(
             audit,
             lambda member: member in replica.core.membership.members,
@@ -190,6 +190,8 @@ class Endpoints:
         peer_address = await self._bind()
         self.identity.address = self.identity.address or peer_address
         if listed := _member_address(self._group.cluster, self._replica, self._group.config.node_id):
+            if self._group.config.advertise_address or may_have_moved(listed, self.identity.address):
+                self._replica.admission.routes.own_address = self.identity.address
             self._address_check = check_member_address(self._group.config, listed, peer_address)
         self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)

@@ -699,8 +699,7 @@ class Group:
         return hint.leader, hint.address
 
     def other_addresses(self) -> list[str]:
-        members = self.started().replica.core.membership.members
-        return [member.address for node, member in sorted(members.items()) if node != self.config.node_id]
+        return [*self.started().replica.admission.routes.others().values()]
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""

@@ -21,7 +21,6 @@ from replog.security.audit import AuditLog
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport import PeerTransport, WireLimits
 from replog.transport.interface import Handshake
-from replog.types import NodeId
 
 _SILENCE_TIMEOUTS: Final = 2
 """The keepalive timeout of peer connections, in election timeouts."""
@@ -49,7 +48,7 @@ class Host:
         self.listeners: list[Listener] = []
         self._peers: tuple[PeerTransport, Ticker] | None = None
 
-    def connect(self, handshake: Handshake, leader: Callable[[], NodeId | None]) -> tuple[PeerTransport, Ticker]:
+    def connect(self, handshake: Handshake) -> tuple[PeerTransport, Ticker]:
         """Create the connections to the peers, and the ticker, which counts from now."""
         cluster = self._cluster
         election_seconds = cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
@@ -62,7 +61,6 @@ class Host:
             certificates=self.certificates,
             audit=self.audit,
             redial_seconds_max=min(_REDIAL_SECONDS_MAX, max(_REDIAL_SECONDS_MIN, election_seconds / 4)),
-            leader=leader,
         )
         self._peers = transport, Ticker(cluster.tick_ms, self._clock)
         return self._peers

@@ -38,6 +38,15 @@ def check_member_address(config: NodeConfig, member_address: str, bound_address:
     return None
 
 
+def may_have_moved(member_address: str, bound_address: str) -> bool:
+    """Whether to offer `bound_address` to the peers, in case `member_address` is outdated.
+
+    A member's host name usually stands for the bound IP address, and must not be replaced by it
+    while a resolver is slow to learn that.
+    """
+    return is_unreachable(member_address, bound_address) or _ip(bound_address.rpartition(":")[0]) is None
+
+
 def _warn(config: NodeConfig, member_address: str, bound_address: str) -> None:
     logger.warning(
         '%s: this node is not reachable at its member address %s, because it listens on %s; set %s="%s", or change'

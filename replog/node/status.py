@@ -213,6 +213,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
     leader, address = replica.not_leader().leader, replica.not_leader().address
     repairs = _repairs(replica, core.membership)
     admission, history = replica.admission, replica.admission.history
+    conflicts = [(node, kind, text) for node, (kind, text) in admission.conflicts().items()] + admission.copies()
     return NodeStatus(
         node_id=replica.config.node.node_id,
         cluster_id=replica.config.cluster.cluster_id,
@@ -250,8 +251,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         fenced_by_epoch=admission.durable_fence.epoch if admission.durable_fence is not None else 0,
         fenced=admission.fenced if admission.durable_fence is not None else "",
         history_conflicts=tuple(
-            HistoryConflict(node=node, kind=kind, difference=text)
-            for node, (kind, text) in admission.conflicts().items()
+            HistoryConflict(node=node, kind=kind, difference=text) for node, kind, text in conflicts
         ),
         bootstrap_pending=admission.bootstrap_pending(),
         diverged_since=replica.state.repair.diverged_since,
@@ -316,7 +316,7 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
         refusals = [error for error in _peer_errors(replica, transport).values() if "refused" in error]
         is_explained = any("refused this node" in error or error.startswith("refused ") for error in refusals)
         missing = "" if is_explained else replica.admission.missing_commit()
-        causes = (replica.admission.bootstrap_pending(), *refusals[:1], missing)
+        causes = (replica.admission.routes.problem(), replica.admission.bootstrap_pending(), *refusals[:1], missing)
         return "; ".join(filter(None, ("no leader is known", *causes)))
     forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
     if not forwards_reads and (refusal := owner.gate.refusal()) is not None:

@@ -13,6 +13,8 @@ from replog.storage.process_runs import NO_RUN, Run
 from replog.types import EntryId, NodeId
 
 SAMPLE_ENTRIES_MAX: Final = 8
+ADDRESS_CHARACTERS_MAX: Final = 300
+Address = Annotated[str, Meta(max_length=ADDRESS_CHARACTERS_MAX)]
 
 
 class Sample(NamedTuple):
@@ -85,9 +87,13 @@ class Claim:
     """The incarnations of present and former members."""
     records: Number = 0
     """The incarnation that it knows the receiver by, as a member; 0 if it knows none."""
-    records_address: Annotated[str, Meta(max_length=300)] = ""
+    records_address: Address = ""
     """The address of that member."""
     refused_run: Run | None = None
     """The receiver's run that it has refused as rolled back. That node may never dial this one."""
     testimony: Attestation | None = None
     """The field's name is part of the wire format."""
+    addresses: Annotated[tuple[tuple[NodeId, Address], ...], Meta(max_length=1024)] = ()
+    """Where it reaches its members, and where it runs itself. Sent from cluster version 10 on."""
+    is_duplicate: bool = False
+    """A member has told it that it is a copy. That member may have restarted and forgotten it."""

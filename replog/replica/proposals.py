@@ -20,7 +20,7 @@ from replog.replica.effects import Fail
 from replog.replica.inputs import CommandGroup
 from replog.replica.sessions.format import SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
-from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, Numbers
+from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
 
 _PAUSE_MS: Final = 1_000
 _HELD_COMMAND_BYTES: Final = 256
@@ -51,6 +51,8 @@ class Proposals:
         context.log.holds_time = lambda: self.is_paused or not self._auditor.standing.decides
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
+        self.address_of: Callable[[NodeId], str | None] = lambda _node: None
+        """Where clients reach a member."""
         self._own = Numbers()
         """The next sequence numbers for local proposals in the current term."""
         self._settled: dict[int, int] = {}
@@ -251,8 +253,7 @@ class Proposals:
         leader = self._core.leader
         if leader is None:
             return NotLeader()
-        member = self._core.membership.members.get(leader)
-        return NotLeader(leader, member.address if member is not None else None)
+        return NotLeader(leader, self.address_of(leader))
 
 
 def _failures(groups: Sequence[CommandGroup], error: ReplogError) -> list[Fail]:

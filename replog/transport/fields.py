@@ -9,7 +9,7 @@ here: value ranges, consistent terms and size limits. Checks that depend on the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +17,7 @@ import msgspec
 from replog import history
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.codec import decode_membership, encode_membership
-from replog.config import check_name
+from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage
 from replog.raft.messages import EntryRange
 from replog.replica.claims import Claim
@@ -286,4 +286,15 @@ def check_claim(claim: Claim, source: NodeId, bounds: ProgressBounds) -> Claim:
     bounds.check_term("claim", max(claim.term, attestation.term if attestation else 0))
     bounds.check_index("claim", "index", max(claim.committed.index, attestation.next_index if attestation else 0))
     checked_index("claim", "run", max(claim.run.number, attestation.run + 1 if attestation else 0))
-    return claim
+    # A membership may hold an address that cannot be dialled, which must not cost the connection.
+    usable = tuple(each for each in claim.addresses if _can_dial(*each))
+    return claim if usable == claim.addresses else replace(claim, addresses=usable)
+
+
+def _can_dial(node: NodeId, address: str) -> bool:
+    try:
+        check_name("node", node)
+        check_address("address", address)
+    except ConfigError:
+        return False
+    return True

@@ -22,7 +22,7 @@ from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
-from replog.replica.admission.table import OF_ROLLBACK, ORIGIN, FieldMismatch
+from replog.replica.admission.table import DUPLICATE, OF_ROLLBACK, ORIGIN, FieldMismatch
 from replog.replica.claims import Claim
 from replog.replica.replica import Replica
 from replog.rpc import raft_pb2 as pb
@@ -48,7 +48,7 @@ _OF_TIMING: Final = (
     "lease_drift_percent",
     "state_digest_entries",
 )
-_OF_DIRECTORY: Final = ("source", "incarnation", "cluster_version", *OF_ROLLBACK)
+_OF_DIRECTORY: Final = ("source", "incarnation", "cluster_version", DUPLICATE, *OF_ROLLBACK)
 OF_INITIAL_MEMBERS: Final = ("initial_members.", "members_fingerprint")
 
 PeerSeen = Callable[[NodeId, ClusterConfig | None, str, bytes], None]
@@ -259,6 +259,10 @@ def describe(refused: pb.Refused) -> str:
         **dict.fromkeys(
             OF_ROLLBACK, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
         ),
+        DUPLICATE: "; the node is a copy of a member that was running: stop the copy, or make it independent "
+        "(`replog recover DATA_DIR --as-new-cluster`)",
+        "process": "; another process with this node id is connected",
+        "addresses": "; the node belongs to a copy of this cluster, or its members have moved and are not reached yet",
         "entry_bytes_max": "; a rolling restart can change it only below 16 MiB, and from cluster version 4 on",
         **dict.fromkeys(_OF_TIMING, "; a rolling restart can change it only from cluster version 4 on"),
         ORIGIN: "; the nodes were not restored from the same backup and point with the same options, "

@@ -84,16 +84,9 @@ class Peer:
         local: LocalEnd,
         on_lost: PeerLost,
         on_unreachable: Callable[[NodeId], None],
-        other_address: Callable[[NodeId], str | None] = lambda _node: None,
     ) -> None:
-        """While attempts fail, they alternate between `address` and any `other_address`."""
         self.node = node
         self.address = address
-        self._other_address = other_address
-        self._dialled = address
-        """The address of the current or last attempt."""
-        self._has_failed = False
-        """The last attempt ended without a connection."""
         self.last_error = ""
         """Why the last attempt or connection failed; empty while connected."""
         self._silent_since: float | None = None
@@ -188,8 +181,6 @@ class Peer:
         """
         loop = asyncio.get_running_loop()
         self._nudge.clear()
-        other = self._other_address(self.node) if self._has_failed and self._dialled == self.address else None
-        self._dialled = other or self.address
         opened_at = loop.time()
         attempt = _Attempt()
         frames = FramedConnection(
@@ -219,14 +210,13 @@ class Peer:
         finally:
             overdue.cancel()
             frames.close()
-            self._has_failed = not self.connected
             self._end()
 
     async def _handshake(self, frames: FramedConnection, attempt: _Attempt) -> tuple[Credential, TrustStore] | None:
         """Connect, send the hello and check the reply. Returns the peer's verified certificate."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX) as self._handshake_deadline:
-                credential = await dial(self._dialled, PEER_PROTOCOL, frames, self._local.certificates, node=self.node)
+                credential = await dial(self.address, PEER_PROTOCOL, frames, self._local.certificates, node=self.node)
                 frames.write((pb.Envelope(hello=self._identity.hello(self.node)).SerializeToString(),))
                 await asyncio.wait((attempt.answer, attempt.ended), return_when=asyncio.FIRST_COMPLETED)
         except TimeoutError:
@@ -311,7 +301,7 @@ class Peer:
 
     @property
     def _where(self) -> str:
-        return f"{self.node} at {self._dialled}"
+        return f"{self.node} at {self.address}"
 
     def _log_failure(self, error: ReplogError) -> None:
         """Log a failure. Each new refusal is a warning, and so is the start of an outage."""

@@ -8,7 +8,7 @@ membership yet, or an outdated one, can reply to its leader.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from operator import attrgetter
 
 from replog.net.certificates import Certificates
@@ -39,13 +39,8 @@ class PeerTransport:
         certificates: Certificates | None = None,
         audit: AuditLog | None = None,
         redial_seconds_max: float = BACKOFF_SECONDS_MAX,
-        leader: Callable[[], NodeId | None] = lambda: None,
     ) -> None:
-        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected.
-
-        `leader` returns the peer that leads, as far as this node knows.
-        """
-        self._leader = leader
+        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
         self._local = LocalEnd(
             identity=identity,
             decode_frames=decode_frames,
@@ -148,18 +143,8 @@ class PeerTransport:
         return self._open(node, address) if address is not None and self._inbound.receive is not None else None
 
     def _open(self, node: NodeId, address: str) -> Peer:
-        peer = self._peers[node] = Peer(
-            node, address, self._local, self._report_lost, self._report_down, self._other_address
-        )
+        peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
         return peer
-
-    def _other_address(self, node: NodeId) -> str | None:
-        """Where else to try a peer that does not answer at its address.
-
-        A leader may have moved in an entry that this node gets only after it has replied. No other
-        peer is taken at its word: a clone would collect the votes and entries of its original.
-        """
-        return self._callers.get(node) if node == self._leader() else None
 
     def _report_lost(self, node: NodeId) -> None:
         if self._peer_lost is not None:

@@ -13,7 +13,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from replog.backup.status import BackupStatus
 from replog.node.metrics.definitions import METRICS, Counts
 from replog.node.status import NodeStatus
-from replog.replica.admission.table import OF_HISTORY
+from replog.replica.admission.table import OF_COPY, OF_HISTORY
 from replog.storage.repairs import RepairKind
 
 _SYNC_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
@@ -80,7 +80,7 @@ class NodeCollector(Collector):
             "Nodes with incompatible data that this node has met in the last ten seconds, by kind of conflict",
             labels=["kind"],
         )
-        for rule in OF_HISTORY:
+        for rule in (*OF_HISTORY, *(each for each in OF_COPY if each.name != "rival")):
             conflicts.add_metric([rule.name], sum(each.kind == rule.name for each in status.history_conflicts))
         yield conflicts
         yield self.persist_durations("replog_persist_duration_seconds")

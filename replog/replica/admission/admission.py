@@ -24,15 +24,17 @@ from hashlib import blake2b
 from typing import Final
 
 from replog import history
-from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7
+from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
 from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
+from replog.replica.admission.processes import Processes
 from replog.replica.admission.readmission import Readmission
+from replog.replica.admission.routes import Routes
 from replog.replica.admission.table import Contact, FieldMismatch, HistoryRelation, Rule
-from replog.replica.claims import Claim, Sample
+from replog.replica.claims import ADDRESS_CHARACTERS_MAX, Claim, Sample
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, Send
 from replog.replica.log.entries import Entries, EntriesUnreadable
@@ -55,6 +57,11 @@ _CLAIMANTS_MAX: Final = 16
 _ANY_LOG: Final = EntryId(1, 1)
 
 
+def _difference(rule: Rule, contact: Contact) -> str:
+    field, found, expected = rule.refusal(contact)
+    return f"{field}: found {found!r}, expected {expected!r}"
+
+
 class Admission:
     """One node's answer to the question whose data a peer has. It does no I/O."""
 
@@ -70,6 +77,8 @@ class Admission:
         found = log.storage.recovered
         self.sampler = Sampler(core, log)
         self.directories = Directories(core, context.node_id, found, memberships)
+        self.processes = Processes(announcer.is_connected)
+        self.routes = Routes(context, announcer.is_connected, lambda: self.lacks_commit)
         self.readmission = Readmission(context, self.directories, announcer.is_connected)
         self._cluster = context.cluster
         self._node_id = context.node_id
@@ -80,7 +89,6 @@ class Admission:
         self._random_bits = random_bits
         self._run = found.run
         self._now_ticks = 0
-        self._leader_claim: Claim | None = None
         self._founding_tick = BOOTSTRAP_TIMEOUTS * context.cluster.election_timeout_ticks_max
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
@@ -100,6 +108,8 @@ class Admission:
         self._listed_by = record.listed_by
         self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
         """By node: the tick of the last contact, the rule, and the difference."""
+        self._copies: dict[tuple[NodeId, str], tuple[int, str]] = {}
+        """By node and difference: the tick of the last contact with a copy, and the rule."""
         self._samples: dict[NodeId, tuple[Sample, ...]] = {}
         self._hellos: dict[NodeId, tuple[Term, Index]] = {}
 
@@ -168,16 +178,6 @@ class Admission:
         """Whether a peer has reported a committed entry beyond the end of this log."""
         return self._core.last_entry < (self._known_commit.term, self._known_commit.index)
 
-    def presumed_leader(self) -> NodeId | None:
-        """The accepted peer that claims to lead, even if its log has yet to be compared.
-
-        It is None once another process has connected under that name, since that may be a clone.
-        """
-        claim = self._leader_claim
-        if claim is None or claim.term < self._core.term:
-            return None
-        return claim.node if self.directories.last_run(claim.node, claim.incarnation) == claim.run.latest else None
-
     def _committed(self) -> Stamp:
         return max(self._known_commit, self._timeline.current().stamp(self._timeline.committed_index))
 
@@ -213,11 +213,13 @@ class Admission:
             records_address=self._address_of(target),
             refused_run=self._refused_runs.get(target),
             testimony=self.readmission.attest(target) if self.fence is None else None,
+            addresses=self.routes.stated_to(target) if self._announcer.supported_version() >= VERSION_10 else (),
+            is_duplicate=self.routes.is_duplicate,
         )
 
     def _address_of(self, node: NodeId) -> str:
         member = self._core.membership.members.get(node)
-        return member.address[:300] if member is not None else ""
+        return member.address[:ADDRESS_CHARACTERS_MAX] if member is not None else ""
 
     def begin_term(self, term: Term) -> bytes:
         """The payload of this node's first entry as a leader. It mints the history if necessary."""
@@ -253,6 +255,7 @@ class Admission:
         """A hello is about to be sent. The response reflects all that `node` has acknowledged."""
         self._hellos = {name: each for name, each in self._hellos.items() if name in self._core.peers}
         self._hellos[node] = self._core.term, self._acknowledged(node)
+        self.processes.dialling(node)
 
     def sample_for(self, peer: Claim) -> None:
         """Sample this log for the comparison with `peer`, before its claim is processed."""
@@ -268,14 +271,21 @@ class Admission:
     def decide(self, peer: Claim, *, is_dialled: bool) -> FieldMismatch | None:
         """Why no connection with `peer` is allowed. `is_dialled`: it answers at its address."""
         contact = self._meet(peer, is_dialled=is_dialled)
-        rule = self._compare(contact)
+        rule = self._compare(contact, is_answer=is_dialled)
+        if not is_dialled:
+            self._note_call(contact, rule)
         if rule is None:
             contact = self._note_directory(contact, has_accepted=is_dialled)
             rule = table.first_match(table.OF_DIRECTORY, contact)
         if rule is None:
             self._refused_runs.pop(peer.node, None)
-            self.directories.accepted(peer)
-            self.has_notes |= bool(self.directories.unsaved_runs)
+            if is_dialled:
+                # A process can vote and acknowledge only if it is dialled. To record the run of a
+                # mere caller would make a clone the successor of its original.
+                self.directories.accepted(peer)
+                self.has_notes |= bool(self.directories.unsaved_runs)
+            else:
+                self.processes.called(peer)
             self._accept(peer)
             if peer.records_address and peer.records in (0, self.incarnation):  # or it sends no entries
                 self._follow(peer)
@@ -286,17 +296,35 @@ class Admission:
             self.readmission.answered(peer.node, peer.incarnation)
         return rule.refusal(contact)
 
+    def _note_call(self, contact: Contact, rule: Rule | None) -> None:
+        """Learn where the caller has reached this node, and where it runs if it has moved."""
+        own, peer = contact.own, contact.peer
+        if rule is not None and (rule.name != "copy" or table.first_match(table.OF_HISTORY, contact)):
+            return
+        self.routes.reached_by(peer)
+        address = dict(peer.addresses).get(peer.node)
+        # A directory that is new to the membership may be a file-level copy of the member's.
+        was_replaced = peer.incarnation != contact.expected and peer.incarnation in self.directories.known
+        if address is not None and peer.has_data and not (contact.is_dialled or was_replaced):
+            is_harmless = not peer.is_leader and own.timeline.find(peer.committed) in (Presence.HELD, Presence.UNKNOWN)
+            self.routes.offer(peer.node, address, is_harmless=is_harmless)
+
     def overhear(self, peer: Claim, *, is_dialled: bool) -> None:
         """Learn from a node of the same cluster id, although there will be no connection."""
-        self._compare(self._meet(peer, is_dialled=is_dialled))
+        self._compare(self._meet(peer, is_dialled=is_dialled), is_answer=is_dialled)
 
     def refused_by(self, peer: Claim, field: str) -> bool:
         """Learn from being refused for `field`. Returns whether this node may have been removed."""
         contact = self._meet(peer, is_dialled=True)
-        if self._compare(contact) is not None:
+        if self._compare(contact, is_answer=True) is not None:
             return False
         expected = self._note_directory(contact, has_accepted=False).expected
-        if field in table.OF_ROLLBACK and expected == peer.incarnation:
+        if field == table.DUPLICATE and expected in (0, peer.incarnation):
+            # The original has voted and acknowledged since the copy was made.
+            self.routes.is_duplicate = True
+            if peer.records == self.incarnation:
+                self._note_rollback(peer)
+        elif field in table.OF_ROLLBACK and expected == peer.incarnation:
             self._note_rollback(peer)
         # A wiped node is refused for its incarnation too, but its own membership does not have it.
         is_replaced = field == "incarnation" and self.directories.expected(self._node_id) == self.incarnation
@@ -328,14 +356,19 @@ class Admission:
             self.is_due = True
 
     def _meet(self, peer: Claim, *, is_dialled: bool) -> Contact:
-        core, node = self._core, peer.node
+        core, node, processes = self._core, peer.node, self.processes
+        if is_dialled:
+            processes.answered(peer)
         acknowledged, (term, at_hello) = self._acknowledged(node), self._hellos.get(node, (0, 0))
         return Contact(
             own=self.claim(node),
             peer=peer,
             is_member=node in core.membership.members,
             is_sole_voter=core.membership.all_voters == {node},
-            is_dialled=is_dialled,
+            is_dialled=processes.has_answered(peer),
+            is_rival=processes.is_rival(peer),
+            is_duplicate=processes.is_duplicate(peer),
+            is_elsewhere=self.routes.is_elsewhere(peer),
             address=self._address_of(self._node_id),
             age_ms=self._age_ms,
             expected=self.directories.expected(node),
@@ -348,16 +381,28 @@ class Admission:
     def _acknowledged(self, node: NodeId) -> Index:
         return next((each.match_index for each in self._core.status().peers if each.node == node), 0)
 
-    def _compare(self, contact: Contact) -> Rule | None:
-        """Apply the rules of history, and learn what the claim proves."""
+    def _compare(self, contact: Contact, *, is_answer: bool = False) -> Rule | None:
+        """Apply the rules of copies and of history, and learn what the claim proves.
+
+        `is_answer`: the claim is the response to a hello of this node.
+        """
         own, peer = contact.own, contact.peer
         if peer.has_data or peer.listed_by:
             self.cluster_seen(peer.node if peer.has_data else peer.listed_by)
+        if (rule := table.first_match(table.OF_COPY, contact)) is not None:
+            self._note_copy(contact, rule)
+            return rule
         is_listed = peer.is_bound and peer.records not in (0, own.incarnation) and own.version_max >= VERSION_5
         if is_listed and not (own.has_data or own.listed_by):
             self._listed_by, self.is_due = peer.node, True
 
         rule = table.first_match(table.OF_HISTORY, contact)
+        is_on_trial = self.routes.is_on_trial(peer.node)
+        if is_answer:
+            self.routes.answered(peer.node, is_related=rule is None)
+        if rule is not None and is_on_trial:
+            self.processes.forget(peer.node)  # a copy, which this node has dialled on its own word
+            return rule
         self._conflicts.pop(peer.node, None)
         if rule is None:
             # A leader announces by itself the commit of an entry that this log has.
@@ -367,11 +412,18 @@ class Admission:
                 self._witness, self.is_due = peer, True
             return None
         if len(self._conflicts) < _NODES_MAX and (rule.name != "fenced" or peer.fence):
-            field, found, expected = rule.refusal(contact)
-            self._conflicts[peer.node] = self._now_ticks, rule.name, f"{field}: found {found!r}, expected {expected!r}"
+            self._conflicts[peer.node] = self._now_ticks, rule.name, _difference(rule, contact)
         if (fence := rule.fence(contact)) is not None:
             self.raise_fence(fence)
         return rule
+
+    def _note_copy(self, contact: Contact, rule: Rule) -> None:
+        peer = contact.peer
+        if rule.name == "rival":  # it may yet turn out to be the member's next run
+            if self.processes.suspect(peer):
+                self.routes.redial.add(peer.node)
+        elif len(self.copies()) < _NODES_MAX:
+            self._copies[peer.node, _difference(rule, contact)] = self._now_ticks, rule.name
 
     def raise_fence(self, fence: Fence) -> None:
         """Stop serving immediately. The next turn makes that durable."""
@@ -402,13 +454,13 @@ class Admission:
         """If the accepted `peer` leads, process its messages from now on, and adopt its history."""
         if not peer.is_leader or peer.term < self._core.term:
             return
-        self._leader_claim = peer
         if peer.term == self.verified_term and peer.node != self._verified_leader:
             self._refuse(peer.node)  # of another history, which this log cannot show yet
             return
         if peer.term != self.verified_term and not self._has_sample(peer):
             return  # `admits` requests one
         self.verified_term, self._verified_leader = peer.term, peer.node
+        self.routes.follow(peer, is_blank=not self._timeline.last_index)
         if self._bound is None:
             self._followed = peer.history
             if peer.is_bound and self._announcer.supported_version() >= VERSION_5:
@@ -467,6 +519,8 @@ class Admission:
     def receive(self, message: ClaimMessage) -> None:
         """Process a claim on an open connection."""
         source = message.source
+        if self.processes.is_rival(message.claim):
+            return  # the message has outlasted its connection
         if self._compare(self._meet(message.claim, is_dialled=False)) is not None:
             self._refuse(source)
             self.must_reconnect = self.is_due = True
@@ -510,6 +564,7 @@ class Admission:
         """`now_ticks` counts from the node's start. The others are the applied ones."""
         core, cluster = self._core, self._cluster
         self._now_ticks = now_ticks
+        self.routes.tick(now_ticks)
         self._age_ms = max(self._age_ms + cluster.tick_ms, cluster_time) if self._timeline.last_index else 0
         self.has_notes |= self._age_ms >= table.ESTABLISHED_MS and not self._saved.is_established and bool(self._bound)
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not self.knows_cluster:
@@ -635,6 +690,12 @@ class Admission:
         oldest = self._now_ticks - _CONFLICT_MS // self._cluster.tick_ms
         self._conflicts = {node: each for node, each in self._conflicts.items() if each[0] >= oldest}
         return {node: (rule, text) for node, (_, rule, text) in sorted(self._conflicts.items())}
+
+    def copies(self) -> list[tuple[NodeId, str, str]]:
+        """The copies that have called, each with its node id, the rule and the difference."""
+        oldest = self._now_ticks - _CONFLICT_MS // self._cluster.tick_ms
+        self._copies = {key: each for key, each in self._copies.items() if each[0] >= oldest}
+        return [(node, rule, text) for (node, text), (_, rule) in sorted(self._copies.items())]
 
     def bootstrap_pending(self) -> str:
         """A message if the rules for an empty directory prevent an election; otherwise empty."""

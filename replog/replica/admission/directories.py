@@ -101,7 +101,7 @@ class Directories:
         return not recorded or 2 * sum(number in peer.known for number in recorded) > len(recorded)
 
     def accepted(self, peer: Claim) -> None:
-        """Note the run of a peer that has passed the handshake."""
+        """Note the run of a peer that this node has dialled and accepted."""
         run = peer.run.latest
         if run.keys and run != self.last_run(peer.node, peer.incarnation):
             self._runs[peer.node] = self.unsaved_runs[peer.node] = PeerRun(peer.node, peer.incarnation, run)

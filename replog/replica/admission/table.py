@@ -3,6 +3,9 @@
 ============  ========================================================  ======================
 rule          the peer                                                  this node
 ============  ========================================================  ======================
+duplicate     has run beside the process at its member's address        refuses it
+rival         calls while another process with its id is connected      refuses it
+copy          calls from a cluster whose voters have other addresses    refuses it
 superseded    is of this cluster, recovered without this disk           is fenced
 usurper       is of another cluster that has this node as a member,     is fenced
               and this node has founded another with an empty disk
@@ -21,6 +24,10 @@ acknowledged  lacks entries that it has acknowledged to this leader     refuses 
 A peer that is refused by one of the last two takes a new incarnation, and one with a new
 incarnation is readmitted as a learner (`replog.replica.admission.readmission`). `_lacks_run` spares
 a leader that would not take one.
+
+The first three rows keep a copy from stopping its original: nothing is learned from a peer that
+they refuse (`replog.replica.admission.processes`, `replog.replica.admission.routes`). A member that
+has really moved passes them once this node has reached it at its new address.
 
 No row fences a node unless a disk was lost or went back in time, or an operator recovered the
 cluster. Each must hold for an outdated claim too, since the peer has continued meanwhile.
@@ -43,6 +50,8 @@ ORIGIN: Final = "restored_from"
 NOT_RESTORED: Final = "(nothing)"
 A_MEMBER: Final = "a member of the cluster"
 """The refused node compares these texts, so they are part of the protocol."""
+DUPLICATE: Final = "duplicate"
+"""The field of the refusal that tells a process that it is a copy."""
 ESTABLISHED_MS: Final = 3_600_000
 _CHOOSE: Final = (
     "no data was changed; stop all nodes, run `replog recover` on the one whose writes you keep, "
@@ -69,7 +78,13 @@ class Contact:
     is_sole_voter: bool = False
     """The peer is the only voter in this node's membership."""
     is_dialled: bool = False
-    """The peer has answered at its recorded address."""
+    """The peer is the process that has answered at its address."""
+    is_rival: bool = False
+    """As in `Processes`."""
+    is_duplicate: bool = False
+    """As in `Processes`."""
+    is_elsewhere: bool = False
+    """As in `Routes`."""
     address: str = ""
     """This node's, in its own membership."""
     age_ms: int = 0
@@ -167,11 +182,36 @@ class Rule(NamedTuple):
     fence: Callable[[Contact], Fence | None] = lambda _meeting: None
 
 
+# -- copies --------------------------------------------------------------------------------------
+
+
+def _caller(m: Contact, field: str, expected: str) -> FieldMismatch:
+    address = dict(m.peer.addresses).get(m.peer.node)
+    is_known = address not in (None, dict(m.own.addresses).get(m.peer.node))  # it may advertise the original's
+    return FieldMismatch(field, f"{m.peer.node} at {address if is_known else 'another machine'}", expected)
+
+
+def _second_process(field: str) -> Callable[[Contact], FieldMismatch]:
+    return lambda m: _caller(m, field, f"{m.peer.node} at {dict(m.own.addresses).get(m.peer.node, 'its address')}")
+
+
+OF_COPY: Final = (
+    Rule("duplicate", lambda m: m.is_duplicate, _second_process(DUPLICATE)),
+    Rule("rival", lambda m: m.is_rival, _second_process("process")),
+    Rule(
+        "copy",
+        lambda m: m.is_elsewhere and not m.is_dialled,
+        lambda m: _caller(m, "addresses", "a node that has the members at their known addresses"),
+    ),
+)
+"""These apply to every claim, before all other rules."""
+
+
 # -- histories -----------------------------------------------------------------------------------
 
 
 def _is_superseded(m: Contact) -> bool:
-    """The peer must have a member's directory, or a copy of this history at a member's address.
+    """The peer must answer at a member's address, with its directory or a copy of this history.
 
     Or its cluster continues this history, and has had a member at this node's id and address. This
     disk has then gone back to before the recovery, and need not know any of the present members.
@@ -187,16 +227,19 @@ def _is_superseded(m: Contact) -> bool:
     )
     line = filter(None, (peer.history, *(each for _, each in peer.timeline.histories)))
     descends = own.history is not None and any(each.parent == own.history.id for each in line)
-    is_listed = m.is_member and (m.expected in (0, peer.incarnation) or (descends and m.is_dialled))
+    is_listed = m.is_member and m.is_dialled and (m.expected in (0, peer.incarnation) or descends)
     # `records` alone may be what the peer's hard state remembers from before the recovery.
     was_member = peer.fence is None and peer.records in peer.known and peer.records_address == m.address and descends
     return is_recovered and (is_listed or was_member)
 
 
 def superseded(epoch: int, by: int) -> Fence:
+    # The recovery may have been a mistake. The fence outlasts the contact that could tell.
     reason = (
-        f"this data directory is from epoch {epoch} of the cluster, which was recovered as epoch {by}; "
-        "wipe it (`replog reset`), start it without initial_members and add it as a learner"
+        f"this data directory is from epoch {epoch} of the cluster, which was recovered as epoch {by}; no data was "
+        "changed, and it may have writes that the recovered node lacks. To keep those, stop that node and run "
+        "`replog recover` here; to join it instead, run `replog reset`, start this node without initial_members and "
+        "add it as a learner"
     )
     return Fence(kind="superseded", reason=reason, epoch=by)
 
@@ -288,7 +331,7 @@ OF_HISTORY: Final = (
     Rule("fork", _must_yield, _branches, _fork),
     Rule("empty_fork", _is_fork, _branches),
 )
-"""These apply to every claim, also to one that comes with a refusal or on an open connection."""
+"""These follow for every claim, also for one that comes with a refusal or on an open connection."""
 
 
 # -- directories ---------------------------------------------------------------------------------

@@ -26,7 +26,6 @@ class Members:
         context: ReplicaContext,
         admission: Admission,
         reads: PendingReads,
-        relocation: Relocation,
         recovered: Iterable[Membership],
     ) -> None:
         """`recovered`: the memberships that are on the disk."""
@@ -45,16 +44,13 @@ class Members:
         self._is_removed_by_log = self.removed
         self.announced: dict[str, str] | None = None
         """The addresses last given to the transport, or None if it needs an update."""
-        self._addresses: dict[NodeId, str] | None = None
-        """Where to dial the peers. None until the first turn."""
         self._expected: dict[NodeId, int | None] = {}
         """The incarnation that each peer had to present when the addresses were given."""
         self._node_id = node_id
         self._core = context.core
-        self._admission = admission
+        self._routes = admission.routes
         self._directories = admission.directories
         self._reads = reads
-        self._relocation = relocation
         self._agenda = context.agenda
         context.agenda.before_inputs.add(self.announce)
 
@@ -87,24 +83,17 @@ class Members:
         self.removed = self._is_removed_by_log or (bool(self.rejection) and core.is_cut_off)
 
     def announce(self, _inputs: Inputs | None = None) -> Iterator[Effect]:
-        """Update the transport's peers. They include removed nodes until those are notified.
-
-        The memberships that a node passes while it catches up are history: their addresses may be
-        dead, or belong to another cluster by now. So it keeps the addresses that it has, and
-        replies to other peers at those that they advertise. Without a leader it cannot catch up,
-        so it takes the newest addresses that it has, which an election may need.
-        """
-        peers, moved = sorted(self._core.peers.items()), self._relocation.addresses
-        if self._addresses is None or self._core.is_cut_off or not self._admission.lacks_commit:
-            self._addresses = {node: moved.get(node, member.address) for node, member in peers}
-        addresses = self._addresses
-        before, self._expected = self._expected, {node: self._directories.expected(node) for node, _ in peers}
+        """Update the transport's peers."""
+        addresses, peers = self._routes.update(), sorted(self._core.peers)
+        before, self._expected = self._expected, {node: self._directories.expected(node) for node in peers}
         seen = self._directories.seen  # a peer was accepted with any incarnation while none was known
         replaced = [
             node
             for node, number in self._expected.items()
             if number and number != before.get(node) and (before.get(node) or seen.get(node, number)) != number
         ]
+        replaced += self._routes.redial
+        self._routes.redial.clear()
         if replaced:
             # A connection is checked only in its handshake, so those of the old directory must end.
             self.announced = {node: address for node, address in addresses.items() if node not in replaced}

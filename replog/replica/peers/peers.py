@@ -34,8 +34,10 @@ class Peers:
         self.announcer = Announcer(context, state, proposals)
         self.admission = Admission(context, self.announcer, recovered, random_bits)
         self.relocation = Relocation(context, state.applier)
-        self.members = Members(context, self.admission, state.reads, self.relocation, recovered)
         self.replacement = Replacement(context, self.announcer)
+        self.members = Members(context, self.admission, state.reads, recovered)
+        self.admission.routes.moved = lambda: self.relocation.addresses
+        proposals.address_of = self.admission.routes.address_of
         self.announcer.history = lambda: self.admission.history
         state.auditor.trust.takes_part = self._takes_part_in_audits
         context.log.begin_term = self.admission.begin_term
@@ -68,16 +70,17 @@ class Peers:
     def tick(self, now_ticks: int) -> Iterator[Effect]:
         application = self._state.application
         self.members.tick()
-        yield from self.members.announce()
         self.admission.tick(now_ticks, application.cluster_version, application.sessions.time)
+        yield from self.members.announce()
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self._journal.report(RepairKind.MEMBER_READMITTED, text)
         self.replacement.tick()
 
     def log_changes(self) -> None:
-        """As the leader, record the members' versions and incarnations in the log."""
+        """As the leader, record the members' versions, incarnations and addresses in the log."""
         self.announcer.tick()
         if self.announcer.required_version() >= VERSION_4:
             self._core.take_leases_on_demand()
         self.admission.directories.record()
+        self.admission.routes.record()

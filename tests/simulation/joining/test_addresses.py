@@ -9,13 +9,11 @@ import pytest
 from replog import OutcomeUnknown
 from replog.node.group import Group
 from replog.raft.rules.membership import UpdateMember
-from replog.replica.admission.admission import Admission
-from replog.replica.peers.members import Members
+from replog.replica.admission.routes import Routes
 from replog.storage.quorum_recovery import record_move
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
-from replog.transport.transport import PeerTransport
-from tests.simulation.disks.support import image_of, until, virtual, wipe
+from tests.simulation.disks.support import until, virtual, wipe
 from tests.simulation.joining.support import SeededCluster
 
 THREE = ("n1", "n2", "n3")
@@ -165,34 +163,140 @@ def test_a_node_without_a_leader_dials_the_newest_addresses_that_it_has():
     run(the_leader_dies_during_a_replay(), seed=1)
 
 
-async def the_leader_is_cloned():
+async def restart_at(cluster, port, *names, **options):
+    for name in names:
+        await cluster.stop(name)
+    for name in names:
+        cluster.addresses[name] = f"{name}:{port}"
+        cluster.options[name] |= options
+    await cluster.start(*names)
+
+
+async def has_moved(cluster):
+    """Wait until the cluster has recorded the addresses at which its nodes run, and serves."""
+
+    def is_recorded(node):
+        members = node.status().membership.members
+        return all(members[name].address == cluster.addresses[name] for name in cluster.nodes)
+
+    await until(lambda: all(map(is_recorded, cluster.nodes.values())), "the addresses are recorded", 30)
+    for node in cluster.nodes.values():
+        assert await node.propose(b"k=moved", timeout=5) == b"ok"
+
+
+async def members_move(*names, initial=THREE, **options):
+    async with Moving(initial) as cluster:
+        for port in (8000, 9000, 7000):
+            await restart_at(cluster, port, *names, **options)
+            await has_moved(cluster)
+            await cluster.formed()
+        await cluster.start_spare()
+        await cluster.formed()
+
+
+@pytest.mark.parametrize(
+    ("names", "initial"), [(("n3",), THREE), (("n2", "n3"), THREE), (("n2",), ("n1", "n2"))], ids=str
+)
+def test_members_rejoin_at_new_addresses_while_one_stays(names, initial):
+    run(members_move(*names, initial=initial), seed=1)
+
+
+@virtual
+async def test_a_whole_cluster_finds_itself_through_its_seeds():
     async with Moving() as cluster:
-        leader = await cluster.leader()
-        follower = next(name for name in THREE if name != leader)
-        for name in THREE:  # so that the leader's term outlasts it
-            cluster.nodes[name]._group.owner.replica.core.abstain(500)
-        cluster.kill(leader)
-        cluster.disks["n4"] = image_of(cluster, leader)
-        cluster.options["n4"] = {"node_id": leader}
-        await cluster.start("n4")
-        await asyncio.sleep(5)
-        clone = cluster.nodes["n4"]._group.owner.replica
-        assert cluster.nodes[follower]._group.owner.replica.peers.announcer.is_connected(leader)
-        assert not any(map(clone.peers.announcer.is_connected, THREE))
+        for port in (8000, 9000):
+            cluster.settings = {name: {} for name in cluster.names}
+            await restart_at(cluster, port, *THREE, join=[f"all:{port}"])
+            await has_moved(cluster)
 
 
-def test_no_member_dials_a_clone_of_its_leader():
-    run(the_leader_is_cloned(), seed=1)
+@virtual
+async def test_a_whole_cluster_finds_itself_through_edited_initial_members():
+    async with Moving() as cluster:
+        for name in THREE:
+            cluster.settings[name] = {"initial_members": {each: f"{each}:8000" for each in THREE}}
+        await restart_at(cluster, 8000, *THREE)
+        await has_moved(cluster)
+
+
+async def a_node_joins_a_sole_voter_that_has_moved():
+    async with Moving(("n1",)) as cluster:
+        await restart_at(cluster, 8000, "n1")
+        listener = Listener()
+        with cluster.machine("n1"):
+            server = await asyncio.get_running_loop().create_server(lambda: listener, "n1", 7000)
+        await cluster.start_spare()
+        await has_moved(cluster)
+        server.close()
+        assert listener.connections == 0
+
+
+def test_the_former_address_of_a_sole_voter_is_not_dialled():
+    run(a_node_joins_a_sole_voter_that_has_moved(), seed=1)
+
+
+async def a_forwarder_outlasts_all_of_its_addresses():
+    async with Moving() as cluster:
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        await cluster.nodes["n3"].propose(b"k=early")
+        for name in ("n1", "n2"):
+            cluster.kill(name)  # a leader that stops cleanly names its successor
+            cluster.addresses[name] = f"{name}:8000"
+        await cluster.start("n1", "n2")
+        await asyncio.sleep(15)
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        await has_moved(cluster)
+
+
+def test_a_follower_forwards_to_a_leader_at_a_new_address():
+    run(a_forwarder_outlasts_all_of_its_addresses(), seed=1)
+
+
+@virtual
+async def test_a_member_moves_while_another_is_down_and_that_one_returns_elsewhere_too():
+    async with Moving() as cluster:
+        await cluster.stop("n1")
+        await restart_at(cluster, 8000, "n2")
+        await has_moved(cluster)
+        cluster.addresses["n1"] = "n1:9000"
+        await cluster.start("n1")
+        await has_moved(cluster)
+
+
+@virtual
+async def test_a_member_that_was_down_follows_a_majority_that_has_moved():
+    async with Moving() as cluster:
+        await cluster.stop("n3")
+        for name in ("n1", "n2"):
+            await restart_at(cluster, 8000, name)
+            await has_moved(cluster)
+        await cluster.start("n3")
+        await has_moved(cluster)
+
+
+@virtual
+async def test_without_auto_readmit_a_moved_member_names_the_remedy():
+    cluster = Moving()
+    for name in THREE:
+        cluster.options[name]["auto_readmit"] = False
+    async with cluster:
+        await restart_at(cluster, 8000, "n3")
+        await asyncio.sleep(15)
+        assert "run `replog member update n3 n3:8000`" in cluster.nodes["n3"].not_ready_reason()
+
+        await cluster.nodes[await cluster.leader()].change_membership([UpdateMember(node="n3", address="n3:8000")])
+        await has_moved(cluster)
 
 
 @pytest.mark.parametrize(
     ("change", "scenario"),
     [
-        ((Members.announce, "self._admission.lacks_commit", "False"), a_node_joins_after_moves),
-        ((Members.announce, "self._core.is_cut_off", "False"), the_leader_dies_during_a_replay),
-        ((PeerTransport._other_address, "node == self._leader()", "False"), a_replay_is_interrupted),
-        ((Admission.presumed_leader, "== claim.run.latest", ""), the_leader_is_cloned),
-        ((Group._follow_addresses, "has_changed and", "False and"), a_replaying_node_proposes),
+        ((Routes.follow, "if not leader.addresses or", "if True or"), a_node_joins_a_sole_voter_that_has_moved),
+        ((Routes.tick, "offer.first_tick <= oldest", "False"), lambda: members_move("n3")),
+        ((Routes.record, "if updates:", "if False:"), lambda: members_move("n3")),
+        ((Group._follow_addresses, "has_changed and", "False and"), a_forwarder_outlasts_all_of_its_addresses),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):

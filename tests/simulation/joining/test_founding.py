@@ -322,7 +322,7 @@ async def power_fails_at(victim, operations):
     observe, count = disk.observe, itertools.count()
 
     def fail(operation, inode):
-        if next(count) == operations:
+        if disk.observe is fail and next(count) == operations:  # an open file keeps its observer
             disk.observe = observe
             cluster.kill(victim, power=True)
             failed.set()

@@ -1,0 +1,279 @@
+"""`Routes`: the address at which this node dials each peer.
+
+The log decides who is a member. An address in it is only a route, and two sources are newer.
+
+- **The leader's claim.** A node that catches up passes old memberships, whose addresses may be dead
+  or belong to another cluster by now. It dials those that its leader has stated instead.
+- **The member's own claim.** A member that has restarted elsewhere states its new address. That
+  could also be a clone, so the address is tried only if the old one stays silent. While there is a
+  leader, only the leader tries it, and logs it once the member has answered there. Without one,
+  each node decides for itself, since a majority may have moved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from replog.errors import MembershipRefused, NotLeader, TryLater
+from replog.raft.rules.membership import UpdateMember
+from replog.replica.claims import ADDRESS_CHARACTERS_MAX, Claim
+from replog.replica.context import ReplicaContext
+from replog.text.escaping import quote
+from replog.types import Index, NodeId
+
+_PATIENCE_MS_MIN: Final = 4_000
+"""An address is given up after this long without an answer. One attempt can take three seconds."""
+_PATIENCE_TIMEOUTS: Final = 2
+
+
+@dataclass(slots=True)
+class _Route:
+    """An address that replaces the recorded one."""
+
+    address: str
+    on_trial_since: int | None
+    """The tick since which it is dialled; None once the member has answered there."""
+    replaces: str | None
+    """The recorded address. It is None until this node has caught up."""
+
+
+@dataclass(slots=True)
+class _Offer:
+    """An address that was stated for a member, and the ticks between which it was."""
+
+    address: str
+    first_tick: int
+    last_tick: int
+    is_harmless: bool
+    """The claim had no commit that this log lacks, so following it cannot depose a leader."""
+
+
+class Routes:
+    """One node's view of where its peers are. It does no I/O."""
+
+    def __init__(
+        self, context: ReplicaContext, is_connected: Callable[[NodeId], bool], lacks_commit: Callable[[], bool]
+    ) -> None:
+        """`lacks_commit`: whether a peer has reported a committed entry beyond this log."""
+        cluster = context.cluster
+        self.moved: Callable[[], Mapping[NodeId, str]] = dict
+        """The addresses that an operator has set offline, until they are committed."""
+        self.own_address = ""
+        """Where this process runs, if that may not be its member address. Set before the start."""
+        self.is_duplicate = False
+        """A member has seen this process run beside another with its id, so it must stay put."""
+        self.redial: set[NodeId] = set()
+        """The peers whose connections must be opened again, to see who answers now."""
+        self._node_id = context.node_id
+        self._core = context.core
+        self._storage = context.storage
+        self._is_enabled = context.config.auto_readmit
+        self._is_connected = is_connected
+        self._lacks_commit = lacks_commit
+        self._patience_ticks = max(
+            _PATIENCE_MS_MIN // cluster.tick_ms, _PATIENCE_TIMEOUTS * cluster.election_timeout_ticks_max
+        )
+        self._dialled: dict[NodeId, str] | None = None
+        """The last result of `update`."""
+        self._routes: dict[NodeId, _Route] = {}
+        self._offers: dict[NodeId, _Offer] = {}
+        self._leaders_commit: Index = 0
+        """The leader's addresses are newer than the membership until the log reaches this."""
+        self._reached_at: set[str] = set()
+        """The addresses of this node that a peer has dialled with success."""
+        self._now_ticks = 0
+
+    # -- lookups ----------------------------------------------------------------------------------
+
+    def address_of(self, node: NodeId) -> str | None:
+        """The best known address of a member, for clients and for the claims of this node."""
+        route = self._routes.get(node)
+        if route is not None and (route.on_trial_since is None or self._is_catching_up):
+            return route.address
+        if self._is_catching_up and node != self._node_id:
+            return None if self._has_leaders_addresses else (self._dialled or {}).get(node)
+        return self._recorded(node)
+
+    def others(self) -> dict[NodeId, str]:
+        """The addresses of the other members."""
+        nodes = {*self._core.membership.members, *self._routes} - {self._node_id}
+        return {node: address for node in sorted(nodes) if (address := self.address_of(node))}
+
+    def stated_to(self, target: NodeId) -> tuple[tuple[NodeId, str], ...]:
+        """`Claim.addresses` for `target`, whose own entry is the address that this node dials."""
+        addresses = self.others()
+        if target in addresses:
+            addresses[target] = (self._dialled or {}).get(target, addresses[target])
+        if own := self.new_address() or self._recorded(self._node_id):
+            addresses[self._node_id] = own
+        return tuple(each for each in sorted(addresses.items()) if len(each[1]) <= ADDRESS_CHARACTERS_MAX)
+
+    def is_on_trial(self, node: NodeId) -> bool:
+        """Whether `node` is dialled at an address on somebody's word, and has not answered yet."""
+        return node in self._routes and self._routes[node].on_trial_since is not None
+
+    def is_elsewhere(self, peer: Claim) -> bool:
+        """Whether the cluster of `peer` has at least half of the shared voters at other addresses.
+
+        A copy of this cluster can commit only with a quorum of its own, which runs elsewhere.
+        """
+        theirs, ours = dict(peer.addresses), self._dialled if self._dialled is not None else self.update()
+        voters = self._core.membership.all_voters
+        same = [theirs[node] == ours[node] for node in voters if node in theirs and node in ours]
+        same += [True] * (self._node_id in voters and self._node_id in theirs)  # it has reached this node
+        return bool(same) and 2 * sum(same) <= len(same)
+
+    def problem(self) -> str:
+        """A message if the members may not be dialling this process; otherwise empty."""
+        node, recorded = self._node_id, self._recorded(self._node_id)
+        update = f"`replog member update {node} {quote(self.own_address or 'ADDRESS')}`"
+        if self.is_duplicate:
+            return (
+                f"this node is a copy, because another {node} was running at its member address: stop this node, or "
+                "make it a test cluster with `replog recover DATA_DIR --as-new-cluster`; to let it replace the "
+                f"other, stop that and run {update}"
+            )
+        if not self.new_address():
+            return ""
+        condition = "the members follow it once the old address is silent; if not" if self._is_enabled else "if so"
+        return f"{node} seems to have moved from {recorded} to {self.own_address}: {condition}, run {update}"
+
+    def _recorded(self, node: NodeId) -> str | None:
+        member = self._core.membership.members.get(node) or self._core.peers.get(node)
+        return self.moved().get(node, member.address) if member is not None else None
+
+    def new_address(self) -> str:
+        """This node's address, unless the recorded one is that or has proved to lead here."""
+        recorded = self._recorded(self._node_id)
+        has_moved = recorded not in (None, self.own_address, *self._reached_at)
+        return self.own_address if has_moved else ""
+
+    @property
+    def _has_leaders_addresses(self) -> bool:
+        return self._core.last_index < self._leaders_commit
+
+    @property
+    def _is_catching_up(self) -> bool:
+        return self._has_leaders_addresses or self._lacks_commit()
+
+    # -- what claims show -------------------------------------------------------------------------
+
+    def reached_by(self, peer: Claim) -> None:
+        """`peer` has dialled this node."""
+        self.is_duplicate &= not peer.is_leader  # an operator has given it the member's place
+        address = dict(peer.addresses).get(self._node_id)
+        if address is not None and address in (self.own_address, self._recorded(self._node_id)):
+            self._reached_at.add(address)
+
+    def follow(self, leader: Claim, *, is_blank: bool) -> None:
+        """Take the addresses of an accepted leader, if this log lacks entries that it committed."""
+        if not leader.addresses or leader.committed.index <= self._core.last_index:
+            return
+        # The leader's word for its own address does not replace a route, since it may be a clone.
+        own_route = None if is_blank else (self._dialled or {}).get(leader.node)
+        addresses = dict(leader.addresses) | ({leader.node: own_route} if own_route else {})
+        addresses.pop(self._node_id, None)
+        self._leaders_commit = leader.committed.index
+        self._routes = {node: _Route(address, None, None) for node, address in addresses.items()}
+
+    def offer(self, node: NodeId, address: str, *, is_harmless: bool = False) -> None:
+        """A process with the id `node` says that it is at `address`."""
+        dialled = (self._dialled or {}).get(node)
+        if not self._is_enabled or self.is_duplicate or dialled in (None, address):
+            return
+        offer = self._offers.get(node)
+        if offer is not None and offer.address == address:
+            offer.last_tick = self._now_ticks
+            offer.is_harmless |= is_harmless
+        elif offer is None or self._now_ticks - offer.last_tick >= self._patience_ticks // 2:
+            self._offers[node] = _Offer(address, self._now_ticks, self._now_ticks, is_harmless)
+            if offer is None:
+                self.redial.add(node)  # an open connection would hide that the old address answers
+
+    def answered(self, node: NodeId, *, is_related: bool) -> None:
+        """A process with the id `node` has answered. `is_related`: it has this node's history."""
+        self._offers.pop(node, None)
+        if self.is_on_trial(node):
+            if is_related:
+                self._routes[node].on_trial_since = None
+            else:
+                del self._routes[node]
+
+    # -- turns ------------------------------------------------------------------------------------
+
+    def tick(self, now_ticks: int) -> None:
+        """Try the offered addresses that are due, and give up those that have not answered."""
+        self._now_ticks = now_ticks
+        oldest = now_ticks - self._patience_ticks
+        for node, route in [*self._routes.items()]:
+            if route.on_trial_since is not None and route.on_trial_since <= oldest:
+                del self._routes[node]
+        for node, offer in [*self._offers.items()]:
+            if self._is_connected(node):
+                offer.last_tick = now_ticks
+            if offer.last_tick <= oldest - self._patience_ticks or node not in self._core.peers:
+                del self._offers[node]
+            elif offer.first_tick <= oldest and self._may_try(node, offer):
+                self._routes[node] = _Route(self._offers.pop(node).address, now_ticks, None)
+
+    def _may_try(self, node: NodeId, offer: _Offer) -> bool:
+        core = self._core
+        if core.is_leader:
+            return offer.is_harmless
+        return core.is_cut_off or node == core.leader or offer.address == self._recorded(node)
+
+    def update(self) -> dict[NodeId, str]:
+        """The addresses to dial now. They include removed nodes until those are notified."""
+        core = self._core
+        if not self._is_catching_up:
+            self._drop_superseded()
+            known = {node: self._recorded(node) for node in core.peers}
+        elif self._has_leaders_addresses:
+            known = {}
+        elif (self._dialled is None or core.is_cut_off) and self._is_recorded:
+            # Without a leader it cannot catch up, and an election may need this node.
+            known = {node: self._recorded(node) for node in core.peers}
+        else:
+            known = {**(self._dialled or {})}
+        known |= {node: route.address for node, route in self._routes.items() if node in core.peers}
+        self._dialled = {node: address for node, address in sorted(known.items()) if address is not None}
+        return self._dialled
+
+    @property
+    def _is_recorded(self) -> bool:
+        """Whether the log has reached a membership that has this data directory."""
+        member = self._core.membership.members.get(self._node_id)
+        return member is not None and member.incarnation in (0, self._storage.recovered.incarnation)
+
+    def _drop_superseded(self) -> None:
+        if self.own_address and self.own_address == self._recorded(self._node_id):
+            self.own_address = ""  # a later change of the member address is an operator's decision
+        for node, route in [*self._routes.items()]:
+            recorded = self._recorded(node)
+            if recorded in (None, route.address) or route.replaces not in (None, recorded):
+                del self._routes[node]
+            else:
+                route.replaces = recorded
+
+    def record(self) -> None:
+        """As the leader, log the new addresses that have proved to work.
+
+        Call it every tick. It does nothing while another membership change is in progress.
+        """
+        if not (self._routes or self.own_address) or self.moved():
+            return
+        members = self._core.membership.members
+        moves = {
+            node: route.address
+            for node, route in self._routes.items()
+            if node in members and route.replaces and route.on_trial_since is None and self._is_connected(node)
+        }
+        if self.new_address() in self._reached_at:
+            moves[self._node_id] = self.own_address
+        updates = [UpdateMember(node=node, address=address) for node, address in sorted(moves.items())]
+        if updates:
+            with suppress(MembershipRefused, TryLater, NotLeader):
+                self._core.change_membership(updates, force=True)  # they are already at these addresses

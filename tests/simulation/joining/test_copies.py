@@ -1,0 +1,208 @@
+"""A copy of a member's disk runs beside the cluster, and cannot stop it."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+from prometheus_client import generate_latest
+
+from replog.raft.rules.membership import UpdateMember
+from replog.replica.admission.admission import Admission
+from replog.replica.admission.processes import Processes
+from replog.replica.admission.routes import Routes
+from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
+from replog.testing.mutants.planting import edit, edited
+from replog.testing.shell import run
+from tests.simulation.disks.support import image_of, until, virtual
+from tests.simulation.joining.support import SeededCluster
+
+THREE = ("n1", "n2", "n3")
+MACHINES = {"n1": "n4", "n2": "n5", "n3": "n6"}
+"""Where the copy of each member runs."""
+
+
+class Production(SeededCluster):
+    """Three members, of which n1 leads, and four machines for copies and their joiners."""
+
+    def __init__(self):
+        super().__init__(7, initial=THREE)
+        self.keys = Random(1)
+        for disk in self.disks.values():
+            disk.run_keys = self.keys
+
+    async def __aenter__(self):
+        await self.start(*THREE)
+        await self.formed()
+        await self.nodes[await self.leader()].transfer_leadership("n1")
+        await self.nodes["n1"].propose(b"k=first")
+        await asyncio.sleep(1)
+        self.members = self.nodes["n1"].status().membership.members
+        return self
+
+    def copy(self, *names, **options):
+        """Take an image of each disk, and return the machines that have them."""
+        for name in names:
+            self.disks[MACHINES[name]] = image = image_of(self, name)
+            image.process_exit()
+            image.run_keys = self.keys
+            self.options[MACHINES[name]] = {"node_id": name, **options}
+        return [MACHINES[name] for name in names]
+
+    def alerts(self, name):
+        return [(each.node, each.kind) for each in self.nodes[name].status().history_conflicts]
+
+    async def is_unharmed(self):
+        for name in THREE:
+            node = self.nodes[name]
+            assert not node.status().fenced
+            assert await node.propose(b"k=later", timeout=5) == b"ok"
+            assert node.status().membership.members == self.members
+            assert node.status().incarnation == self.members[name].incarnation
+
+
+async def clones_run_during_a_rolling_restart(names=THREE, **options):
+    async with Production() as cluster:
+        term = cluster.nodes["n1"].term
+        await cluster.start(*cluster.copy(*names, **options))
+        await asyncio.sleep(3)
+        assert cluster.nodes["n1"].term == term
+        assert cluster.alerts("n2") == [(name, "duplicate") for name in names if name != "n2"]
+        await cluster.is_unharmed()
+
+        for name in THREE:
+            await cluster.stop(name)
+            await asyncio.sleep(12)
+            await cluster.start(name)
+            await asyncio.sleep(3)
+        await cluster.is_unharmed()
+
+
+@pytest.mark.parametrize(
+    ("names", "options"),
+    [
+        (("n1",), {}),
+        (("n3",), {"advertise_address": "n3:7000"}),
+        (THREE, {"join": ["n4:7000", "n5:7000", "n6:7000"]}),
+    ],
+    ids=["the leader", "with the original's settings", "all, with seeds of their own"],
+)
+def test_clones_do_not_take_the_places_of_their_originals(names, options):
+    run(clones_run_during_a_rolling_restart(names, **options), seed=1)
+
+
+@virtual
+async def test_both_sides_name_a_clone_and_its_remedy_works():
+    async with Production() as cluster:
+        await cluster.start(*cluster.copy("n3"))
+        await asyncio.sleep(3)
+        (conflict,) = cluster.nodes["n1"].status().history_conflicts
+        assert "n3 at n6:7000" in conflict.difference
+        assert b'replog_history_conflicts{kind="duplicate"} 1.0' in generate_latest(cluster.nodes["n1"].registry)
+        assert "this node is a copy" in cluster.nodes["n6"].not_ready_reason()
+        assert "`replog member update n3 n6:7000`" in cluster.nodes["n6"].not_ready_reason()
+
+        await cluster.nodes["n1"].propose(b"k=missed")
+        await cluster.stop("n3")
+        await cluster.nodes["n1"].change_membership([UpdateMember(node="n3", address="n6:7000")])
+        await until(lambda: not cluster.nodes["n6"].not_ready_reason(), "the copy is ready")
+        await until(lambda: len(cluster.nodes["n1"].status().membership.voters) == 3, "it votes")
+        assert cluster.nodes["n6"].status().incarnation != cluster.members["n3"].incarnation
+
+
+async def a_clone_starts_while_its_original_restarts():
+    async with Production() as cluster:
+        clones = cluster.copy("n3")
+        await cluster.stop("n3")
+        await cluster.start(*clones)
+        await asyncio.sleep(2)
+        await cluster.start("n3")
+        await asyncio.sleep(10)
+        await cluster.is_unharmed()
+
+
+def test_a_clone_that_starts_during_a_restart_of_its_original_is_not_its_successor():
+    run(a_clone_starts_while_its_original_restarts(), seed=1)
+
+
+async def a_recovered_copy_runs(*, is_original_up=True):
+    async with Production() as cluster:
+        (machine,) = cluster.copy("n3")
+        disk = cluster.disks[machine]
+        execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", address="n6:7000", fs=disk), fs=disk)
+        await cluster.nodes["n1"].propose(b"k=newer")
+        if not is_original_up:
+            await cluster.stop("n3")
+        await cluster.start(machine)
+        await asyncio.sleep(3)
+        assert [node for node, _ in cluster.alerts("n1")] == ["n3"]
+        cluster.options["n7"]["join"] = ["n6:7000"]
+        await cluster.start("n7")
+        await asyncio.sleep(10)
+        if not is_original_up:
+            await cluster.start("n3")
+        await cluster.is_unharmed()
+        assert await cluster.nodes["n7"].propose(b"k=test") == b"ok"
+
+
+@pytest.mark.parametrize("is_original_up", [True, False])
+def test_a_recovered_copy_and_its_joiner_serve_beside_the_original(is_original_up):
+    run(a_recovered_copy_runs(is_original_up=is_original_up), seed=1)
+
+
+async def a_moved_copy_still_lists_an_original():
+    """Two of three disks were copied. The new cluster and its joiner keep dialling the real n3."""
+    async with Production() as cluster:
+        machines = cluster.copy("n1", "n2")
+        for machine in machines:
+            record_move("data", {"n1": "n4:7000", "n2": "n5:7000"}, fs=cluster.disks[machine])
+        await cluster.stop("n3")
+        await cluster.start(*machines)
+        cluster.options["n7"]["join"] = ["n4:7000"]
+        await cluster.start("n7")
+        await until(lambda: not cluster.nodes["n7"].not_ready_reason(), "the copy has grown")
+        await cluster.nodes["n1"].propose(b"k=newer")
+        await cluster.start("n3")
+        await asyncio.sleep(10)
+        assert ("n7", "copy") in cluster.alerts("n3")
+        await cluster.is_unharmed()
+
+
+def test_a_moved_copy_and_its_joiner_do_not_fence_a_member_that_they_dial():
+    run(a_moved_copy_still_lists_an_original(), seed=1)
+
+
+@virtual
+async def test_the_old_machines_of_a_moved_majority_give_way():
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await cluster.start(*cluster.copy("n1", "n2"))
+        assert await cluster.nodes["n3"].propose(b"k=moved", timeout=20) == b"ok"
+        await asyncio.sleep(10)
+
+        await cluster.start("n1", "n2")
+        await asyncio.sleep(10)
+        for name in ("n1", "n2"):
+            assert "this node is a copy" in cluster.nodes[name].not_ready_reason()
+        assert await cluster.nodes["n3"].propose(b"k=later", timeout=5) == b"ok"
+
+
+RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)"
+
+
+@pytest.mark.parametrize(
+    ("change", "scenario"),
+    [
+        ((Processes.is_rival, "return is_taken and", "return False and"), clones_run_during_a_rolling_restart),
+        (
+            (Admission.decide, "self.processes.called(peer)", RECORDS_A_CALLER),
+            a_clone_starts_while_its_original_restarts,
+        ),
+        ((Routes.tick, "offer.first_tick <= oldest", "True"), a_clone_starts_while_its_original_restarts),
+        ((Routes.is_elsewhere, "return bool(same)", "return False"), a_moved_copy_still_lists_an_original),
+    ],
+)
+def test_a_scenario_finds_the_mutant(change, scenario):
+    with edited(edit(*change)), pytest.raises(AssertionError):
+        run(scenario(), seed=1)
