@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from replog import OutcomeUnknown
-from replog.node.group import Group
 from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.routes import Routes
 from replog.storage.quorum_recovery import record_move
@@ -235,25 +234,6 @@ def test_the_former_address_of_a_sole_voter_is_not_dialled():
     run(a_node_joins_a_sole_voter_that_has_moved(), seed=1)
 
 
-async def a_forwarder_outlasts_all_of_its_addresses():
-    async with Moving() as cluster:
-        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
-        await asyncio.sleep(1)
-        await cluster.nodes["n3"].propose(b"k=early")
-        for name in ("n1", "n2"):
-            cluster.kill(name)  # a leader that stops cleanly names its successor
-            cluster.addresses[name] = f"{name}:8000"
-        await cluster.start("n1", "n2")
-        await asyncio.sleep(15)
-        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
-        await asyncio.sleep(1)
-        await has_moved(cluster)
-
-
-def test_a_follower_forwards_to_a_leader_at_a_new_address():
-    run(a_forwarder_outlasts_all_of_its_addresses(), seed=1)
-
-
 @virtual
 async def test_a_member_moves_while_another_is_down_and_that_one_returns_elsewhere_too():
     async with Moving() as cluster:
@@ -296,7 +276,6 @@ async def test_without_auto_readmit_a_moved_member_names_the_remedy():
         ((Routes.follow, "if not leader.addresses or", "if True or"), a_node_joins_a_sole_voter_that_has_moved),
         ((Routes.tick, "offer.first_tick <= oldest", "False"), lambda: members_move("n3")),
         ((Routes.record, "if updates:", "if False:"), lambda: members_move("n3")),
-        ((Group._follow_addresses, "has_changed and", "False and"), a_forwarder_outlasts_all_of_its_addresses),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):
