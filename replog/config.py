@@ -472,8 +472,8 @@ class NodeConfig:
     """Whether a member that has lost its data directory or its hard state rejoins automatically.
 
     As leader, this node readmits such a member as a learner. It also replaces a lost hard state of
-    its own, and helps a majority to replace theirs. If false, all of that needs an operator.
-    Set it on all nodes.
+    its own, helps a majority to replace theirs, and follows members to new addresses. If false, all
+    of that needs an operator. Set it on all nodes.
     """
     leader_priority: int = 0
     """Preference for this node as the leader, from 0 to 100.
