@@ -269,13 +269,13 @@ class Endpoints:
             )
 
     def _application_seen(self, node: NodeId, theirs: str, commands: bytes) -> None:
-        """Warn once about a different state machine. Do not refuse it: it may be a renamed
-        class. If it is certainly of another kind, do not let it become a voter.
-        """
-        self._replica.core.bar_from_promotion(node, other_kind(self._replica.application.state_machine, theirs))
-        self._replica.peers.announcer.commands_seen(node, commands)
-        ours = machine_name(self._replica.application.state_machine)
-        if theirs and not are_alike(ours, theirs) and theirs != self._state_machines.get(node):
+        """Warn once about a different state machine. It is not refused, since it may be renamed."""
+        peers, machine = self._replica.peers, self._replica.application.state_machine
+        ours = machine_name(machine)
+        is_alike = not theirs or are_alike(ours, theirs)
+        peers.fitness.connected(node, theirs, other_kind=other_kind(machine, theirs), is_alike=is_alike)
+        peers.announcer.commands_seen(node, commands)
+        if not is_alike and theirs != self._state_machines.get(node):
             logger.warning(
                 "%s: different state machines: this node has %s, but %s has %s, so their results differ; unless an"
                 " upgrade renamed the class, restart the misconfigured node with the right one",

@@ -500,13 +500,13 @@ class Node(ObjectAccess):
         On return, the change is committed and applied here. A change of more than one voter uses
         joint consensus (Raft paper, section 6). While another change or a leadership transfer is
         pending, the call waits for `timeout`, by default two election timeouts. `force` allows a
-        change that leaves fewer than a majority of healthy voters.
+        change that leaves fewer than a majority of healthy voters, or that promotes an unfit node.
 
         If the leader's own address changes, it transfers leadership first and raises `NotLeader`;
         repeat the call at the new leader. Also raises `MembershipRefused`, `Busy`, `Unavailable`
         and `OutcomeUnknown`.
         """
-        return await operations.change_membership(self._group, changes, force, timeout)
+        return await operations.change_membership(self._group, self._joiner, changes, force, timeout)
 
     async def replace_member(
         self,

@@ -12,6 +12,8 @@ from replog.config import check_choice
 from replog.errors import Busy, MembershipChangePending, MembershipRefused, ReplogError, Unavailable
 from replog.node.deadlines import within
 from replog.node.group import Group
+from replog.node.joining.joiner import Joiner
+from replog.node.promotions import check_new_voters
 from replog.node.services.membership_plans import check_change
 from replog.node.staleness import bound_age
 from replog.raft.rules.membership import MembershipChange, RemoveNode
@@ -97,7 +99,7 @@ async def _settle(group: Group) -> None:
 
 
 async def change_membership(
-    group: Group, changes: Sequence[MembershipChange], force: bool, timeout: float | None
+    group: Group, joiner: Joiner, changes: Sequence[MembershipChange], force: bool, timeout: float | None
 ) -> EntryId:
     check_timeout(timeout)
     check_sequence("changes", changes, "membership changes")
@@ -114,7 +116,10 @@ async def change_membership(
         await transfer_leadership(group, None, timeout)
         raise group.running().replica.not_leader()
     clock = asyncio.get_running_loop().time
-    deadline = clock() + (timeout if timeout is not None else 2 * group.election_seconds_max)
+    began = clock()
+    if not force:
+        await check_new_voters(group, joiner, changes, timeout)
+    deadline = began + timeout if timeout is not None else clock() + 2 * group.election_seconds_max
     pause = group.cluster.tick_ms / 1000
     rollout = group.running().replica.rollout
     removed = [] if force else [change.node for change in changes if isinstance(change, RemoveNode)]

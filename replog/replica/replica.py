@@ -253,6 +253,7 @@ class Replica:
         match message:
             case AuditReport():
                 self.rollout.receive(message.source, message.report.code)
+                self.peers.fitness.reported(message.source, message.report.code)
                 yield from self.state.auditor.receive(message)
                 yield from self.state.quarantine.stop_reads()
             case SnapshotChunk():
@@ -267,6 +268,7 @@ class Replica:
                 self._preferred_leader.receive(message)
             case LowSpace():
                 self.space.peer_is_low(message.source)
+                self.peers.fitness.complained(message.source, "is low on disk space or memory")
 
     def _take_reports(self, inputs: Inputs) -> Iterator[Effect]:
         for peer in inputs.peers_lost:

@@ -2,6 +2,7 @@
 
 A handshake has only the name of the state machine. An application's class may have been renamed,
 or may extend a built-in one, so only the names of the built-in state machines prove a kind.
+Other names are judged by their outcomes (`replog.replica.peers.fitness`).
 """
 
 from __future__ import annotations

@@ -605,7 +605,7 @@ class Auditor(Audit):
         code, before = self.code_report(), self._sent_code
         self._sent_code = structs.replace(code, applied_index=0)
         is_news = bool(self._unsent) or (self._sent_code != before and bool(code.since))
-        if not (is_news or (is_due and (self._asking or is_waiting or code.is_changing))):
+        if not (is_news or (is_due and (self._asking or is_waiting or code.is_changing or not code.has_state))):
             return
         members = self._core.membership.nodes
         self._comparison.keep_only(members)

@@ -9,6 +9,7 @@ from replog.replica.admission.admission import Admission
 from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
+from replog.replica.peers.fitness import Fitness
 from replog.replica.peers.members import Members, Relocation
 from replog.replica.peers.replacement import Replacement
 from replog.replica.peers.settings import PeerSettings
@@ -34,6 +35,7 @@ class Peers:
         self.announcer = Announcer(context, state, proposals)
         self.admission = Admission(context, self.announcer, recovered, random_bits)
         self.relocation = Relocation(context, state.applier)
+        self.fitness = Fitness(context, self.announcer.is_connected)
         self.replacement = Replacement(context, self.announcer)
         self.members = Members(context, self.admission, state.reads, recovered)
         self.admission.routes.moved = lambda: self.relocation.addresses
@@ -75,6 +77,7 @@ class Peers:
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self._journal.report(RepairKind.MEMBER_READMITTED, text)
+        self.fitness.tick()
         self.replacement.tick()
 
     def log_changes(self) -> None:

@@ -63,6 +63,8 @@ class Replacement:
         self._config = config
         self._core = context.core
         self._announcer = announcer
+        self._report_ticks = 2 * cluster.heartbeat_ticks
+        """Within this time, a learner reports bad health (`replog.replica.peers.fitness`)."""
         self._absent_ticks = cluster.election_timeout_ticks_max
         self._gone_ticks = GONE_TIMEOUTS * cluster.election_timeout_ticks_max
         self._dead_ticks = max(self._gone_ticks, config.dead_member_seconds * 1000 / cluster.tick_ms)
@@ -151,6 +153,8 @@ class Replacement:
         core, membership = self._core, self._core.membership
         count = len(membership.voters)
         for learner, ticks in self._caught_up_ticks.items():
+            if ticks <= self._report_ticks:
+                continue
             promotion, absent = AddVoter(node=learner), self._absent_voters(membership.members[learner].address)
             # One more than an even number of voters needs no larger quorum.
             fills_vacancy = count % 2 == 0 and count < membership.intended_voters
