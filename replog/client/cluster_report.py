@@ -275,6 +275,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
     notes += _different_histories(rows) + _different_machines(by_node) + _different_releases(by_node)
+    notes += _absence_notes(best, rows)
     notes += _backup_notes(by_node) + _different_sqlite(by_node)
     notes += [
         f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
@@ -413,6 +414,20 @@ def _different_releases(by_node: _ByNode) -> list[str]:
     older = ", ".join(node for node, version in supported.items() if version < newest_version)
     advice = "upgrade replog there, or raise cluster_version_max"
     return [f"cluster version {newest_version} is not supported by {older}: {advice}"] if older else []
+
+
+def _absence_notes(best: Status, rows: tuple[NodeRow, ...]) -> list[str]:
+    """What follows from the absence of members, beside the loss of their votes."""
+    absent = [row for row in rows if not row.answers and row.silent_seconds is not None and best["role"] == "leader"]
+    notes = [
+        f"{row.node} has never connected, and can join only while there is a leader: start it before another node fails"
+        for row in absent
+        if row.member == "voter" and not row.incarnation
+    ]
+    if absent and best["cluster_version"] < best["cluster_version_max"]:
+        names = ", ".join(row.node for row in absent)
+        notes.append(f"the cluster version stays at {best['cluster_version']} without {names}: start or remove them")
+    return notes
 
 
 def _cause(error: str, address: str = "") -> str:

@@ -706,7 +706,8 @@ class Admission:
         if self._holders:
             return (
                 f"this data directory is empty, but {', '.join(sorted(self._holders))} of the same cluster has a log: "
-                "if it was wiped, a leader must readmit it; if a majority was wiped, see `replog recover DATA_DIR`; "
+                "if it was wiped or is late, a leader must admit it, so start the other members; "
+                "if a majority has no data, see `replog recover DATA_DIR`; "
                 "to found a new cluster, stop all nodes and run `replog reset DATA_DIR --yes` on each"
             )
         return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"

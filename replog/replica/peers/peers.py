@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from replog.cluster_version import VERSION_4, VERSION_6
 from replog.replica.admission.admission import Admission
@@ -17,7 +18,13 @@ from replog.replica.proposals import Proposals
 from replog.replica.start import base_membership
 from replog.replica.state import ReplicatedState
 from replog.storage.repairs import RepairKind
+from replog.text.loggers import named_logger
 from replog.types import NodeId
+
+logger = named_logger("replog")
+
+_ABSENCE_MS: Final = 30_000
+"""After this long, the leader warns of a member that holds the cluster version back."""
 
 
 class Peers:
@@ -29,6 +36,8 @@ class Peers:
         found = context.storage.recovered
         recovered = (base_membership(context.cluster, found), *dict(found.memberships).values())
         self._core = context.core
+        self._node_id = context.node_id
+        self._absence_ticks = max(1, _ABSENCE_MS // context.cluster.tick_ms)
         self._state = state
         self._journal = context.journal
         self.settings = PeerSettings(context)
@@ -87,3 +96,18 @@ class Peers:
             self._core.take_leases_on_demand()
         self.admission.directories.record()
         self.admission.routes.record()
+        if self.announcer.required_version() < self.announcer.supported_version():
+            self._warn_of_absent_members()
+
+    def _warn_of_absent_members(self) -> None:
+        for node, member in self._core.membership.members.items():
+            if self._core.silent_ticks(node) == self._absence_ticks:
+                logger.warning(
+                    "%s: the cluster version stays at %d while %s is absent; start it, or run"
+                    " `replog member remove %s`%s",
+                    self._node_id,
+                    self.announcer.required_version(),
+                    node,
+                    node,
+                    "" if member.incarnation else ". It has never connected, and can join only while there is a leader",
+                )
