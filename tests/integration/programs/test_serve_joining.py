@@ -34,7 +34,7 @@ class Processes:
             "node_id": name,
             "data_dir": name,
             "bind_address": self.addresses[name],
-            "certificates": os.path.dirname(self.authority.node(name).certificate),
+            "certificates": os.path.dirname(self.authority.node(variables.get("node_id", name)).certificate),
             **variables,
         }
         settings = {f"REPLOG_{key.upper()}": value for key, value in variables.items() if value is not None}
