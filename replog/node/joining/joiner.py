@@ -125,7 +125,8 @@ class Joiner:
             self._learner_since = None
             return ""
         now = self._group.clock()
-        self._learner_since = now if self._learner_since is None else self._learner_since
+        if self._learner_since is None or self._replica.space.is_low:  # no leader promotes it meanwhile
+            self._learner_since = now
         is_overdue = now - self._learner_since > 2 * GONE_TIMEOUTS * self._group.election_seconds_max
         return "" if is_overdue else "joining: this node has caught up, and waits to become a voter"
 

@@ -222,11 +222,12 @@ async def test_a_learner_that_has_died_is_promoted_only_by_force():
 async def test_a_joiner_that_is_low_on_space_is_promoted_once_it_has_more():
     async with Running() as cluster:
         disk = cluster.disks["n4"]
-        disk.space = lambda _path: (1_000, 1 << 30)
+        disk.space = lambda _path: (30_000, 1 << 20)
         await cluster.start("n4")
         await until(lambda: cluster.nodes["n4"].status().disk_low and cluster.nodes["n4"].status().applied_index)
-        await asyncio.sleep(3)
+        await asyncio.sleep(8)
         assert (await cluster.membership()).learners == ("n4",)
+        assert "waits to become a voter" in cluster.nodes["n4"].not_ready_reason()
 
         del disk.space
 
