@@ -377,6 +377,20 @@ def test_mutant_that_keeps_a_returned_member_on_the_list():
         run(removed_member_returns())
 
 
+@pytest.mark.parametrize("seconds", [0, 2 * DEAD])
+@virtual
+async def test_a_member_that_was_removed_during_a_partition_returns_when_that_ends(seconds):
+    async with Fleet() as fleet:
+        fleet.cut(name := await fleet.follower())
+        await fleet.launch("n4")
+        await fleet.becomes({*fleet.names} - {name})
+        await asyncio.sleep(seconds)
+
+        fleet.heal()
+
+        await fleet.becomes(fleet.names, seconds=60)
+
+
 @virtual
 async def test_a_removed_member_does_not_take_back_an_id_that_was_reused():
     async with Fleet(5) as fleet:
