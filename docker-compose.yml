@@ -78,6 +78,7 @@ x-environment: &environment
   REPLOG_CERTIFICATES: /certificates
   REPLOG_INITIAL_MEMBERS: node1=node1:7000,node2=node2:7000,node3=node3:7000
   REPLOG_BACKUP_TO: # from .env, if it is set there
+  REPLOG_AUTO_REPLACE: # likewise
 
 x-joining: &joining
   <<: *environment

@@ -69,6 +69,7 @@ def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
     manifests = render(
         "--set=replicas=5,initialReplicas=3,tls.existingSecretPrefix=nodes,backup.to=s3://bucket/a?region=x",
         '--set-json=config={"node": {"snapshot_entries": 2000000, "preallocate": false}, "etcd": {"quota_bytes": "4GiB"}}',
+        "--set=config.node.auto_replace=false",
         '--set-json=app="jobs=replog.objects:Queue[str]"',
     )
 
@@ -78,6 +79,7 @@ def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
     for each in (first, last):
         assert (each.node.expected_size, len(each.node.join), dict(each.cluster.initial_members)) == (5, 5, {})
         assert each.node.advertise_address in each.node.join
+        assert not each.node.auto_replace
     assert not configuration(manifests, "db-replog-5", tmp_path).node.join
     assert (last.node.snapshot_entries, last.node.preallocate, last.etcd.quota_bytes) == (2_000_000, False, 4 << 30)
     assert (last.node.backup_to, last.process.app) == ("s3://bucket/a?region=x", "jobs=replog.objects:Queue[str]")
