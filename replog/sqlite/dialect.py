@@ -11,8 +11,16 @@ from sqlalchemy.engine import URL, Connection
 from replog.sqlite import dbapi
 from replog.sqlite.protocol import OWN_TABLES
 
-_LEVELS: Final = {"SERIALIZABLE": "DEFERRED", "IMMEDIATE": "IMMEDIATE", "AUTOCOMMIT": None}
-_USAGE: Final = "write sqlite+replog://host:port?endpoints=host:port,host:port&tls=DIRECTORY&timeout=30&cluster_id=ID"
+_LEVELS: Final = {
+    "SERIALIZABLE": "DEFERRED",
+    "IMMEDIATE": "IMMEDIATE",
+    "READ COMMITTED": "READ COMMITTED",
+    "AUTOCOMMIT": None,
+}
+_USAGE: Final = (
+    "write sqlite+replog://host:port?endpoints=host:port,host:port&isolation_level=READ+COMMITTED"
+    "&tls=DIRECTORY&timeout=30&cluster_id=ID"
+)
 
 
 class ReplogDialect(SQLiteDialect):
@@ -22,6 +30,7 @@ class ReplogDialect(SQLiteDialect):
     default_paramstyle = "qmark"
     supports_statement_cache = True
     returns_native_bytes = True
+    _url_autocommits = False
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -33,7 +42,7 @@ class ReplogDialect(SQLiteDialect):
         if url.host:
             host = f"[{url.host}]" if ":" in url.host else url.host
             addresses.insert(0, f"{host}:{url.port}" if url.port else host)
-        if unknown := sorted(options.keys() - {"tls", "timeout", "cluster_id"}):
+        if unknown := sorted(options.keys() - {"tls", "timeout", "cluster_id", "isolation_level"}):
             raise exc.ArgumentError(f"unknown option {unknown[0]!r} in the URL; {_USAGE}")
         if url.username or url.password or url.database or not addresses:
             raise exc.ArgumentError(f"the URL needs an address, and has no user or database name; {_USAGE}")
@@ -42,6 +51,11 @@ class ReplogDialect(SQLiteDialect):
                 options["timeout"] = float(options["timeout"])
             except ValueError:
                 raise exc.ArgumentError(f"timeout is {options['timeout']!r}; it must be in seconds") from None
+        if "isolation_level" in options:
+            level = options["isolation_level"].upper().replace("_", " ")
+            if level not in _LEVELS:
+                raise exc.ArgumentError(f"isolation_level is {level!r}; it must be one of {', '.join(_LEVELS)}")
+            options["isolation_level"], self._url_autocommits = _LEVELS[level], level == "AUTOCOMMIT"
         return [",".join(addresses)], options
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
@@ -55,7 +69,18 @@ class ReplogDialect(SQLiteDialect):
         return [*_LEVELS]
 
     def get_isolation_level(self, connection: Any) -> Any:
-        return "IMMEDIATE" if connection.isolation_level == "IMMEDIATE" else "SERIALIZABLE"
+        level = connection.isolation_level
+        return level if level in _LEVELS else "SERIALIZABLE"
+
+    def get_default_isolation_level(self, connection: Any) -> Any:
+        """The pool restores this level after a connection has used another."""
+        is_autocommit = self._url_autocommits and connection.isolation_level is None
+        return "AUTOCOMMIT" if is_autocommit else self.get_isolation_level(connection)
+
+    def do_ping(self, connection: Any) -> bool:
+        """Unlike the usual `SELECT 1`, this begins no transaction."""
+        connection._open().greet()
+        return True
 
     def set_isolation_level(self, connection: Any, level: str) -> None:
         connection.isolation_level = _LEVELS[level]

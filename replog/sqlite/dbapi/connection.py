@@ -7,7 +7,7 @@ import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, Self
 
@@ -18,15 +18,16 @@ from replog.security.discovery import Tls, chosen
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.parsing import bindings_of, classify
+from replog.sqlite.dbapi.settings import ConnectionSettings
 from replog.sqlite.dbapi.transaction import ClientTransaction
-from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import split
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
 
-_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+_READ_COMMITTED: Final = "READ COMMITTED"
+_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED)
 
 
 class _SharedClient(ReplogClient):
@@ -38,6 +39,12 @@ class _SharedClient(ReplogClient):
 
 
 _clients: Final = weakref.WeakValueDictionary[object, _SharedClient]()
+
+
+def _shared_client(addresses: tuple[str, ...], cluster_id: str, tls: Tls) -> _SharedClient:
+    key = os.getpid(), addresses, cluster_id, tls
+    client = _clients[key] = _clients.get(key) or _SharedClient([*addresses], cluster_id=cluster_id, tls=tls)
+    return client
 
 
 def connect(
@@ -56,46 +63,55 @@ def connect(
     - `isolation_level`: see `Connection.isolation_level`.
     - `cluster_id`, `tls`: as for `replog.ReplogClient`. They apply only to addresses.
     """
-    check_seconds("timeout", timeout)
-    if not timeout:
-        raise ConfigError("timeout", timeout, "more than 0 seconds")
-    if not isinstance(cluster, ReplogClient | Node):
-        needs_tls = parsing.endpoints("cluster", [*cluster] if isinstance(cluster, tuple) else cluster)
-        files = chosen(tls, [*needs_tls])
-        if files is None and any(needs_tls.values()):
-            raise ConfigError("cluster", cluster, "https:// only with a certificate: pass tls")
-        key = os.getpid(), *needs_tls, cluster_id, files
-        cluster = _clients.get(key) or _SharedClient([*needs_tls], cluster_id=cluster_id, tls=files or "")
-        _clients[key] = cluster
-    connection = Connection(SQLChannel(cluster, timeout))
+    connection = Connection(channel_opener(cluster, timeout=timeout, cluster_id=cluster_id, tls=tls))
     connection.isolation_level = isolation_level
     connection._open().greet()
     return connection
 
 
-class Connection:
-    """A connection from `connect`, for one thread at a time. It survives failovers.
+def channel_opener(
+    cluster: str | Sequence[str] | ReplogClient | Node, *, timeout: float = 30.0, cluster_id: str = "", tls: Tls = None
+) -> Callable[[], SQLChannel]:
+    """Check the arguments of `connect`, and return a function that opens a channel with them."""
+    check_seconds("timeout", timeout)
+    if not timeout:
+        raise ConfigError("timeout", timeout, "more than 0 seconds")
+    if isinstance(cluster, ReplogClient | Node):
+        return partial(SQLChannel, cluster, timeout)
+    needs_tls = parsing.endpoints("cluster", [*cluster] if isinstance(cluster, tuple) else cluster)
+    files = chosen(tls, [*needs_tls])
+    if files is None and any(needs_tls.values()):
+        raise ConfigError("cluster", cluster, "https:// only with a certificate: pass tls")
+    return lambda: SQLChannel(_shared_client((*needs_tls,), cluster_id, files or ""), timeout)
 
+
+class Connection:
+    """A connection from `connect`, for one thread at a time. It survives failovers and outages.
+
+    In a forked child, a connection to addresses reconnects by itself.
     As a context manager it commits, or rolls back after an exception, and stays open.
     """
 
     row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
     """Converts the rows of new cursors, as in `sqlite3`. It may be `sqlite3.Row`."""
 
-    def __init__(self, _channel: SQLChannel, /) -> None:
-        self._channel: SQLChannel | None = _channel
+    def __init__(self, _open_channel: Callable[[], SQLChannel], /) -> None:
+        self._open_channel, self._pid = _open_channel, os.getpid()
+        self._channel: SQLChannel | None = _open_channel()
         self._transaction: ClientTransaction | None = None
         self._level: str | None = None
-        self._keys_off = False
+        self._settings = ConnectionSettings()
         self._ends_at_release = False
         """A savepoint has begun the transaction."""
 
     @property
     def isolation_level(self) -> str | None:
-        """When a transaction takes the write lock. All levels are serializable.
+        """When a transaction begins, and when it takes the write lock.
 
-        - `"DEFERRED"`: at its first write.
-        - `"IMMEDIATE"`: at its first statement, so that it waits for others and does not conflict.
+        - `"DEFERRED"`: any statement begins a serializable transaction, and its first write locks.
+        - `"IMMEDIATE"`: its first statement locks, so it waits for others and does not conflict.
+        - `"READ COMMITTED"`: as in `sqlite3`, an INSERT, UPDATE or DELETE begins the transaction.
+          Before that, each read sees the newest data, and a schema change commits by itself.
         - `None`: each statement outside of `BEGIN` commits by itself. Setting this commits.
         """
         return self._level
@@ -105,12 +121,14 @@ class Connection:
         if level is None:
             self.commit()
         elif str(level).upper() not in _LEVELS:
-            raise ValueError(f"isolation_level is {level!r}; it must be 'DEFERRED', 'IMMEDIATE' or None")
+            raise ValueError(
+                f"isolation_level is {level!r}; it must be 'DEFERRED', 'IMMEDIATE', 'READ COMMITTED' or None"
+            )
         self._level = level and level.upper()
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction is open. A read also opens one."""
+        """Whether a transaction is open. A read also opens one, except at `READ COMMITTED`."""
         return self._transaction is not None
 
     def cursor(self) -> Cursor:
@@ -129,6 +147,21 @@ class Connection:
     def executescript(self, script: str, /) -> Cursor:
         """Call `executescript` on a new cursor."""
         return self.cursor().executescript(script)
+
+    def create_function(self, name: str, narg: int, func: object, *, deterministic: bool = False) -> None:  # noqa: ARG002
+        """Accept a definition as `sqlite3` does. A statement that calls the function fails."""
+        self._settings.define(name, func)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: object) -> None:  # noqa: ARG002
+        """See `create_function`."""
+        self._settings.define(name, aggregate_class)
+
+    def create_window_function(self, name: str, num_params: int, aggregate_class: object, /) -> None:  # noqa: ARG002
+        """See `create_function`."""
+        self._settings.define(name, aggregate_class)
+
+    def create_collation(self, name: str, compare: object, /) -> None:
+        """Accept a definition as `sqlite3` does. A statement that needs the collation fails."""
 
     def commit(self) -> None:
         """Make the transaction durable on a majority. If this raises, call `rollback`.
@@ -166,21 +199,27 @@ class Connection:
     def _open(self) -> SQLChannel:
         if self._channel is None:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+        if self._pid != os.getpid():  # the old channel's lock and sockets belong to the parent
+            self._channel, self._pid = self._open_channel(), os.getpid()
+            self._transaction = self._transaction and self._transaction.after_fork(self._channel)
         return self._channel
 
     def _begin(self, level: str | None) -> ClientTransaction:
         if self._transaction is None:
-            self._transaction = ClientTransaction(self._open(), locks=level in ("IMMEDIATE", "EXCLUSIVE"))
+            locks = level in ("IMMEDIATE", "EXCLUSIVE")
+            self._transaction = ClientTransaction(self._open(), locks=locks, checks_reads=level != _READ_COMMITTED)
             self._ends_at_release = level is None
         return self._transaction
 
     def _execute(self, sql: str, bindings: Bindings) -> SQLReply:
         kind, argument = classify(sql)
-        if kind not in ("read", "write", "drop_table"):
+        if kind not in ("read", "write", "definition", "drop_table"):
             return self._control(kind, argument)
         # With foreign keys on, DROP TABLE would delete the child rows of a table that is rebuilt.
-        statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
-        if self._transaction is not None or self._level is not None:
+        keys_off = self._settings.keys_off or kind == "drop_table"
+        statement = statement_of(self._settings.applied_to(sql, kind), [bindings], keys_off=keys_off)
+        begins = kind == "write" if self._level == _READ_COMMITTED else self._level is not None
+        if self._transaction is not None or begins:
             return self._begin(self._level).execute(StepKind.READ if kind == "read" else StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
@@ -230,10 +269,8 @@ class Connection:
                 transaction.savepoint(StepKind[kind.upper()], argument)
                 if self._ends_at_release and not transaction.depth:
                     self.commit()
-            case "foreign_keys":
-                if not argument:
-                    return SQLReply(columns=(kind,), rows=[(int(not self._keys_off),)])
-                self._keys_off = not BOOLEANS[argument.lower()]
+            case "pragma":
+                return self._settings.pragma(*argument.split("=", 1))
         return SQLReply()
 
 
@@ -267,9 +304,10 @@ class Cursor:
     def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Self:
         """Run an INSERT, UPDATE or DELETE for each item. If one fails, none has an effect."""
         self._reset()
-        if classify(sql)[0] != "write":
+        if (kind := classify(sql)[0]) not in ("write", "definition"):
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._keys_off
+        sql = self.connection._settings.applied_to(sql, kind)
+        parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._settings.keys_off
         self.rowcount = self.connection._execute_many(statement_of(sql, part, keys_off=keys_off) for part in parts)
         return self
 

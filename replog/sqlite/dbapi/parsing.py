@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from replog.sqlite.database import Parameters
+from replog.sqlite.dbapi.settings import MAINTENANCE, SWITCHES, TUNING
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Statement, encode
 from replog.sqlite.statements import keywords, write_verb
@@ -24,10 +25,18 @@ _CONTROL: Final = {
     "savepoint": rf"SAVEPOINT\b\s*{_NAME}",
     "release": rf"RELEASE\b(?:\s+SAVEPOINT\b)?\s*{_NAME}",
     "rollback_to": rf"ROLLBACK(?:\s+TRANSACTION)?\s+TO\b(?:\s+SAVEPOINT\b)?\s*{_NAME}",
-    "foreign_keys": rf"""{_PRAGMA}foreign_keys(?:\s*[=(]\s*['"]?({"|".join(BOOLEANS)})['"]?\s*\)?)?""",
-    "nothing": rf"|{_PRAGMA}(?:journal_mode|synchronous|busy_timeout|cache_size|temp_store|mmap_size)\s*[=(][^;]*",
+    "nothing": "",
 }
-_WRITES: Final = (
+_SETTINGS: Final = (
+    rf"""{_PRAGMA}({"|".join(SWITCHES)})(?:\s*[=(]\s*['"]?({"|".join(BOOLEANS)})['"]?\s*\)?)?""",
+    rf"""{_PRAGMA}({"|".join([*TUNING, *MAINTENANCE])})(?:\s*[=(]\s*['"]?([^;'")\s]*)[^;]*)?""",
+)
+_DEFAULTS: Final = (
+    rf"""{_PRAGMA}(?:page_size\s*=\s*\d+|encoding\s*=\s*['"]?UTF-?8['"]?"""
+    r"|(?:recursive_triggers|legacy_alter_table|ignore_check_constraints)\s*=\s*(?:0|off|no|false))"
+)
+"""These assignments ask for what the service does anyway, or have no effect on an existing file."""
+_DEFINITIONS: Final = (
     r"(?:CREATE|ALTER|DROP|REINDEX|ANALYZE|VACUUM)\b|PRAGMA\b.*\b(?:user_version|defer_foreign_keys)\s*[=(]"
 )
 _UNBOUNDED: Final = re.compile(
@@ -40,14 +49,25 @@ _SMALL_BYTES: Final = 16 << 10
 
 @lru_cache(maxsize=256)
 def classify(sql: str) -> tuple[str, str]:
-    """`read`, `write`, `drop_table` or a key of `_CONTROL`, and that statement's argument."""
+    """Return the kind of a statement, and its argument.
+
+    The kind is `read`, `write`, `definition`, `drop_table`, `pragma` or a key of `_CONTROL`. The
+    argument of a pragma is `name=value`.
+    """
     if "\0" in sql:
         raise sqlite3.ProgrammingError("the query contains a null character")
     text = _COMMENTS.sub(lambda found: found[1] or " ", sql).strip("; \t\r\n\f")
     if re.match(r"(?i)DROP\s+TABLE\b", text):
         return "drop_table", ""
-    if write_verb(keywords(text)) or re.match(_WRITES, text, re.IGNORECASE | re.DOTALL):
+    if write_verb(keywords(text)):
         return "write", ""
+    if re.match(_DEFINITIONS, text, re.IGNORECASE | re.DOTALL):
+        return "definition", ""
+    if re.fullmatch(_DEFAULTS, text, re.IGNORECASE):
+        return "nothing", ""
+    for pattern in _SETTINGS:
+        if found := re.fullmatch(pattern, text, re.IGNORECASE):
+            return "pragma", "=".join(found.groups("")).lower()
     for kind, pattern in _CONTROL.items():
         if found := re.fullmatch(pattern, text, re.IGNORECASE):
             return kind, "".join(found.groups("")).strip("\"'`[]")

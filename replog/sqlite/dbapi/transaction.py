@@ -24,8 +24,10 @@ class SerializationError(sqlite3.OperationalError):
 
 
 class ClientTransaction:
-    def __init__(self, channel: SQLChannel, *, locks: bool) -> None:
+    def __init__(self, channel: SQLChannel, *, locks: bool, checks_reads: bool = True) -> None:
         self._channel = channel
+        self._checks_reads = checks_reads
+        """Whether the reads before the first write belong to the transaction."""
         self._locks = locks
         """From the first write on, all steps run under the write lock."""
         self._steps: list[SQLStep] = []
@@ -46,6 +48,14 @@ class ClientTransaction:
     @property
     def has_only_read(self) -> bool:
         return not (self._writes or self._savepoints or self._failure)
+
+    def after_fork(self, channel: SQLChannel) -> ClientTransaction | None:
+        """The child's copy. Only the parent may commit the writes, or they would apply twice."""
+        if self.has_only_read:
+            return None
+        inherited = ClientTransaction(channel, locks=False)
+        inherited._failure = SerializationError
+        return inherited
 
     def execute(self, kind: StepKind, statement: Statement) -> SQLReply:
         is_first_write = kind is StepKind.WRITE and not self._locks
@@ -88,6 +98,8 @@ class ClientTransaction:
             reply = self.speculate([step])
         elif step.kind is StepKind.READ:
             reply = self._channel.query(Read(self._channel.serial(), [step]))
+            if not self._checks_reads:
+                return reply
             if len(self._steps) >= READS_MAX:
                 self._forget_reads(step)
         step.digest, step.version = reply.digest, reply.version

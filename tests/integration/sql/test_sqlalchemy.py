@@ -30,9 +30,21 @@ def test_urls():
         return ReplogDialect().create_connect_args(sa.make_url(f"sqlite+replog://{rest}"))
 
     assert parsed("[::1]:1/?endpoints=b:2,c:3&tls=/a&timeout=2") == (["[::1]:1,b:2,c:3"], {"tls": "/a", "timeout": 2})
-    for rest in ("", "/file.db", "ann@a:1", "a:1?ssl=1", "a:1?timeout=soon"):
+    for rest in ("", "/file.db", "ann@a:1", "a:1?ssl=1", "a:1?timeout=soon", "a:1?isolation_level=dirty"):
         with pytest.raises(sa.exc.ArgumentError):
             parsed(rest)
+
+
+@pytest.mark.parametrize(
+    ("option", "level"),
+    [("READ+COMMITTED", "READ COMMITTED"), ("read_committed", "READ COMMITTED"), ("autocommit", None)],
+)
+def test_the_pool_restores_the_level_of_the_url(option, level, node):
+    engine = sa.create_engine(f"sqlite+replog://{node.bound_address}?isolation_level={option}", pool_pre_ping=True)
+    engine.connect().execution_options(isolation_level="IMMEDIATE").close()
+    with engine.connect() as connection:
+        assert connection.connection.isolation_level == level
+    engine.dispose()
 
 
 def test_autogenerate_sees_only_the_tables_of_the_application(engine):

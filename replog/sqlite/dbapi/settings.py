@@ -1,0 +1,100 @@
+"""What a program sets on its connection: pragmas, and functions of its own."""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from replog.sqlite.dbapi.like import with_case_sensitive_like
+from replog.sqlite.foreign_keys import BOOLEANS
+from replog.sqlite.protocol import SQLReply, error_of
+from replog.sqlite.statements import tokens
+
+SWITCHES: Final = {"foreign_keys": True, "case_sensitive_like": False, "query_only": False}
+"""The pragmas that change results, with their defaults."""
+TUNING: Final[dict[str, int | str]] = {
+    "analysis_limit": 0,
+    "auto_vacuum": 2,
+    "busy_timeout": 0,
+    "cache_size": -2000,
+    "cache_spill": 1,
+    "checkpoint_fullfsync": 1,
+    "fullfsync": 1,
+    "journal_mode": "wal",
+    "journal_size_limit": -1,
+    "locking_mode": "normal",
+    "mmap_size": 0,
+    "read_uncommitted": 0,
+    "synchronous": 2,
+    "temp_store": 0,
+    "threads": 0,
+    "trusted_schema": 1,
+    "wal_autocheckpoint": 0,
+}
+"""The pragmas that have no effect, with what they report until a number is assigned."""
+MAINTENANCE: Final = ("optimize", "shrink_memory", "incremental_vacuum", "wal_checkpoint")
+"""The nodes do this work by themselves."""
+_ECHOED: Final = {
+    *("analysis_limit", "busy_timeout", "journal_mode", "journal_size_limit"),
+    *("locking_mode", "mmap_size", "threads", "wal_autocheckpoint"),
+}
+"""SQLite returns a row for an assignment to these."""
+_BEFORE_TABLE: Final = {"into", "table", "exists", "references", "view", "with", "recursive", "."}
+
+
+class ConnectionSettings:
+    def __init__(self) -> None:
+        self.switches = dict(SWITCHES)
+        self.functions: set[str] = set()
+        """The names that the program has defined, in lower case."""
+        self._tuning = dict(TUNING)
+
+    @property
+    def keys_off(self) -> bool:
+        return not self.switches["foreign_keys"]
+
+    def pragma(self, name: str, value: str) -> SQLReply:
+        """Read a pragma, or assign a value that is not empty."""
+        if name == "wal_checkpoint":
+            return SQLReply(columns=("busy", "log", "checkpointed"), rows=[(0, 0, 0)])
+        if name in MAINTENANCE:
+            return SQLReply()
+        if name in SWITCHES:
+            if not value:
+                return SQLReply(columns=(name,), rows=[(int(self.switches[name]),)])
+            self.switches[name] = BOOLEANS[value]
+            return SQLReply()
+        if value.removeprefix("-").isdecimal() and isinstance(TUNING[name], int):
+            self._tuning[name] = int(value)
+        return SQLReply(columns=(name,), rows=[(self._tuning[name],)]) if not value or name in _ECHOED else SQLReply()
+
+    def define(self, name: str, definition: object) -> None:
+        if definition is None:
+            self.functions.discard(name.lower())
+        else:
+            self.functions.add(name.lower())
+
+    def applied_to(self, sql: str, kind: str) -> str:
+        """Return the SQL to send for a statement of this kind, or raise if it must not run."""
+        if self.switches["query_only"] and kind != "read":
+            code = sqlite3.SQLITE_READONLY
+            raise error_of(f"OperationalError {code} SQLITE_READONLY attempt to write a readonly database")
+        if self.functions:
+            self._check_calls(sql)
+        if self.switches["case_sensitive_like"] and kind in ("read", "write"):
+            return with_case_sensitive_like(sql)
+        return sql
+
+    def _check_calls(self, sql: str) -> None:
+        """A node would not report a function that replaces a built-in one, such as `lower`."""
+        lowered = sql.lower()
+        if not any(name in lowered for name in self.functions):
+            return
+        words = tokens(sql)
+        for before, word, after in zip(["", *words], words, words[1:], strict=False):
+            is_call = word == "regexp" or (after == "(" and before not in _BEFORE_TABLE)
+            if is_call and word in self.functions:
+                raise sqlite3.NotSupportedError(
+                    f"the statement calls {word}(), which this program has defined; the SQL service cannot run"
+                    " a client's functions, so compute the value in the program"
+                )
