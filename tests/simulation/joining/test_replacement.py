@@ -391,6 +391,22 @@ async def test_a_member_that_was_removed_during_a_partition_returns_when_that_en
         await fleet.becomes(fleet.names, seconds=60)
 
 
+@pytest.mark.parametrize("seconds", [0, DEAD])
+@virtual
+async def test_a_member_whose_address_was_reused_returns_at_another(seconds):
+    async with Fleet() as fleet:
+        await fleet.stop("n1")
+        fleet.disks["n1"], fleet.disks["n4"] = fleet.disks["n4"], fleet.disks["n1"]
+        await fleet.launch("n1", "m1")
+        await fleet.ready("n1")
+        await asyncio.sleep(seconds)
+
+        fleet.options["n4"]["node_id"] = "n1"
+        await fleet.start("n4")
+
+        await fleet.settles()
+
+
 @virtual
 async def test_a_removed_member_does_not_take_back_an_id_that_was_reused():
     async with Fleet(5) as fleet:
