@@ -76,6 +76,7 @@ if TYPE_CHECKING:
     from replog.objects.changes import Change
     from replog.objects.declarations import migration, removed, renamed_from
     from replog.objects.encoding.scalars import register_type
+    from replog.objects.moments import now, random, uuid4
     from replog.objects.replicated import Replicated, command, query
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
     from replog.statemachine import (
@@ -99,6 +100,7 @@ else:
             "objects.binding": ["named"],
             "objects.changes": ["Change"],
             "objects.declarations": ["migration", "removed", "renamed_from"],
+            "objects.moments": ["now", "random", "uuid4"],
             "objects.replicated": ["Replicated", "command", "query"],
             "objects.encoding.scalars": ["register_type"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
@@ -164,15 +166,18 @@ __all__ = [
     "kv",
     "migration",
     "named",
+    "now",
     "objects",
     "query",
     "raft",
+    "random",
     "register_type",
     "removed",
     "renamed_from",
     "restore",
     "testing",
     "tracing",
+    "uuid4",
     "wal",
 ]
 

@@ -441,6 +441,16 @@ class BuiltInStateMachine(StateMachine):
         """Whether `advance` runs the application's code. None: it does if it is overridden."""
         return None
 
+    def _replog_needs_clock(self) -> bool:
+        """Whether the leader must log its wall clock, for `_replog_set_clock`."""
+        return False
+
+    def _replog_set_clock(self, offset_ms: int, seed: bytes, time: Time) -> None:
+        """From `time` on, Unix time is cluster time plus `offset_ms`, and `seed` is the seed."""
+
+    def _replog_code_changed(self) -> None:
+        """Another code version is in force from the next entry on."""
+
     def _replog_blank_type(self) -> type[StateMachine] | None:
         """A class whose new instances have this state, if known. Called before the node starts."""
         return None

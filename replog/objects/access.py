@@ -17,6 +17,7 @@ from replog.objects.calls import EXACT, ObjectMethod
 from replog.objects.changes import Changes
 from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
+from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.recipes.barriers import Barrier, DoubleBarrier
 from replog.objects.recipes.election import Election
 from replog.objects.recipes.lock import Lock, ReadWriteLock
@@ -32,9 +33,9 @@ _ANNOUNCE_PAUSE_SECONDS: Final = 0.02
 _NOT_APPLIED: Final = (UPGRADE_PENDING, UnknownCall.__name__)
 _PLAIN_SECONDS: Final = 1.0
 """How long a caller makes plain calls after the cluster has rejected an exact one."""
-_VERSION_4_ATTEMPTS: Final = 10
-_VERSION_4_PAUSE_SECONDS: Final = 0.2
-"""A call that needs cluster version 4 waits a little: a new cluster is about to reach it."""
+_VERSION_ATTEMPTS: Final = 10
+_VERSION_PAUSE_SECONDS: Final = 0.2
+"""A call that needs a later cluster version waits a little: a new cluster is about to reach it."""
 
 
 class Caller:
@@ -72,12 +73,16 @@ class Caller:
             except CommandFailed as failure:
                 if failure.kind == NOT_ANNOUNCED:
                     await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
+                elif failure.kind == UPGRADE_PENDING and failure.detail.startswith(NEEDS_CLOCK):
+                    if (attempts := attempts + 1) >= _VERSION_ATTEMPTS:
+                        raise UpgradePending(NEEDS_CLOCK) from failure
+                    await self._await_version()
                 elif is_exact and failure.kind in _NOT_APPLIED and not understood_exact(failure):  # below version 4
                     access._plain_until = asyncio.get_running_loop().time() + _PLAIN_SECONDS
                     if known.has_plain_form(payload):
                         payload, is_exact = known.encode(*args, **kwargs), False
-                    elif (attempts := attempts + 1) < _VERSION_4_ATTEMPTS:
-                        await asyncio.sleep(min(_VERSION_4_PAUSE_SECONDS, (self._timeout or inf) / _VERSION_4_ATTEMPTS))
+                    elif (attempts := attempts + 1) < _VERSION_ATTEMPTS:
+                        await self._await_version()
                     else:
                         raise _needs_version_4(known) from failure
                 elif failure.kind == UPGRADE_PENDING and is_new:
@@ -88,6 +93,9 @@ class Caller:
                     _raise(failure, known, is_exact=is_exact)
             else:
                 return result
+
+    async def _await_version(self) -> None:
+        await asyncio.sleep(min(_VERSION_PAUSE_SECONDS, (self._timeout or inf) / _VERSION_ATTEMPTS))
 
     async def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.read`."""

@@ -18,6 +18,7 @@ from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import writing_special_method
 from replog.objects.encoding import tags
 from replog.objects.encoding.survey import has_more_values
+from replog.objects.moments import Moment, at
 from replog.objects.replicated import Applying, Binding, Replicated, set_state
 from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.dry_run import DryRun
@@ -289,7 +290,7 @@ class Hosted:
         """Why the failed call needs a full rollback; empty if the object has its previous state."""
         if self._writing_special_method:
             return f"{self._writing_special_method} may change the state"
-        with muted_logging:
+        with muted_logging, at(shadow.moment):
             arguments = msgspec.structs.astuple(self._decode(payload))
             return self._dry_run.obstacle(method.run, arguments, error, shadow.instance, self.instance)
 
@@ -332,10 +333,16 @@ class Hosted:
         if self.shadow is not None:
             self.shadow.steps.append(time)
 
-    def replace(self, state: Attributes) -> Callable[[], None]:
-        """Decode a state and return the function that installs it. Raises `SnapshotCorrupt`."""
-        attributes = self.state.decode(state)
-        copy = self.state.decode(state) if self.shadow is not None else None
+    def replace(self, state: Attributes, moment: Moment | None = None) -> Callable[[], None]:
+        """Decode a state and return the function that installs it. Raises `SnapshotCorrupt`.
+
+        `moment` is for the defaults of the fields that `state` lacks, unless they are provisional.
+        """
+        moment = moment or Moment.local()
+        with at(moment):
+            attributes = self.state.decode(state)
+        with at(moment), muted_logging:
+            copy = self.state.decode(state) if self.shadow is not None else None
 
         def put() -> None:
             set_state(self.instance, attributes)

@@ -44,6 +44,8 @@ from replog.objects.evolution.versions import (
 )
 from replog.objects.exceptions import with_details, without_details
 from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
+from replog.objects.moments import NEEDS_CLOCK, LoggedClock, NoClock, current
+from replog.objects.position import Position
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
@@ -69,6 +71,7 @@ _BUGS: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionE
 """Exceptions that indicate a bug, and are logged with a traceback. Any other `Exception`, such as
 `ValueError("sold out")`, is a regular outcome.
 """
+_CLOCK_WITHOUT_CLUSTER: Final = LoggedClock(1_735_689_600_000, b"")
 _as_tuple: Final = msgspec.structs.astuple
 
 
@@ -123,7 +126,9 @@ class ObjectMachine(VersionedStateMachine):
         self.__skipped = False
         self._steps_bytes = 0
         self._time: Time = 0
+        self.__position = Position(self.__target_of)
         if announced:
+            self.__position.clock = _CLOCK_WITHOUT_CLUSTER
             self._announce(Announcement([""], {"": self.commands}, targets=targets_of([self.code.schema])), 0)
 
     def _host_active(self) -> None:
@@ -152,22 +157,23 @@ class ObjectMachine(VersionedStateMachine):
 
     def apply_batch(
         self,
-        first_index: Index,  # noqa: ARG002
+        first_index: Index,
         term: Term,  # noqa: ARG002
-        time: Time,  # noqa: ARG002 - the objects know it from `advance`
+        time: Time,
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
         """Raises only `ApplicationOutdated` and `LocalFailure`; other errors become results."""
-        self.thread = get_ident()
+        results: list[bytes | CommandError] = []
+        self.__position.begin_batch(first_index, time, payloads, results)
+        self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
         try:
-            results = self._apply(payloads)
+            self._apply(payloads, results)
         finally:
-            self.thread = 0
+            self.thread, current.source = 0, outer
         self._applied(sum(map(len, payloads)) + _STEP_BYTES * len(payloads))
         return results
 
-    def _apply(self, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
-        results: list[bytes | CommandError] = []
+    def _apply(self, payloads: Sequence[bytes], results: list[bytes | CommandError]) -> list[bytes | CommandError]:
         append, decode, runners = results.append, self._decode.fast, self._runners
         for payload in payloads:
             call = None
@@ -188,6 +194,10 @@ class ObjectMachine(VersionedStateMachine):
                 append(self._failed(payload, call, error))
         return results
 
+    def __target_of(self, payload: bytes) -> Hosted | None:
+        lineage = self.code.by_any_name.get(object_of(tag_of(payload) or ""))
+        return lineage.active.hosted if lineage is not None else None
+
     def _applied(self, steps_bytes: int) -> None:
         self._steps_bytes += steps_bytes
         if self._steps_bytes > _STEPS_BYTES_MAX:
@@ -205,6 +215,8 @@ class ObjectMachine(VersionedStateMachine):
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
         hosted.undo(method, payload, error)
+        if isinstance(error, NoClock):
+            return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
         is_outcome = isinstance(error, Exception) and not isinstance(error, _BUGS)
@@ -250,7 +262,7 @@ class ObjectMachine(VersionedStateMachine):
         _, method = self._methods[type(call)]
         # The old signature is admitted, so the new one may run even if it is not admitted itself.
         self._runners.setdefault(type(call), self._runner(type(call)))
-        (result,) = self._apply([method.encode_call(call)])
+        (result,) = self._apply([method.encode_call(call)], [])
         if not self.versions.admits(method.tag):
             del self._runners[type(call)]
         return result
@@ -266,7 +278,13 @@ class ObjectMachine(VersionedStateMachine):
         given = None if is_own else self.versions.admitted[name][tag].read(arguments)
         if given is None:
             return CommandError(UnknownCall.__name__, f"the arguments are none of {name}")
-        call = self.code.read_command(self.versions, tag, given, exact=exact)
+        self.__position.is_converting = True
+        try:
+            call = self.code.read_command(self.versions, tag, given, exact=exact)
+        except NoClock:
+            return Declined(UPGRADE_PENDING, NEEDS_CLOCK)
+        finally:
+            self.__position.is_converting = False
         if call is None:
             self.__skipped = True
             return Declined(UnknownCall.__name__, f"the object {object_of(tag)} was removed")
@@ -339,17 +357,20 @@ class ObjectMachine(VersionedStateMachine):
         self.versions.announce(news)
         if problems := self.code.refusals(self.versions, before):
             raise IncompatibleSchema(problems)
+        # Unlike a command, the default of a new field cannot be refused for want of a clock.
+        clock = self.__position.clock or LoggedClock(0, b"")
         self.thread = get_ident()
         try:
             for each in self.code.lineages.values():
                 old, new = before.stored(each.names), self.versions.stored(each.names)
                 # If the ints were not kept until now, some nodes have rounded them, so all must.
-                is_due = each.follow(old, new, is_first=not before.admitted, keeps_ints=before.keeps_ints)
+                moment = clock.moment(time, f"migration {new.version} {new.name}" if new else "")
+                is_due = each.follow(old, new, moment, is_first=not before.admitted, keeps_ints=before.keeps_ints)
                 if self.versions.keeps_ints and (old != new or not before.keeps_ints):
                     each.restore_ints(new)
                 if is_due and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
-                        each.active.hosted.advance(time)
+                        self.__advance(each.active.hosted, time, "first advance")
         finally:
             self.thread = 0
         self._admit()
@@ -405,7 +426,7 @@ class ObjectMachine(VersionedStateMachine):
             for each in self.hosted.values():
                 if each.advances:
                     try:
-                        each.advance(time)
+                        self.__advance(each, time, "advance")
                     except BaseException as error:  # noqa: BLE001 - raised below
                         failure = failure if isinstance(failure, LocalFailure) else error
         finally:
@@ -413,6 +434,23 @@ class ObjectMachine(VersionedStateMachine):
         self._applied(_STEP_BYTES)
         if failure is not None:
             raise failure
+
+    def __advance(self, hosted: Hosted, time: Time, kind: str) -> None:
+        self.__position.begin_timer(kind, time, hosted)
+        outer, current.source = current.source, self.__position.draws
+        try:
+            hosted.advance(time)
+        finally:
+            current.source = outer
+
+    def _replog_needs_clock(self) -> bool:
+        return bool(self.own_objects)
+
+    def _replog_set_clock(self, offset_ms: int, seed: bytes, time: Time) -> None:
+        last = self.__position.clock
+        self.__position.clock = (
+            LoggedClock(offset_ms, seed) if last is None else last.followed_by(offset_ms, seed, time)
+        )
 
     def after_recovery(self, floor: int) -> None:
         """Skip the fencing tokens and job numbers that lost entries may have issued."""
@@ -494,7 +532,7 @@ class ObjectMachine(VersionedStateMachine):
 
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
-        return Writer(self.code, self.versions, self._checked)
+        return Writer(self.code, self.versions, self._checked, self.__position.clock)
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
         return self.__digests.steps(self.versions)
@@ -513,7 +551,7 @@ class ObjectMachine(VersionedStateMachine):
         found = decode_snapshot(source.read())
         for install in prepare_restore(self.code, found):
             install()
-        self.versions = found.versions
+        self.versions, self.__position.clock = found.versions, found.clock
         self._checked = {self.code.command_name(name): count for name, count in found.checked.items()}
         self._admit()
 

@@ -19,6 +19,7 @@ from replog.objects.encoding.schema import differences
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.versions import Versions
+from replog.objects.moments import LoggedClock
 from replog.objects.state import Attributes
 
 FORMAT: Final = 3
@@ -33,6 +34,8 @@ class Snapshot(msgspec.Struct, omit_defaults=True):
     """How many calls of each command were checked."""
     discarded: list[str] = []
     """The objects and fields that the cluster still has, but that the writer's code has removed."""
+    clock: LoggedClock | None = None
+    """From cluster version 10 on."""
 
 
 class _AnySnapshot(msgspec.Struct):
@@ -108,11 +111,12 @@ def discarded(code: Code, versions: Versions) -> Iterator[str]:
 class Writer:
     """Captures the state immediately, and writes it after verifying that it can be restored."""
 
-    def __init__(self, code: Code, versions: Versions, checked: dict[str, int]) -> None:
+    def __init__(self, code: Code, versions: Versions, checked: dict[str, int], clock: LoggedClock | None) -> None:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         self._code = code
         self._versions = versions.copy()
         self._checked = dict(checked)
+        self._clock = clock
         self._states = []
         for lineage in code.lineages.values():
             codec, instance = lineage.active.hosted.state, lineage.active.hosted.instance
@@ -134,4 +138,5 @@ class Writer:
                 objects[names[0]] = attributes
         layout = FORMAT if versions.schemas else _WITHOUT_SCHEMA
         plain = {name: dict(attributes) for name, attributes in objects.items()}
-        sink.write(encode(Snapshot(layout, versions, plain, self._checked, list(discarded(self._code, versions)))))
+        lost = list(discarded(self._code, versions))
+        sink.write(encode(Snapshot(layout, versions, plain, self._checked, lost, self._clock)))

@@ -18,6 +18,7 @@ from replog.codec import END_SESSIONS, decode_cluster_version, decode_code_versi
 from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, Resolve, Result
+from replog.replica.log.clock_records import CLOCK_RECORD, decode_clock_record
 from replog.replica.log.entries import EntriesUnreadable, EntrySource
 from replog.replica.pending import PendingProposals
 from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
@@ -290,6 +291,8 @@ class Applier:
             elif payload == END_SESSIONS:
                 self.sessions.end_all()
                 self.restored_at = index
+            elif payload.startswith(CLOCK_RECORD):
+                self.application.hooks._replog_set_clock(*decode_clock_record(payload), self.sessions.time)
             elif payload.startswith(VERSIONS):
                 self.application.announce(payload[len(VERSIONS) :])
             else:
@@ -302,6 +305,8 @@ class Applier:
 
     def _switch(self, index: Index, switch: CodeSwitch) -> None:
         code = self.sessions.code
+        if code.version != switch.version:
+            self.application.hooks._replog_code_changed()
         code.version, code.since = switch.version, index
         code.unverified_from = switch.unverified_from or code.unverified_from
         self.audit.after_switch()

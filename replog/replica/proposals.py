@@ -18,7 +18,8 @@ from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail
 from replog.replica.inputs import CommandGroup
-from replog.replica.sessions.format import SessionChange, SessionOperation, encode_changes
+from replog.replica.log.clock_records import ClockRecords
+from replog.replica.sessions.format import VERSIONS, SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
 
@@ -53,6 +54,8 @@ class Proposals:
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self.address_of: Callable[[NodeId], str | None] = lambda _node: None
         """Where clients reach a member."""
+        self.clock_records: ClockRecords | None = None
+        """None unless the state machine needs them."""
         self._own = Numbers()
         """The next sequence numbers for local proposals in the current term."""
         self._settled: dict[int, int] = {}
@@ -174,6 +177,8 @@ class Proposals:
         doubt = self._quarantine.reason()
         if doubt is not None:
             return doubt
+        if self.clock_records is not None and (refusal := self._record_clock(self.clock_records, kind, payloads)):
+            return refusal
         unlogged_bytes = 0
         if self.screen is not None and kind is EntryKind.COMMAND:
             payloads = self.screen(payloads)
@@ -193,6 +198,15 @@ class Proposals:
             space.unlogged_bytes[core.last_index] = unlogged_bytes
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
+
+    def _record_clock(self, records: ClockRecords, kind: EntryKind, payloads: Sequence[bytes]) -> ReplogError | None:
+        """Besides commands, an announcement can run a migration, and an empty entry a timer."""
+        term, runs_application = self._core.term, kind is EntryKind.COMMAND or payloads[0][:1] in (VERSIONS, b"")
+        if not runs_application or (record := records.due(term, self._clock.now(term))) is None:
+            return None
+        if (refusal := self._append(EntryKind.SYSTEM, [record])) is None:
+            records.appended(term, record)
+        return refusal
 
     def announce(self, payload: bytes) -> EntryId:
         """Append a SYSTEM entry. Raises why it was refused."""

@@ -33,6 +33,7 @@ from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, Fail, Fenced, MessageRejected, Observe, Persist, Resolve, Send
 from replog.replica.inputs import Inputs
+from replog.replica.log.clock_records import ClockRecords
 from replog.replica.log.entries import Entries
 from replog.replica.memory import Memory, Meter
 from replog.replica.messages import (
@@ -83,12 +84,13 @@ class Replica:
         application: Application,
         draw_timeout: Callable[[], int],
         random_bits: Callable[[], int] = int,
+        unix_ms: Callable[[], int] | None = None,
         meter: Meter | None = None,
     ) -> None:
         """`application` must be at `initial_applied_index(storage, application)`.
 
         `random_bits` adds random bits to history ids and nonces, which otherwise follow from the
-        directory and the timeouts.
+        directory and the timeouts. `unix_ms` is the wall clock that replicated objects get.
         """
         cluster, node, found = config.cluster, config.node, storage.recovered
         self.config = config
@@ -110,6 +112,9 @@ class Replica:
         self.space = space = SpaceGuard(context, memory, state)
         self._proposals = Proposals(context, state, space)
         self.peers = peers = Peers(context, state, self._proposals, random_bits)
+        if unix_ms is not None and application.hooks._replog_needs_clock():
+            self._proposals.clock_records = records = ClockRecords(unix_ms, random_bits)
+            records.cluster_version = peers.announcer.required_version
         self.admission, space.understands = peers.admission, peers.knows_version_4
         self.corruption = CorruptionRepair(context, state, peers)
         self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)

@@ -8,7 +8,7 @@ from functools import lru_cache
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import encode
 from replog.objects.encoding.schema import Schema, names_in
@@ -23,6 +23,8 @@ from replog.objects.evolution.versions import (
     agreed_parameters,
     targets_of,
 )
+from replog.objects.moments import Moment, at
+from replog.objects.rollback.muting import muted_logging
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -67,7 +69,7 @@ class Announcements:
                     schemas[node] = schema
         if cluster_version >= VERSION_4:
             news = Announcement(list(members), {node: commands[node] for node in schemas}, schemas)
-            news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas})
+            news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas}, cluster_version)
             if cluster_version >= VERSION_5 and cluster_version > versions.cluster_version:
                 news.cluster_version = cluster_version
             if not versions.schemas:
@@ -90,7 +92,7 @@ class Announcements:
         return news if news.schemas or not versions.schemas else None
 
     def _due_migrations(
-        self, versions: Versions, members: Sequence[NodeId], schemas: Mapping[NodeId, Schema]
+        self, versions: Versions, members: Sequence[NodeId], schemas: Mapping[NodeId, Schema], cluster_version: int
     ) -> list[str]:
         """The objects that every member can migrate.
 
@@ -106,7 +108,8 @@ class Announcements:
                 continue
             try:
                 if name not in self._rehearsed:
-                    lineage.migrated(stored, agreed.version, keeps_ints=versions.keeps_ints)
+                    with muted_logging, at(Moment.local() if cluster_version >= VERSION_10 else None):
+                        lineage.migrated(stored, agreed.version, keeps_ints=versions.keeps_ints)
             except IncompatibleSchema as error:
                 logger.exception("%s stays at version %d: %s", name, stored.version, error.problems[0])
             else:

@@ -25,6 +25,7 @@ import msgspec
 from msgspec import Raw
 
 from replog.errors import IncompatibleSchema, SnapshotCorrupt, UpgradePending, WrongClass
+from replog.objects import moments
 from replog.objects.binding import check_object
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.declarations import declared, migrations_of
@@ -47,6 +48,7 @@ from replog.objects.evolution import remedies
 from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.evolution.versions import Stored
 from replog.objects.hosted import Hosted
+from replog.objects.moments import Moment
 from replog.objects.replicated import Applying, Replicated, set_state
 from replog.objects.state import Attributes
 from replog.system.interrupts import reraise_if_interrupt
@@ -199,10 +201,12 @@ class ObjectLineage:
         assert found is not None
         return found
 
-    def replace(self, generation: Generation, attributes: Attributes) -> Callable[[], None]:
+    def replace(
+        self, generation: Generation, attributes: Attributes, moment: Moment | None = None
+    ) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `IncompatibleSchema`."""
         try:
-            put = generation.hosted.replace(attributes)
+            put = generation.hosted.replace(attributes, moment)
         except SnapshotCorrupt as error:
             raise IncompatibleSchema([remedies.unreadable(str(error), generation.schema.version)]) from error
 
@@ -214,7 +218,9 @@ class ObjectLineage:
 
         return install
 
-    def follow(self, before: Stored | None, after: Stored | None, *, is_first: bool, keeps_ints: bool) -> bool:
+    def follow(
+        self, before: Stored | None, after: Stored | None, moment: Moment, *, is_first: bool, keeps_ints: bool
+    ) -> bool:
         """Bring the state in line with an announcement, and return whether `advance` is due.
 
         `is_first` is true for the cluster's first announcement. Raises `IncompatibleSchema`.
@@ -229,7 +235,9 @@ class ObjectLineage:
             return True
         if before.version == after.version and before.state in (None, after.state):
             return False
-        self.replace(*self.migrated(before, after.version, keeps_ints=keeps_ints))()
+        with moments.at(moment):
+            generation, attributes = self.migrated(before, after.version, keeps_ints=keeps_ints)
+        self.replace(generation, attributes, moment)()  # after a migration, no field is missing
         return True
 
     def restore_ints(self, stored: Stored | None) -> None:

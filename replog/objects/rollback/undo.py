@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 from replog.objects.calls import encode
+from replog.objects.moments import Moment, at, current, source_of
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.rollback.comparison import unchanged_attributes
 from replog.objects.rollback.copying import Copier, DeepCopier
@@ -24,8 +25,8 @@ from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 
-Step = bytes | int
-"""An encoded command, or a time that `advance` was called with."""
+Step = bytes | int | Moment
+"""An encoded command, a time that `advance` was called with, or the moment of the next of these."""
 
 
 class ShadowCopy:
@@ -34,6 +35,8 @@ class ShadowCopy:
     def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object]) -> None:
         """`run` applies an encoded command to an object."""
         self.steps: list[Step] = []
+        self.moment: Moment | None = None
+        """That of the last step that has asked for one, which may be the step that is running."""
         self._original = original
         self._run = run
         self.instance = type(original).__new__(type(original))
@@ -51,13 +54,17 @@ class ShadowCopy:
         is nondeterministic.
         """
         steps, self.steps[:] = self.steps[:], []
+        if not steps:
+            return True
         try:
-            with muted_logging:
+            with muted_logging, at(self.moment):
                 for step in steps:
-                    if type(step) is int:
+                    if type(step) is Moment:
+                        self.moment, current.source = step, source_of(step)
+                    elif type(step) is int:
                         self.instance.advance(step)
                     else:
-                        self._run(self.instance, step)  # type: ignore[arg-type]  # the line above has narrowed it
+                        self._run(self.instance, step)  # type: ignore[arg-type]  # the lines above narrow it
         except Exception:
             logger.exception(
                 "a command of %r failed when it was replayed: commands must not depend on a clock, randomness or"
@@ -77,7 +84,7 @@ class ShadowCopy:
         """
         copy = type(self._original).__new__(type(self._original))
         set_state(copy, _copy_state(self.instance, _SetReorderer if reorder_sets else Copier))
-        with muted_logging:
+        with muted_logging, at(self.moment):
             result = encode_result(self._run(copy, step))
         return vars(copy), result
 

@@ -9,6 +9,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
+from replog.system.wall_clock import clocks
 from replog.testing.shell.loop import Deadlock, Livelock, VirtualLoop
 from replog.testing.shell.network import VirtualNetwork
 from replog.testing.shell.tasks import describe
@@ -17,6 +18,8 @@ _T = TypeVar("_T")
 SECONDS_MAX: Final = 24 * 3600.0
 SETTLE_SECONDS: Final = 1.0
 """Whatever still runs this long after the program ends has leaked."""
+_BEGINNING: Final = 1_735_689_600
+"""The time of `replog.now` when a virtual loop starts: 2025-01-01 in UTC."""
 _CANCEL_SECONDS: Final = 60.0
 """For leftover tasks to end when they are cancelled."""
 _CLOSE_SECONDS: Final = 0.001
@@ -83,6 +86,10 @@ class Steps:
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
         self._random_state = random.Random(f"random {loop.seed}").getstate()
+        clocks.virtual.append(self._unix_seconds)
+
+    def _unix_seconds(self) -> float:
+        return _BEGINNING + self.loop.time()
 
     def run(self, work: Coroutine[Any, Any, _T], seconds_max: float) -> _T:
         """Run `work` to its end. Raises what it raises, and as the function `run`."""
@@ -96,6 +103,7 @@ class Steps:
             try:
                 return _clean_up(self.loop)
             finally:
+                clocks.virtual.remove(self._unix_seconds)
                 self.loop.close()
 
     def first_error(self) -> BaseException | None:
