@@ -35,7 +35,7 @@ _R = TypeVar("_R")
 class Lease:
     """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
 
-    def __init__(self, held: lease.Lease) -> None:
+    def __init__(self, held: lease.Lease, description: str = "") -> None:
         """Must be called on the loop that renews `held`."""
         self.name = held.name
         self.token = held.token
@@ -43,6 +43,7 @@ class Lease:
         self.lost = threading.Event()
         """Set when the lock is lost or released. `lease.lost.wait(5)` is an interruptible sleep."""
         self._held = held
+        self._description = description or f"the lock {held.name!r}"
         self._thread: LoopThread | None = None
         self._loss_watcher: asyncio.Task[None] | None = None
         self._ahead = time.monotonic() - asyncio.get_running_loop().time()
@@ -64,7 +65,7 @@ class Lease:
     def check(self) -> None:
         """Raise `LeaseLost` unless the lock is still held. Call it between steps of long work."""
         if not self:
-            raise LeaseLost(f"the lock {self.name!r}")
+            raise LeaseLost(self._description)
 
     def __bool__(self) -> bool:
         return self.remaining > 0
@@ -249,8 +250,19 @@ class Working(Proxy[queue.Working[_T]]):
     exponential backoff. If the process dies or cannot reach the cluster, it is redelivered after
     `ttl` seconds.
 
+    A thread cannot be cancelled, so long work should check `lease` between its steps.
+
     Threads may share one object; each gets its own jobs.
     """
+
+    def __init__(self, access: Wrapper, inner: queue.Working[_T]) -> None:
+        super().__init__(access, inner)
+        self._leases = WeakKeyDictionary[object, Lease]()
+
+    @property
+    def lease(self) -> Lease:
+        """The claim of the job that this thread is working on. It is true while the claim holds."""
+        return self._leases[self._inner._claim_of(threading.current_thread())]
 
     def __enter__(self) -> queue.Job[_T]:
         """Claim a job. Raises `TimeoutError` if none arrives in time."""
@@ -259,6 +271,9 @@ class Working(Proxy[queue.Working[_T]]):
 
         async def enter() -> queue.Job[_T]:
             call.append(await self._inner._enter_for(user))
+            claim = self._inner._claim_of(user)
+            mine = self._leases[claim] = Lease(claim.lease, claim.name)
+            mine._loss_watcher = asyncio.get_running_loop().create_task(_propagate_loss(claim.lease, mine))
             return call[0]
 
         async def give_back() -> None:

@@ -9,21 +9,21 @@ import asyncio
 from contextlib import suppress
 from heapq import heappop, heappush
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from replog.errors import LeaseLost, ReplogError, UnknownCall
+from replog.errors import LeaseLost, NodeStopped, ReplogError, UnknownCall
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
+from replog.objects.recipes.lease import Lease, LeaseKeeper
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import LEAVE_SECONDS, RESPONSE_SECONDS, call_with_retries, in_background, shielded
 from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
 _T = TypeVar("_T")
-_RENEWALS: Final = 3
 _WAIT_SECONDS: Final = 60.0
 _ELECTION_SECONDS: Final = 3.0
 """How long a non-blocking worker waits for a response, enough to outlast a leader election."""
@@ -253,12 +253,53 @@ class Queue(Replicated, Generic[_T]):
         return self.ends.get(number, self.rests.get(number))
 
 
+class _Claim(LeaseKeeper, Generic[_T]):
+    """Renews the claim of one job, and detects its loss as the holder of a lock does."""
+
+    lease: Lease
+
+    def __init__(self, access: ObjectCalls, queue: Queue[_T], job: Job[_T], ttl: float) -> None:
+        super().__init__(f"job {job.number}", ttl, f"job {job.number}")
+        self.job = job
+        self.stopped: NodeStopped | None = None
+        self._access = access
+        self._queue = queue
+
+    async def begin(self, sent: float) -> None:
+        """`sent` is when the job was requested. That may be long ago if there was no leader."""
+        now = asyncio.get_running_loop().time()
+        if now - sent > self._ttl / 2:
+            with suppress(ReplogError):
+                sent = now if await self._renew_once(self._ttl / 2) else sent
+        self._hold(self.job.attempt, sent)._release = None  # only the end of the block ends a job
+
+    async def _renew_once(self, timeout: float) -> bool:
+        calls, job = self._access.options(timeout=timeout), self.job
+        try:
+            return await calls.call(self._queue.extend, job.number, job.attempt, int(self._ttl * 1000))
+        except NodeStopped as error:
+            self.stopped = error
+            raise
+
+    async def _leave(self, timeout: float) -> bool:
+        return await self._access.options(timeout=timeout).call(self._queue.release, self.job.number, self.job.attempt)
+
+    def end(self) -> bool:
+        """Stop renewing. Returns whether the loss, and nothing else, has cancelled the block."""
+        for each in filter(None, (self._timer, *self._tasks)):
+            each.cancel()
+        self.lease.lost.set()
+        return self._has_cancelled and self._block is not None and self._block.uncancel() <= self._cancelling
+
+
 class Working(Generic[_T]):
     """A context manager that claims one job for the duration of a block. See `ObjectAccess.job`.
 
     The job is acknowledged when the block ends. If the block raises, the job is redelivered with
     exponential backoff; if it is cancelled, immediately. If the process dies or cannot reach the
     cluster, the job is redelivered after `ttl` seconds.
+
+    If the claim is lost while the block runs, the block is cancelled and `LeaseLost` is raised.
 
     Tasks may share one object; each gets its own jobs.
     """
@@ -271,23 +312,42 @@ class Working(Generic[_T]):
         self._queue = queue
         self._ttl, self._ttl_ms = ttl, int(ttl * 1000)
         self._timeout = timeout
-        self._blocks = Blocks[tuple[Job[_T], asyncio.Task[None]]]()
+        self._blocks = Blocks[_Claim[_T]]()
+
+    @property
+    def lease(self) -> Lease:
+        """The claim of the job that this task is working on. It is true while the claim holds."""
+        return self._claim_of(asyncio.current_task()).lease
+
+    def _claim_of(self, user: object) -> _Claim[_T]:
+        if (claim := self._blocks.innermost(user)) is None:
+            raise RuntimeError("`lease` exists only inside the `with` block, in the task or thread that entered it")
+        return claim
 
     async def __aenter__(self) -> Job[_T]:
         """Claim a job. Raises `TimeoutError` if none arrives in time."""
-        return await self._enter_for(asyncio.current_task())
+        job = await self._enter_for(task := asyncio.current_task())
+        self._claim_of(task).enter_block()
+        return job
 
     async def _enter_for(self, user: object) -> Job[_T]:
         """`user`: the task or thread that wants a job."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + self._timeout if self._timeout is not None else float("inf")
+        sent = clock()
         while (job := await self._get(deadline)) is None:
             if clock() >= deadline:
                 raise TimeoutError("no job became available before the timeout")
             while not await self._wait(min(_WAIT_SECONDS, max(deadline - clock(), 0.0))) and clock() < deadline:
                 pass  # an idle worker writes nothing to the log
-        renewing = asyncio.get_running_loop().create_task(self._renew(job), name=f"replog-job-{job.number}")
-        self._blocks.enter(user, (job, renewing))
+            sent = clock()
+        claim = _Claim(self._access, self._queue, job, self._ttl)
+        try:
+            await claim.begin(sent)
+        except asyncio.CancelledError:
+            in_background(claim.release())
+            raise
+        self._blocks.enter(user, claim)
         return job
 
     async def _wait(self, seconds: float) -> bool:
@@ -322,13 +382,6 @@ class Working(Generic[_T]):
             if job is not None:
                 await self._access.call(self._queue.release, job.number, job.attempt)
 
-    async def _renew(self, job: Job[Any]) -> None:
-        while True:
-            await asyncio.sleep(self._ttl / _RENEWALS)
-            with suppress(ReplogError):
-                if not await self._access.call(self._queue.extend, job.number, job.attempt, self._ttl_ms):
-                    return
-
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -337,12 +390,17 @@ class Working(Generic[_T]):
 
     async def _leave_for(self, user: object, kind: type[BaseException] | None) -> None:
         """`kind` is the type of the exception that the block raised."""
-        job, renewing = self._blocks.leave(user)
-        renewing.cancel()
-        if kind is None:
-            await shielded(self._end(job, kind))
-        else:
-            await asyncio.wait([in_background(self._end(job, kind))], timeout=LEAVE_SECONDS)
+        claim = self._blocks.leave(user)
+        was_cancelled = claim.end()
+        if kind is None:  # the work is done, and the cluster knows whether the claim still holds
+            if was_cancelled:
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(0)  # the block ended just before the cancellation reached it
+            await shielded(self._end(claim.job, kind))
+            return
+        await asyncio.wait([in_background(self._end(claim.job, kind))], timeout=LEAVE_SECONDS)
+        if was_cancelled and issubclass(kind, asyncio.CancelledError):
+            raise claim.stopped or LeaseLost(claim.name)
 
     async def _end(self, job: Job[_T], kind: type[BaseException] | None) -> None:
         if kind is not None:
