@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import dis
+import sys
 from collections.abc import Iterable, Iterator
-from types import FunctionType
+from datetime import datetime
+from random import Random
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from replog.objects.encoding import records
 from replog.text.source import nested_code
 
 _STORES: Final = frozenset({"STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"})
@@ -30,6 +34,59 @@ _NOT_IMPLICIT: Final = frozenset(
 )
 """A dry run intercepts these special methods, or never calls them."""
 _LIBRARIES: Final = ("builtins", "typing", "replog", "pydantic", "msgspec", "attr", "enum", "collections")
+_SOURCES: Final = frozenset(
+    {"time", "time_ns", "monotonic", "perf_counter", "now", "utcnow", "today", "uuid1", "uuid4", "uuid7", "urandom"}
+)
+_SOURCE_MODULES: Final = ("time", "datetime", "uuid", "os", "posix", "nt")
+_RANDOM_MODULES: Final = ("random", "secrets")
+
+
+def may_vary(function: object, cls: type) -> bool:
+    """Whether a method of `cls`, or application code that it names, refers to a clock or chance.
+
+    That is no error, since the value may only be logged. It selects the costly checks.
+    """
+    members = _own_members(cls)
+    pending: list[Any] = [function]
+    seen: dict[int, object] = {}
+    while pending:
+        if id(each := pending.pop()) in seen:
+            continue
+        seen[id(each)] = each
+        if _is_source(each):
+            return True
+        if isinstance(each, type) and _is_application(each.__module__):
+            pending += _own_members(each).values()
+            pending += [it.factory for it in records.defaults_of(each).values()] if records.is_record(each) else []
+        for inner in _functions(each):
+            if _is_application(inner.__globals__.get("__name__", "")):
+                pending += _named_values(inner, members)
+    return False
+
+
+def _named_values(function: FunctionType, members: dict[str, Any]) -> Iterator[Any]:
+    """What the names in `function` may stand for, also as attributes of the modules among them."""
+    names = {name for code in nested_code(function.__code__) for name in code.co_names}
+    found = [scope[name] for scope in (function.__globals__, members) for name in names if name in scope]
+    yield from found
+    for module in (each for each in found if type(each) is ModuleType):
+        yield from (vars(module)[name] for name in names if name in vars(module))
+    if not names.isdisjoint({"datetime", "date"}):
+        yield from (getattr(datetime, name) for name in names & {"now", "utcnow", "today"})
+
+
+def _is_source(value: Any) -> bool:
+    if not issubclass(type(value), (FunctionType, BuiltinFunctionType, MethodType)):
+        return False
+    owner = getattr(value, "__self__", None)
+    if issubclass(type(owner), Random):
+        return True
+    module = owner.__module__ if isinstance(owner, type) else value.__module__
+    return module in _RANDOM_MODULES or (module in _SOURCE_MODULES and value.__name__ in _SOURCES)
+
+
+def _is_application(module: str) -> bool:
+    return not _is_library(module) and module.partition(".")[0] not in sys.stdlib_module_names
 
 
 def writing_special_method(classes: Iterable[type]) -> str:

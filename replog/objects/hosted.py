@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
-from replog.objects.code_search import writing_special_method
+from replog.objects.code_search import may_vary, writing_special_method
 from replog.objects.encoding import tags
 from replog.objects.encoding.survey import has_more_values
-from replog.objects.moments import Moment, at
+from replog.objects.moments import REPLACEMENTS, Moment, at
 from replog.objects.replicated import Applying, Binding, Replicated, set_state
 from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.dry_run import DryRun
@@ -39,12 +39,15 @@ COMPARED_EVERY: Final = 16
 _SLOW_ROLLBACK_SECONDS: Final = 0.01
 _READ_BUDGET: Final = 1_000
 """How many values an `Imprint` records for each query."""
-_ADVICE: Final = (
-    "Look for random, uuid, time, datetime, set iteration order and state outside the object. Compute such values"
-    " before the call and pass them as arguments, and sort what comes out of a set"
+ADVICE: Final = (
+    f"{REPLACEMENTS}. Pass what comes from outside the object as an argument, and sort what comes out of a set"
 )
 
 logger = named_logger("replog")
+
+
+class NotRepeatable(TypeError):
+    """A second run of a command has left another state. The command is rolled back."""
 
 
 class Runner(NamedTuple):
@@ -107,7 +110,7 @@ class Hosted:
             self._check_state()
         if self.shadow is not None:
             if count <= REPEATED_CALLS:
-                self._check_repeatable(self.shadow, method, payload)
+                self._check_repeatable(self.shadow, method, payload, count)
             self.shadow.steps.append(payload)
 
     def _check_state(self) -> None:
@@ -119,25 +122,30 @@ class Hosted:
                 self.shadow.undo_all()
                 raise
 
-    def _check_repeatable(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes) -> None:
-        """Raise `TypeError` if rerunning the last command leaves a different state.
+    def _check_repeatable(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, count: int) -> None:
+        """Raise `NotRepeatable` if rerunning the last command leaves a different state.
 
         If only the result differs, the command stands and an error is logged: whether that is
         detected varies between nodes, so it must not affect their states.
         """
         is_tiny = partial(self.state.encode_small, values_max=TINY)
-        if not (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance)):
+        # One pass over a large state is affordable for a command that is likely to fail the check.
+        is_suspect = count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self._suspects
+        if is_suspect and not shadow.catch_up():
             return
+        if not (is_suspect or (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance))):
+            return
+        reorderings = (False, True) if is_tiny(self.instance) else (False,)
         try:
             encode_result = method.result_encoder(type(self._decode(payload)), self._by.cluster_version)
-            runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in (False, True)]
+            runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
             found = next(filter(None, (self._difference(state) for state, _ in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before
             runs, found = [], f"it has raised {type(error).__name__}: {error}"
         if found:
             shadow.undo_all()
-            raise TypeError(f"{method.name} does not do the same on every node: run again, {found}. {_ADVICE}")
-        one, other = (result for _, result in runs)
+            raise NotRepeatable(f"{method.name} does not do the same on every node: run again, {found}. {ADVICE}")
+        one, other = runs[0][1], runs[-1][1]
         if one != other and method.name not in self._differed:
             self._differed.add(method.name)
             logger.error(
@@ -145,8 +153,16 @@ class Hosted:
                 method.name,
                 _shown(one),
                 _shown(other),
-                _ADVICE,
+                ADVICE,
             )
+
+    @cached_property
+    def _suspects(self) -> set[str]:
+        """The commands whose code refers to a clock or to randomness."""
+        cls = type(self.instance)
+        return {
+            each.name for function, each in self.methods.items() if each.kind == "command" and may_vary(function, cls)
+        }
 
     def _difference(self, state: Attributes) -> str:
         """How `state`, left by a rerun, differs from the object's; empty if it does not."""
@@ -280,11 +296,26 @@ class Hosted:
                 self.shadow.undo()
             elif obstacle := self._obstacle(self.shadow, method, payload, error):
                 began = perf_counter()
-                self.shadow.undo()
+                self._undo_fully(self.shadow, payload)
                 self._report_rollback(method, obstacle, perf_counter() - began)
         except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
+
+    def _undo_fully(self, shadow: ShadowCopy, payload: bytes) -> None:
+        # A command that iterates over a set may fail elsewhere on the copy, which proves nothing.
+        has_sets = any(codec.model.has_sets for codec in self.state.codecs.values())
+        if self._by.cluster_version >= VERSION_10 and self._suspects and not has_sets:
+            after, difference = shadow.after_failure(payload), ""
+            with suppress(TypeError, ValueError, OverflowError, RecursionError):  # the command has left a mess
+                difference = self._difference(after) if after.keys() == vars(self.instance).keys() else ""
+            if difference:
+                shadow.undo_change(after)
+                if ADVICE not in self._differed:
+                    self._differed.add(ADVICE)
+                    logger.error("commands do not do the same on every node: run again, %s. %s", difference, ADVICE)
+                return
+        shadow.undo()
 
     def _obstacle(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, error: BaseException) -> str:
         """Why the failed call needs a full rollback; empty if the object has its previous state."""

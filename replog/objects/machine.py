@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_2, VERSION_4
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10
 from replog.errors import (
     IncompatibleSchema,
     LocalFailure,
@@ -43,7 +43,7 @@ from replog.objects.evolution.versions import (
     targets_of,
 )
 from replog.objects.exceptions import with_details, without_details
-from replog.objects.hosted import CHECKED_CALLS, Hosted, Runner
+from replog.objects.hosted import ADVICE, CHECKED_CALLS, Hosted, NotRepeatable, Runner
 from replog.objects.moments import NEEDS_CLOCK, LoggedClock, NoClock, current
 from replog.objects.position import Position
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
@@ -65,6 +65,8 @@ _STEPS_BYTES_MAX: Final = 256 * 1024
 _PAUSE_MS: Final = 1_000
 _STEP_BYTES: Final = 64
 """The minimum size charged per step. Shadow copies catch up after `_STEPS_BYTES_MAX` of steps."""
+_REFUSED: Final = -1
+"""In place of its number of checked calls: the command was found to be nondeterministic."""
 _BUILT_IN: Final = (LOCKS_NAME, BARRIERS_NAME)
 Objects = Replicated | Sequence[Replicated | Declaration] | Mapping[str, Replicated | Declaration]
 _BUGS: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
@@ -214,7 +216,8 @@ class ObjectMachine(VersionedStateMachine):
             exact = self.cluster_version >= VERSION_4 and is_exact(payload)
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
-        hosted.undo(method, payload, error)
+        if self._checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
+            hosted.undo(method, payload, error)
         if isinstance(error, NoClock):
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
@@ -400,6 +403,8 @@ class ObjectMachine(VersionedStateMachine):
 
     def _runner(self, arguments: type[msgspec.Struct]) -> Runner:
         hosted, method = self._methods[arguments]
+        if self._checked.get(method.name) == _REFUSED:
+            return hosted.runner(method, arguments)._replace(function=partial(_refuse, method.name))
         if method.undo and self._checked.get(method.name, 0) < CHECKED_CALLS:
             return hosted.runner(method, arguments, partial(self._check_call, hosted, method))
         return hosted.runner(method, arguments)
@@ -410,7 +415,20 @@ class ObjectMachine(VersionedStateMachine):
         if count == CHECKED_CALLS:
             for call_type in self._runners.keys() & method.call_types:
                 self._runners[call_type] = hosted.runner(method, call_type)
-        hosted.check_call(method, payload, count)
+        try:
+            hosted.check_call(method, payload, count)
+        except NotRepeatable as error:
+            if self.cluster_version >= VERSION_10:
+                self._checked[method.name] = _REFUSED
+                for call_type in self._runners.keys() & method.call_types:
+                    self._runners[call_type] = self._runner(call_type)
+            raise TypeError(*error.args) from None  # nodes compare the class, and callers catch it
+
+    def _replog_code_changed(self) -> None:
+        """The refused commands may have been fixed, so their checks begin again."""
+        if _REFUSED in self._checked.values():
+            self._checked = {name: count for name, count in self._checked.items() if count != _REFUSED}
+            self._admit()
 
     # -- time -------------------------------------------------------------------------------------
 
@@ -554,6 +572,10 @@ class ObjectMachine(VersionedStateMachine):
         self.versions, self.__position.clock = found.versions, found.clock
         self._checked = {self.code.command_name(name): count for name, count in found.checked.items()}
         self._admit()
+
+
+def _refuse(name: str, *_: object) -> None:
+    raise TypeError(f"{name} does not do the same on every node, and is refused until the code changes. {ADVICE}")
 
 
 def _named(objects: Any, removed: list[str]) -> Iterator[tuple[str, Replicated]]:

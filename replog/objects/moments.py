@@ -27,6 +27,7 @@ NEEDS_CLOCK: Final = (
     "replog.now, replog.random and replog.uuid4 need cluster version 10, which is in force once all members have"
     " been running together on replog 0.12 or later"
 )
+REPLACEMENTS: Final = "Use replog.now(), replog.uuid4() and replog.random() in place of datetime, time, uuid and random"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _HELD_MS_MAX: Final = 5_000
 """Time stands still after a smaller step back. A larger one corrects a clock that was wrong."""

@@ -27,12 +27,14 @@ from replog.errors import (
 )
 from replog.filesystem import OS_FILE_SYSTEM, join
 from replog.node.code_version import code_version
+from replog.objects import moments
 from replog.objects.binding import name_in_cluster, named
 from replog.objects.calls import EXACT, encode, tag_of
 from replog.objects.encoding.conversion import Keeps, if_rounded, never
 from replog.objects.encoding.schema import widens
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Trial, UpgradeFinding
+from replog.objects.evolution.repeatability import varying_defaults, varying_migrations
 from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
@@ -52,6 +54,7 @@ from replog.storage.snapshots import files
 from replog.storage.snapshots.format import snapshot_name
 from replog.storage.snapshots.store import newest_usable
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
+from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 from replog.text.escaping import readable
 from replog.types import INDEX_MAX, CommandError, EntryFrames, Index, Membership, Term, Time
 
@@ -149,7 +152,7 @@ async def check_cluster(
 def cluster_findings(machine: ObjectMachine, versions: Versions) -> list[UpgradeFinding]:
     """Without the nodes' data, whatever could go wrong on one of them is an error."""
     at_best = machine.code.findings(versions, Trial(has_snapshot=True))
-    return [
+    return [*map(UpgradeFinding, varying_defaults(machine.code, versions))] + [
         each if each in at_best else UpgradeFinding(f"{each.message}. {_DEPENDS_ON_DATA}")
         for each in machine.code.findings(versions)
     ]
@@ -175,6 +178,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
             problems += _rounded(machine, machine.restored, if_rounded)
         is_unverified = machine.trial.has_replayed and not machine.recorded_index  # it may have rounded already
         problems += _rounded(machine, _take_snapshot(machine), _is_large if is_unverified else if_rounded)
+        problems += (*varying_defaults(machine.code, versions), *varying_migrations(machine.code, versions))
         _rehearse(machine)
     except SnapshotCorrupt as error:
         raise no_objects from error
@@ -203,7 +207,8 @@ def _replay(machine: TrialMachine, directory: str) -> None:
         applier = Applier(application, log, index, Membership())
         applier.audit = replay = _TrialReplay(application, marks, index, machine, directory)
         machine.recorded_index = replay.last_index
-        applier.replay(log.last_index)
+        with shifted_clocks(lambda: DISTANT_SECONDS * (moments.current.source is not None)):
+            applier.replay(log.last_index)
 
 
 class _TrialReplay(Replay):

@@ -24,19 +24,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import ExitStack
 from functools import wraps
 from itertools import pairwise
 from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
 from replog.client import ReplogClient
 from replog.node.node import Node
+from replog.objects import moments
 from replog.objects.binding import method_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.canonical import comparable
 from replog.objects.machine import ObjectMachine, Objects
 from replog.statemachine import StateMachine
+from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.shell.cluster import VirtualCluster
+from replog.testing.shell.hosts import HOST
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.shell.running import Steps, run
 from replog.types import Index, NodeId
@@ -83,6 +87,8 @@ class Cluster:
         self._steps: Steps | None = None
         self._inner: VirtualCluster | None = None
         self._client: ReplogClient | None = None
+        self._clocks = ExitStack()
+        self._is_making = False
 
     # -- start and end ----------------------------------------------------------------------------
 
@@ -100,24 +106,40 @@ class Cluster:
     async def _start(self) -> VirtualCluster:
         assert self._inner is None, "a cluster can be used only once; create a new one"
         inner = self._inner = VirtualCluster(
-            self._make,
+            self._make_objects,
             count=self._size,
             cluster_options={**_TIMES, **self._options.get("cluster_options", {})},
             node_options=self._options.get("node_options"),
         )
+        self._clocks.enter_context(shifted_clocks(self._clock_shift))
         try:
             await inner.start()
             await inner.leader()
         except BaseException:
-            await inner.stop()
+            with self._clocks:
+                await inner.stop()
             raise
         return inner
+
+    def _make_objects(self) -> StateMachine | Objects:
+        self._is_making = True
+        try:
+            return self._make()
+        finally:
+            self._is_making = False
+
+    def _clock_shift(self) -> int:
+        """Constructors and commands see another date on each node, which exposes its use."""
+        host, names = HOST.get(), self._inner.names if self._inner is not None else ()
+        is_replicated = self._is_making or moments.current.source is not None
+        return DISTANT_SECONDS * names.index(host.name) if is_replicated and host and host.name in names else 0
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         assert self._steps is not None
         try:
             self.run(self._stop(error))
         finally:
+            self._clocks.close()
             left = self._steps.end()
         if left and error is None:
             raise left from self._steps.first_error()
@@ -130,7 +152,8 @@ class Cluster:
             if error is None:
                 await self._check_agreement()
         finally:
-            await self.virtual.stop()
+            with self._clocks:
+                await self.virtual.stop()
 
     async def _check_agreement(self) -> None:
         """Raise `StateMachineFault` if nodes that have applied the same have different states."""
@@ -315,9 +338,8 @@ def check_agreement(machines: Mapping[NodeId, StateMachine]) -> None:
                 raise StateMachineFault(
                     "determinism",
                     f"{what} is {here!r:.100} on {name}, and {there!r:.100} on {other_name}, after the same commands."
-                    " Every node runs __init__ and each command, so they must be deterministic. Look for random,"
-                    " uuid, time, datetime, id() and state outside the object. Compute such values before the call,"
-                    " and pass them as arguments",
+                    f" Every node runs __init__ and each command, so they must be deterministic. {moments.REPLACEMENTS}"
+                    " in commands, and look for id() and state outside the object",
                 )
 
 

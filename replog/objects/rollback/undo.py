@@ -20,7 +20,9 @@ from replog.objects.moments import Moment, at, current, source_of
 from replog.objects.replicated import Replicated, set_state
 from replog.objects.rollback.comparison import unchanged_attributes
 from replog.objects.rollback.copying import Copier, DeepCopier
+from replog.objects.rollback.merging import without_change
 from replog.objects.rollback.muting import muted_logging
+from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
@@ -87,6 +89,25 @@ class ShadowCopy:
         with muted_logging, at(self.moment):
             result = encode_result(self._run(copy, step))
         return vars(copy), result
+
+    def after_failure(self, step: bytes) -> dict[str, Any]:
+        """The state that the failing command `step` leaves in a copy of the shadow copy."""
+        copy = type(self._original).__new__(type(self._original))
+        set_state(copy, _copy_state(self.instance))
+        with muted_logging, at(self.moment):
+            try:
+                self._run(copy, step)
+            except BaseException as error:  # noqa: BLE001 - it is expected to raise
+                reraise_if_interrupt(error)
+        return vars(copy)
+
+    def undo_change(self, after: dict[str, Any]) -> None:
+        """Undo only the difference between the copy and `after`, and restart from the result."""
+        now, before = vars(self._original), vars(self.instance)
+        state = {name: without_change(now.get(name), value, after.get(name)) for name, value in before.items()}
+        self._original._replog_cache = self.instance._replog_cache = None
+        set_state(self._original, state)
+        self.reset()
 
     def undo(self) -> None:
         """Give the original the state of the copy, which has caught up."""

@@ -1,0 +1,51 @@
+"""Rolls back a failed command when the shadow copy has other values than the object.
+
+That happens if an earlier command has stored a value such as `uuid.uuid4()` without being detected.
+Copying the shadow copy back would replace all of those values, which callers have seen. So the
+failed command is run on a second copy, and only the places that it changes there are restored.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+from replog.objects.encoding import records
+from replog.objects.rollback.copying import Copier
+
+
+def without_change(live: Any, before: Any, after: Any) -> Any:
+    """`live` without the change that has turned `before` into `after`. It reuses `live`."""
+    cls = type(live)
+    if cls is type(before) is type(after):
+        if before == after:
+            return live
+        if isinstance(live, dict):
+            return _mapping(live, before, after)
+        if cls is set:
+            return (live - (after - before)) | Copier().one(before - after)
+        if cls in (list, deque) and len(live) == len(after):
+            return _sequence(live, before, after)
+        if records.is_record(cls) and not records.is_frozen(cls):
+            for name in records.field_names(cls):
+                setattr(live, name, without_change(*(getattr(each, name) for each in (live, before, after))))
+            return live
+    return Copier().one(before)
+
+
+def _mapping(live: dict[Any, Any], before: dict[Any, Any], after: dict[Any, Any]) -> dict[Any, Any]:
+    for _ in range(min(len(live), len(after.keys() - before.keys()))):
+        live.popitem()  # the added keys are the last ones, but may be random too
+    for key, value in before.items():
+        if key not in after:
+            live[key] = Copier().one(value)
+        elif key in live:
+            live[key] = without_change(live[key], value, after[key])
+    return live
+
+
+def _sequence(live: Any, before: Any, after: Any) -> Any:
+    items = [*map(without_change, live, before, after), *Copier().each(list(before)[len(after) :])]
+    live.clear()
+    live.extend(items)
+    return live

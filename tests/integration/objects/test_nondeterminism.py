@@ -1,0 +1,169 @@
+"""Nondeterminism is caught early, and stays caught."""
+
+import itertools
+import random
+import time
+import uuid
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime
+
+import pytest
+
+import replog
+from replog.cluster_version import VERSION_9, VERSION_10
+from replog.testing import StateMachineFault, check_upgrade, cluster
+from tests.unit.objects.samples import alone, apply
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class User:
+    id: uuid.UUID = field(default_factory=uuid.uuid4)
+    visits: int = 0
+
+
+class Users(replog.Replicated):
+    def __init__(self, size: int = 0) -> None:
+        self.users: dict[str, User] = {str(each): User(uuid.UUID(int=each)) for each in range(size)}
+        self.log: list[uuid.UUID] = []
+
+    @replog.command
+    def register(self, name: str, is_random: bool = True) -> None:
+        self.users[name] = User() if is_random else User(uuid.UUID(int=0))
+        self.log.append(self.users[name].id)
+
+    @replog.command
+    def fail(self, name: str) -> None:
+        self.users[name].visits += 1
+        self.register("junk")
+        raise ValueError("no")
+
+
+class FixedUsers(Users):
+    @replog.command
+    def register(self, name: str, is_random: bool = True) -> None:
+        self.users[name] = User(replog.uuid4())
+
+
+def hosted(users, version=VERSION_10):
+    machine = alone(users)
+    machine.set_cluster_version(version)
+    return users, machine
+
+
+@pytest.mark.parametrize("size", [0, 2_000])
+def test_a_command_stays_refused_and_the_error_names_the_replacement(size):
+    users, machine = hosted(Users(size))
+
+    for number in range(120):
+        refusal = apply(machine, users.register, f"user{number}")
+        assert (refusal.kind, "replog.uuid4()" in refusal.message) == ("TypeError", True)
+
+    assert len(users.users) == size
+
+
+def test_an_older_log_replays_with_its_eleventh_call_accepted():
+    users, machine = hosted(Users(), VERSION_9)
+
+    assert [apply(machine, users.register, "ann") is None for _ in range(11)] == [False] * 10 + [True]
+
+
+def test_the_refusal_survives_a_restart_and_ends_with_a_change_of_code():
+    deployed, stub = [Users], Users()
+    with cluster(lambda: {"Users": deployed[-1]()}) as nodes:
+
+        def deploy(cls):
+            deployed.append(cls)
+            for name in ("n1", "n2", "n3"):
+                nodes.run(nodes.virtual.stop(name))
+                nodes.restart(name)
+                nodes.advance(5)
+
+        with pytest.raises(TypeError, match="run again"):
+            nodes.call(stub.register, "ann")
+        deploy(Users)
+        with pytest.raises(TypeError, match="until the code changes"):
+            nodes.call(stub.register, "ann", False)
+        deploy(FixedUsers)
+        nodes.call(stub.register, "ann")
+
+
+def test_a_rollback_keeps_the_values_that_have_escaped_the_checks(caplog):
+    users, machine = hosted(Users())
+    for number in range(15):
+        assert apply(machine, users.register, str(number), number >= 10) is None
+    acknowledged = repr(vars(users))
+
+    for _ in range(2):
+        assert apply(machine, users.fail, "12").kind == "ValueError"
+        assert repr(vars(users)) == acknowledged
+
+    assert caplog.text.count("replog.uuid4()") == 1
+
+
+@pytest.mark.parametrize(
+    "read",
+    [date.today, lambda: datetime.now(UTC).year, lambda: datetime.now(UTC).hour, lambda: time.time() // 86_400],
+)
+@pytest.mark.parametrize("is_initial", [False, True])
+def test_a_test_cluster_exposes_a_coarse_clock(read, is_initial):
+    class Members(replog.Replicated):
+        def __init__(self) -> None:
+            self.since = str(is_initial and read())
+
+        @replog.command
+        def join(self) -> None:
+            self.since += str(is_initial or read())
+
+    real = time.time, vars(datetime)["now"]
+    with pytest.raises(StateMachineFault, match=r"Members\.since.*replog\.now"), cluster(Members) as nodes:
+        nodes.call(Members().join)
+
+    assert (time.time, vars(datetime)["now"]) == real
+
+
+def release(*fields, migrate=None):
+    record = make_dataclass("Record", [("name", str), *fields])
+
+    class Book(replog.Replicated):
+        records: list[record]
+
+        def __init__(self) -> None:
+            self.records = []
+
+        @replog.command
+        def add(self, name: str) -> None:
+            self.records.append(record(name))
+
+        if migrate:
+
+            @replog.migration(2)
+            def rename(self) -> None:
+                self.records[0].name = str(migrate())
+
+    return Book()
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory):
+    config = replog.NodeConfig(node_id="n1", data_dir=str(tmp_path_factory.mktemp("n1")), bind_address="127.0.0.1:0")
+    members, book = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}), release()
+    with replog.blocking.Node(members, config, book) as node:
+        node.call(book.add, "ann")
+    return config.data_dir
+
+
+@pytest.mark.parametrize("in_migration", [False, True])
+@pytest.mark.parametrize(
+    "make", [uuid.uuid4, date.today, random.random, itertools.count().__next__, replog.uuid4, replog.now]
+)
+def test_the_check_reports_values_that_would_differ_between_the_nodes(directory, make, in_migration):
+    added = "extra", type(make()), field(default_factory=make)
+    book = release(migrate=make) if in_migration else release(added)
+
+    if make in (replog.uuid4, replog.now):
+        assert not check_upgrade(book, data_dir=directory)
+    else:
+        with pytest.raises(replog.errors.IncompatibleSchema, match=r"(migration of|added field) Book.*replog\.now"):
+            check_upgrade(book, data_dir=directory)
