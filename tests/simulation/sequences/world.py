@@ -565,11 +565,20 @@ class World:
             self._members.discard(old)
             self._growable.discard(old)
         if kind == "overlap":
-            await self.round()
+            await self._await_demotion(old, new)
         else:
             if kind.endswith(("-address", "-both")):
                 cluster.addresses[new] = address
             await self._join(new, beside=min(others))
+
+    async def _await_demotion(self, old: str, new: str) -> None:
+        """Until then the cluster has four voters, and tolerates no further failure."""
+        deadline = self._now() + HEAL_SECONDS
+        while old in (membership := self.cluster.nodes[new].status().membership).all_voters or membership.is_joint:
+            if self._now() > deadline:
+                raise Violation("dead voter", f"{old} is still a voter, although {new} has taken its place")
+            await asyncio.sleep(_POLL_SECONDS)
+        await self.round()
 
     async def _join(self, name: str, beside: str = "") -> None:
         """Start an empty node with seeds, on the side of a member. It must become a voter."""
