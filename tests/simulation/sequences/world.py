@@ -514,11 +514,11 @@ class World:
         Returns whether there was one.
         """
         cluster, copies, majority = self.cluster, self.copies, self._majority()
-        leaders = [cluster.nodes[name].status() for name in cluster.leaders() if name in self._serving]
+        serving = [cluster.nodes[name].status() for name in sorted(self._serving.keys() & cluster.nodes.keys())]
         admitted = [
             name
             for name, node in copies.ids.items()
-            for status in leaders[:1]
+            for status in serving[:1]
             if node in status.membership.members and status.membership.members[node].address == copies.addresses[name]
         ]
         for name in admitted:
@@ -536,7 +536,7 @@ class World:
             self._faults[node].add("forgot")
             self._refusals.pop(node, None)
             self._seeded |= self._members
-            self._partition(self._side - {node} if leaders[0].node_id not in self._side else self._side | {node})
+            self._partition(self._side - {node} if serving[0].node_id not in self._side else self._side | {node})
         return bool(admitted)
 
     # -- replacements -----------------------------------------------------------------------------
