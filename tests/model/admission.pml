@@ -24,9 +24,15 @@ inline compare_logs(a, b) {
     END; END
 }
 
+/* The rule `copy`, and the condition of `superseded` that the peer has answered at its address. */
+#define IGNORES(n, peer) (!NO_COPY && IS_COPY(peer))
+
 /* Within a d_step, the first row that applies decides. */
 inline decide(n, peer) {
     if
+    :: IGNORES(n, peer) -> /* copy */
+        verdict[n] = refuse;
+        NOTE(original_serves_beside_copy, n)
     :: !NO_SUPERSEDED && IS_FOREIGN(n, peer) && EPOCH(peer) > EPOCH(n) && IN(peer, VOTERS(n)) &&
        (!IS_REPLACED(peer, n) || !NO_PARENT && HAS(HISTORY(peer), HISTORY(n))) ->
         verdict[n] = fence_all
@@ -57,7 +63,8 @@ inline take_term(n, peer) {
 
 /* Admission._compare and Admission.settle. */
 inline act(n, peer) {
-    WHEN(IS_BLANK(n) && (log[peer] || bound[peer] && !salvage[peer] || salvage[peer] && !NO_CORRUPT_EVIDENCE),
+    WHEN(IS_BLANK(n) && !IGNORES(n, peer) &&
+         (log[peer] || bound[peer] && !salvage[peer] || salvage[peer] && !NO_CORRUPT_EVIDENCE),
          ADD(evidence, n));
     if
     :: (verdict[n] == fence_alone || verdict[n] == fence_all) && !IN(n, fenced) ->
@@ -103,8 +110,9 @@ inline handshake(a, b) {
     :: verdict[a] == accept && verdict[b] == accept -> ADD(link[a], b); ADD(link[b], a)
     :: else -> disconnect(a, BIT(b))
     fi;
-    note_claim(a, b);
-    note_claim(b, a);
+    /* Exception: a node that has met only a copy has learned nothing. */
+    WHEN(!IS_COPY(b), note_claim(a, b));
+    WHEN(!IS_COPY(a), note_claim(b, a));
     follow(a, b);
     follow(b, a)
 }

@@ -9,6 +9,7 @@
  *   -DFAULTS=n       how many wipes, rollbacks, corruptions and recoveries may happen
  *   -DFOUNDED        start with node 0 as the leader, and one write committed everywhere
  *   -DGROWN          with FOUNDED: node 0 is the only initial member, and a second entry added the others
+ *   -DCOPY           a recovery is made on a copy of a node's disk, which runs at another address
  *   -DIDLE_TERMS     a leader's first entry may come without a write
  *   -DNO_<RULE>=0|1  whether to remove a rule
  *   -DONLY=<name>    check only this property or goal

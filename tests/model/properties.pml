@@ -8,7 +8,7 @@
 mtype = {
     never_mix, one_side_serves, last_copy_kept, no_silent_loss, no_needless_fence,
     wiped_node_rejoins, rolled_back_pair_heals, corrupt_log_is_repaired, recovered_node_serves,
-    second_cluster_is_fenced, fork_is_fenced
+    second_cluster_is_fenced, fork_is_fenced, original_serves_beside_copy
 }
 
 #define FAIL(name) printf("FOUND "); printm(name); printf("\n"); assert(false)
@@ -68,6 +68,7 @@ inline check_write(n, nodes) {
     GOAL(wiped_node_rejoins, acknowledged && !excused && nodes & noted);
     GOAL(rolled_back_pair_heals, acknowledged && !MISSING(n) && COUNT(noted) == 2 && !IN(n, noted));
     GOAL(corrupt_log_is_repaired, acknowledged && nodes & noted);
+    GOAL(original_serves_beside_copy, recovered && !EPOCH(n) && nodes & noted);
     GOAL(recovered_node_serves, EPOCH(n))
 }
 
@@ -81,9 +82,13 @@ inline check_append(n, f) {
 }
 
 /* A fence needs `went_back`, a recovery, or a cluster that was founded with a wiped node. That
-   cluster cannot get an older one fenced. */
+   cluster cannot get an older one fenced, and neither can the recovery of a copy. */
 inline check_fence(n) {
+#ifdef COPY
+    ok = went_back;
+#else
     ok = went_back || recovered;
+#endif
     EACH(i, ALL) ok = ok || entry[HISTORY(n)].recorded[i] > 1 END;
     PROPERTY(no_needless_fence, ok)
 }

@@ -50,6 +50,13 @@ byte resumed;             /* have resumed an incarnation, and not followed a lea
 #define HAS(end, e) ((PATH(e) & ~PATH(end)) == 0)
 #define DIVERGE(e, f) (!HAS(e, f) && !HAS(f, e))
 
+/* A recovered node that does not answer at its member address. Its original counts as cut off. */
+#ifdef COPY
+#define IS_COPY(n) (EPOCH(n) > 0)
+#else
+#define IS_COPY(n) false
+#endif
+
 #define IS_BLANK(n) (!log[n] && !bound[n])
 #define HISTORY(n) (bound[n] -> bound[n] : entry[log[n]].history)
 #define EPOCH(n) entry[HISTORY(n)].epoch

@@ -21,14 +21,16 @@ THREE_FAULTS = "NODES=3 FOUNDED ENTRIES=2 FAULTS=3"
 GROWN = "NODES=3 FOUNDED GROWN ENTRIES=4 FAULTS=1"
 FOUNDING = "NODES=3 ENTRIES=3 FAULTS=1"
 FOUNDING_TWO_FAULTS = "NODES=3 ENTRIES=2 FAULTS=2"
-BOUNDS = [TWO_NODES, ONE_FAULT, ONE_FAULT_LONGER, TWO_FAULTS, THREE_FAULTS, GROWN, FOUNDING, FOUNDING_TWO_FAULTS]
+COPY = "NODES=3 FOUNDED COPY ENTRIES=3 FAULTS=1"
 LARGEST = [ONE_FAULT_LONGER, TWO_FAULTS, THREE_FAULTS, FOUNDING_TWO_FAULTS]
+BOUNDS = [TWO_NODES, ONE_FAULT, GROWN, FOUNDING, COPY, *LARGEST]
 
 REMOVALS = {
     # Founding
     "evidence": ("no_silent_loss", TWO_FAULTS),
     "corrupt_evidence": ("no_silent_loss", THREE_FAULTS),
     # The table
+    "copy": ("no_needless_fence", COPY),
     "history_id": ("no_needless_fence", GROWN),
     "nonce": ("never_mix", ONE_FAULT),
     "superseded": ("one_side_serves", ONE_FAULT),
@@ -63,6 +65,7 @@ GOALS = {
     "recovered_node_serves": ONE_FAULT,
     "second_cluster_is_fenced": GROWN,
     "fork_is_fenced": ONE_FAULT,
+    "original_serves_beside_copy": COPY,
 }
 
 
