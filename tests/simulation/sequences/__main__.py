@@ -42,6 +42,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--family", choices=FAMILIES, default="disks", help="the steps to combine (default disks)")
     add("--depth", type=int, default=4, help="enumerate sequences of up to this many steps (default 4)")
     add("--sizes", type=_sizes, help="initial cluster sizes (default 1,2,3, and 5 for samples too)")
+    add("--nodes-max", type=int, metavar="N", help="enumerate only the steps of at most N nodes")
     add("--merge", action="store_true", help="continue one of the sequences whose states look alike; may miss defects")
     add("--shard", type=_shard, default=(0, 1), metavar="I/N", help="run part I of N, counted from 1")
     add("--sample", type=int, default=1000, metavar="N", help="random sequences for each size (default 1000)")
@@ -55,7 +56,14 @@ def _tallies(options: argparse.Namespace) -> Iterator[Tally]:
     family = FAMILIES[options.family]
     for size in options.sizes or (1, 2, 3):
         yield from enumerate_sequences(
-            size, options.depth, family=family, seed=options.seed, shard=options.shard, merge=options.merge, report=say
+            size,
+            options.depth,
+            family=family,
+            nodes_max=options.nodes_max,
+            seed=options.seed,
+            shard=options.shard,
+            merge=options.merge,
+            report=say,
         )
     seeds = range(options.seed, options.seed + options.sample)[options.shard[0] :: options.shard[1]]
     for size in (options.sizes or (1, 2, 3, 5)) if seeds else ():

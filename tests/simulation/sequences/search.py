@@ -77,6 +77,7 @@ def enumerate_sequences(
     depth: int,
     *,
     family: Family = FAMILIES["disks"],
+    nodes_max: int | None = None,
     seed: int = 0,
     shard: tuple[int, int] = (0, 1),
     merge: bool = False,
@@ -84,6 +85,7 @@ def enumerate_sequences(
 ) -> Iterator[Tally]:
     """Run all sequences of up to `depth` steps, and yield a tally for each length.
 
+    - `nodes_max`: leave out the steps of more nodes than this.
     - `shard`: (index, count). Shards divide the longest sequences, and all run the shorter ones.
     - `merge`: continue only the first sequence of each `World.summary`. It may miss defects.
 
@@ -95,7 +97,7 @@ def enumerate_sequences(
             tally, began = Tally(f"size {size}, length {length}"), time.monotonic()
             prefixes, frontier = frontier[shard[0] :: shard[1]] if length == depth else frontier, []
             for prefix in prefixes:
-                for outcome in _in_fork(partial(_continuations, world, prefix, family)):
+                for outcome in _in_fork(partial(_continuations, world, prefix, family, nodes_max)):
                     tally.add(outcome, report)
                     if merge and outcome.summary in seen:
                         tally.merged += 1
@@ -132,11 +134,12 @@ def _sample(size: int, length: int, seed: int, family: Family) -> Outcome:
         return _run(world, Sequence(size, seed=seed), steps(world))
 
 
-def _continuations(world: World, prefix: Sequence, family: Family) -> list[Outcome]:
+def _continuations(world: World, prefix: Sequence, family: Family, nodes_max: int | None) -> list[Outcome]:
     for step in prefix.steps:
         world.run(world.step(step))
     world.oracle.exceptions.clear()
-    return [_in_fork(partial(_run, world, prefix, [step])) for step in world.choices(family.enumerated)]
+    steps = [step for step in world.choices(family.enumerated) if nodes_max is None or len(step.nodes) <= nodes_max]
+    return [_in_fork(partial(_run, world, prefix, [step])) for step in steps]
 
 
 def _run(world: World, prefix: Sequence, steps: Iterable[Step]) -> Outcome:
