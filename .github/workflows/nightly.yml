@@ -20,7 +20,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        shard: [1, 2, 3, 4, 5, 6, 7, 8]
+        family: [disks, machines]
+        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
@@ -32,4 +33,4 @@ jobs:
       - run: pip install -e '.[speed,test]'
       - run: >-
           python -m tests.simulation.sequences --depth 3 --seed "$GITHUB_RUN_ID"
-          --shard ${{ matrix.shard }}/${{ strategy.job-total }}
+          --family ${{ matrix.family }} --shard ${{ matrix.shard }}/16

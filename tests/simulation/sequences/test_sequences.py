@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from replog.node.joining.service import JoinService
 from replog.replica.admission import table
 from replog.replica.admission.admission import Admission
-from replog.testing.mutants.planting import Edit, edited
+from replog.replica.admission.routes import Routes
+from replog.replica.peers.replacement import Replacement
+from replog.testing.mutants.planting import Edit, edit, edited
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
 from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 
-# Sequences of one enumerated step need no entry.
+# A single step of the family `disks` needs no entry.
 REGRESSIONS = {
     "a wiped founder splits the cluster that grew from it": "1: grow n2, wipe n1",
     "a rolled-back founder continues alone": "1: grow n2, crash n1, rollback n1",
@@ -49,6 +54,14 @@ REGRESSIONS = {
     "a member that was recovered twice is not recognised": (
         "3: wipe n1, partition n1, rollback n1, recover n1, recover n1, heal"
     ),
+    "a member at a new address stays out": "3: readdress n2",
+    "a cluster at new addresses elects no leader": "3: readdress n1 n2 n3",
+    "a moved directory is never readmitted": "3: move n2",
+    "clones stop their originals": "3: clone n1 n2",
+    "a recovered copy fences its original": "3: recover-copy n2",
+    "the second replacement loses the quorum": "3: replace n1 n2",
+    "a replacement cannot reuse an id": "3: replace-id n2",
+    "a replacement cannot reuse an address": "3: replace-address n2",
 }
 NEEDING_EXCEPTIONS = {
     "founded in isolation": "3: partition n3, wipe n1 n2",
@@ -75,6 +88,32 @@ NEEDING_RULES = {
     "superseded": "3: recover n3",
     "fork empty_fork": "3: crash n1 n2 n3, rollback n2 n3",
 }
+_BELIEVE_CALLERS = partial(
+    edited,
+    edit(Admission._meet, "processes.has_answered(peer)", "True"),
+    edit(Admission._compare, "table.OF_COPY", "()"),
+    edit(Admission.decide, "if is_dialled:", "if True:"),
+)
+STOPPING_MUTANTS = {
+    "no new address is tried": (
+        partial(edited, edit(Routes.offer, "not self._is_enabled", "True")),
+        "3: readdress n2",
+        "unavailable",
+    ),
+    "a recovered copy is believed": (_BELIEVE_CALLERS, "3: recover-copy n2", "fenced by a copy"),
+    "a clone is believed": (_BELIEVE_CALLERS, "3: drill n2", "disturbed by a copy"),
+    "a joiner is promoted beside a dead voter": (
+        partial(patch.object, Replacement, "is_enabled", new=False),
+        "3: replace n1, crash n2",
+        "unavailable",
+    ),
+    "no id is reused": (
+        partial(edited, edit(JoinService._replaceable, "config.auto_replace", "False")),
+        "3: replace-id n2",
+        "cannot add a node",
+    ),
+}
+"""Each has a sequence, and the violation that it must cause."""
 
 
 @pytest.mark.long
@@ -123,6 +162,15 @@ def test_the_oracle_notices_a_missing_rule(rules, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("name", STOPPING_MUTANTS)
+def test_the_oracle_notices_a_healthy_cluster_that_stops(name):
+    planted, sequence, violation = STOPPING_MUTANTS[name]
+    assert replay(Sequence.parse(sequence)).violation == ""
+    with planted():
+        assert replay(Sequence.parse(sequence)).violation.startswith(violation)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options",
     sweep(
@@ -130,10 +178,13 @@ def test_the_oracle_notices_a_missing_rule(rules, monkeypatch):
             "--sizes 1 --depth 1 --sample 0",
             "--sizes 2,3 --depth 1 --sample 0",
             "--sizes 3,5 --depth 0 --sample 10 --length 5",
+            "--family machines --depth 1 --sample 0",
+            "--family machines --sizes 3 --depth 0 --sample 10 --length 4",
             "--sizes 1 --depth 2 --sample 20",
             "--sizes 2 --depth 2 --sample 0 --merge",
+            "--family machines --sizes 1,2 --depth 2 --nodes-max 1 --sample 0",
         ],
-        in_ci=3,
+        in_ci=5,
     ),
 )
 def test_no_sequence_violates_a_rule(options):
