@@ -565,7 +565,7 @@ class VersionedStateMachine(BuiltInStateMachine):
     @property
     @abstractmethod
     def description(self) -> str:
-        """A description of its schema, for display and for `evolution.versions.are_alike`."""
+        """A description of its schema, for display and for `replog.object_names.are_alike`."""
 
     @abstractmethod
     def known_commands(self) -> bytes:

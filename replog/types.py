@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import BinaryIO, Final, NamedTuple, Protocol
+from typing import BinaryIO, Final, Literal, NamedTuple, Protocol
 
 from replog.cluster_version import VERSION_2, VERSION_4
 from replog.deprecated import attributes
@@ -24,6 +24,9 @@ Term = int
 """Raft term; 0 before the first election."""
 Index = int
 """Position in the Raft log. The first entry has index 1; 0 means "before the first"."""
+
+Consistency = Literal["linearizable", "lease", "stale"]
+"""How current the state that answers a query must be."""
 
 Time = int
 """Cluster time: milliseconds since the cluster's first entry.

@@ -8,8 +8,8 @@ from typing import ParamSpec, TypeVar
 
 from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lock, ReadWriteLock, Working
 from replog.blocking.wrappers import Proxy, ThreadOwner, blocking, proxying
+from replog.object_access import ObjectAccess
 from replog.objects import access
-from replog.objects.access import ObjectAccess
 from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.types import Index

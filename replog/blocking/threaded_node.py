@@ -13,7 +13,7 @@ from replog.blocking.wrappers import threaded
 from replog.errors import NodeStopped
 from replog.node import on_sigterm
 from replog.node.node import Node
-from replog.objects.access import ObjectAccess
+from replog.object_access import ObjectAccess
 from replog.objects.replicated import Replicated
 from replog.types import Index
 

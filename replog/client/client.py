@@ -27,7 +27,7 @@ from replog.config import check_address, check_choice
 from replog.deprecated import attributes
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
-from replog.objects.access import ObjectAccess, query_of
+from replog.object_access import ObjectAccess
 from replog.security.discovery import Tls, chosen
 from replog.types import INDEX_MAX, Index, Numbers, Page
 from replog.validation.arguments import (
@@ -271,7 +271,7 @@ class ReplogClient(ObjectAccess):
     ) -> bool:
         """Wait up to `seconds` for the query `method` to be true, and return whether it is."""
         self._enter()
-        return await wait_for(self._attempts, seconds, query_of(method), *args, **kwargs)
+        return await wait_for(self._attempts, seconds, self._replog_query_of(method), *args, **kwargs)
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
         """Return the next page of commands applied after index `since`. See also `changes`."""

@@ -15,7 +15,7 @@ from replog.client.old_status import completed
 from replog.cluster_version import VERSION_9
 from replog.config import MIB
 from replog.deprecated import attributes
-from replog.objects.evolution.versions import are_alike
+from replog.object_names import are_alike
 from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
 

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from replog.client.attempts import Attempts
 from replog.client.call import Call, OnFailure
 from replog.client.futures import set_error, set_result
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
-from replog.objects.calls import ObjectMethod, is_exact
-from replog.objects.exceptions import exception_of
 from replog.rpc import client_pb2 as pb
 from replog.types import Applied, Index, Page, PageOfEpoch
 from replog.validation.arguments import check_seconds
+
+if TYPE_CHECKING:
+    from replog.object_access import ObjectMethod
 
 WAIT_SECONDS: Final = 5.0
 """A node that has no change for this long responds with an empty page."""
@@ -73,7 +74,7 @@ async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, 
             if method.decode_result(await _poll(attempts, request, max(ends - sent_at, 0.001))):
                 return True
         except QueryFailed as failure:
-            raise exception_of(failure, method.scope, is_exact=is_exact(request)) from failure
+            raise method.exception_of(failure, request) from failure
         except ClientClosed:
             raise
         except TryLater:

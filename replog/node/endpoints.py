@@ -36,7 +36,7 @@ from replog.node.services.request_metrics import request_metrics
 from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page.view import StatusPage
-from replog.objects.evolution.versions import are_alike
+from replog.object_names import are_alike
 from replog.raft.events import LeaderChanged
 from replog.replica.effects import MessageRejected, Observe
 from replog.replica.memory import Memory

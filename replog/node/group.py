@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 from functools import cached_property, partial
 from threading import get_ident
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from replog.client.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
@@ -52,10 +52,9 @@ from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
 from replog.node.machine_kind.check import KindCheck
-from replog.node.objects import NodeObjects
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
-from replog.objects.machine import ObjectMachine, no_object
+from replog.object_names import no_object
 from replog.raft.events import MembershipChanged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures, guarded
@@ -69,7 +68,7 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
-from replog.statemachine import StateMachine
+from replog.statemachine import MachineKind, StateMachine, VersionedStateMachine
 from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage, persist_change
 from replog.storage.interface import Storage
@@ -91,6 +90,9 @@ from replog.types import (
     Time,
 )
 from replog.validation.arguments import SECONDS_MAX
+
+if TYPE_CHECKING:
+    from replog.node.objects import NodeObjects
 
 _T = TypeVar("_T")
 _REPLAY_POLL_SECONDS: Final = 0.005
@@ -137,7 +139,7 @@ class Group:
         self.reads_here = 0
         """Counts reads that need not wait, in order to yield to the loop now and then."""
         self.loop_affinity = LoopAffinity(config.node_id)
-        self.objects = NodeObjects(config.node_id, state_machine) if isinstance(state_machine, ObjectMachine) else None
+        self.objects = _objects_of(config.node_id, state_machine)
         self.bursts = BurstGuard()
         self.query_waiters = state_machine._query_waiters(config.caller_bytes_max)
 
@@ -727,6 +729,14 @@ def _written_by_other_code(application: Application) -> str:
         f"the snapshot was written under code version {writer}, and this node has {own}. No data was changed. Start"
         " the former again, or fix `restore` so that it reads the snapshots of both versions"
     )
+
+
+def _objects_of(node_id: str, machine: StateMachine) -> NodeObjects | None:
+    if not isinstance(machine, VersionedStateMachine) or machine._replog_kind is not MachineKind.OBJECTS:
+        return None
+    from replog.node.objects import NodeObjects  # a plain state machine does not load them
+
+    return NodeObjects(node_id, machine)
 
 
 def _may_refuse_replay(replica: Replica) -> bool:

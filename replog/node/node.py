@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from threading import get_ident
 from types import TracebackType
-from typing import ParamSpec, Self
+from typing import TYPE_CHECKING, ParamSpec, Self
 
 from prometheus_client import CollectorRegistry
 
@@ -43,9 +43,7 @@ from replog.node.paths import with_absolute_paths
 from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
-from replog.objects.access import ObjectAccess, query_of
-from replog.objects.machine import ObjectMachine, Objects
-from replog.objects.replicated import Replicated
+from replog.object_access import ObjectAccess
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
@@ -56,6 +54,9 @@ from replog.storage.interface import Storage
 from replog.storage.repairs import ScrubReport
 from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_type
+
+if TYPE_CHECKING:
+    from replog.node.objects import Objects, Replicated
 
 _P = ParamSpec("_P")
 _ONE_NODE_PER_DIRECTORY = (
@@ -109,6 +110,8 @@ class Node(ObjectAccess):
         check_type("cluster", cluster, ClusterConfig)
         check_type("config", config, NodeConfig)
         if not isinstance(state_machine, StateMachine):
+            from replog.node.objects import ObjectMachine  # a plain state machine does not load them
+
             state_machine = ObjectMachine(state_machine)
         config.check_seeds(cluster)
         if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
@@ -427,7 +430,7 @@ class Node(ObjectAccess):
         did.
         """
         check_seconds("seconds", seconds)
-        request = query_of(method).encode_exact(*args, **kwargs)
+        request = self._replog_query_of(method).encode_exact(*args, **kwargs)
         await self._before_objects(reads=True)
         group = self._group
         ends = group.clock() + seconds

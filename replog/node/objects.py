@@ -1,7 +1,8 @@
 """Wakes callers that wait for a query of a replicated object to become true.
 
 It also tracks whether this node's commands are announced (`replog.objects.evolution.versions`),
-which calls must wait for.
+which calls must wait for. No other module of the node imports `replog.objects`, and this one is
+loaded only by a node that hosts objects.
 """
 
 from __future__ import annotations
@@ -15,12 +16,16 @@ from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
 from replog.node.gate import Gate
-from replog.objects.machine import ObjectMachine
+from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
+from replog.objects.replicated import Replicated
 from replog.replica.application.queries import as_exception
+from replog.statemachine import StateMachine
 from replog.system.interrupts import reraise_if_interrupt
 from replog.types import NodeId
+
+__all__ = ["NodeObjects", "ObjectMachine", "Objects", "Replicated"]
 
 _POLL_SECONDS: Final = 1.0
 """All waiters are re-evaluated at this interval, since a snapshot notifies none of them."""
@@ -35,7 +40,8 @@ OFFER_SECONDS: Final = 0.1
 class NodeObjects:
     """The waiters on one node's replicated objects."""
 
-    def __init__(self, node_id: NodeId, machine: ObjectMachine) -> None:
+    def __init__(self, node_id: NodeId, machine: StateMachine) -> None:
+        assert isinstance(machine, ObjectMachine)
         self.machine = machine
         self.is_announced = False
         """The cluster knows which commands this node supports."""

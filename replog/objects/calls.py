@@ -31,7 +31,7 @@ import msgspec
 
 from replog.cluster_version import VERSION_5
 from replog.deprecated.aliases import warn, warn_about
-from replog.errors import WrongClass
+from replog.errors import QueryFailed, WrongClass
 from replog.objects.encoding import tags
 from replog.objects.encoding.annotations import method_types, type_variables
 from replog.objects.encoding.canonical import (
@@ -48,6 +48,7 @@ from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Mis
 from replog.objects.encoding.records import Variables
 from replog.objects.encoding.shapes import Command
 from replog.objects.encoding.values import ValueCodec, decode_extension, describe
+from replog.objects.exceptions import exception_of
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
 from replog.validation.arguments import WrongArgument
 
@@ -312,6 +313,10 @@ class ObjectMethod:
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
         return call if all(map(round_trips_tagged, again, encoded)) else None
+
+    def exception_of(self, failure: QueryFailed, request: bytes) -> Exception:
+        """The exception that the method has raised for the call `request`."""
+        return exception_of(failure, self.scope, is_exact=is_exact(request))
 
     def decode_result(self, data: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""

@@ -7,7 +7,7 @@ states, write a `StateMachine`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from threading import get_ident
@@ -25,6 +25,7 @@ from replog.errors import (
     UpgradePending,
     WrongClass,
 )
+from replog.object_names import describe_objects, no_object
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import EXACT, CallDecoder, ObjectMethod, encode, is_exact, is_of_result, tag_of
 from replog.objects.declarations import Declaration
@@ -37,7 +38,6 @@ from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
     Announcement,
     Versions,
-    describe_objects,
     name_of,
     object_of,
     targets_of,
@@ -75,15 +75,6 @@ _BUGS: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionE
 """
 _CLOCK_WITHOUT_CLUSTER: Final = LoggedClock(1_735_689_600_000, b"")
 _as_tuple: Final = msgspec.structs.astuple
-
-
-def no_object(name: str, known: Collection[str]) -> UnknownCall:
-    """The error for a call to an object that is not in `known`."""
-    there = ", ".join(sorted(set(known) - set(_BUILT_IN))) or "none"
-    return UnknownCall(
-        f"no object is called {name!r:.100}; there are: {there}. If one of these is meant, make yours with"
-        " replog.named('its name', ...)"
-    )
 
 
 class ObjectMachine(VersionedStateMachine):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.node.status import machine_name
-from replog.objects.evolution.versions import OBJECTS
+from replog.object_names import OBJECTS
 from replog.statemachine import MachineKind, StateMachine
 
 _BUILT_IN: Final = {"KeyValueStore": MachineKind.KEY_VALUE, "SQLService": MachineKind.SQL_SERVICE}

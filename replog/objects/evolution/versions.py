@@ -342,23 +342,3 @@ def name_of(tag: Tag) -> str:
 def object_of(tag: Tag) -> str:
     """`Flags` for the tag `Flags.put:1f0c3a`."""
     return name_of(tag).rpartition(".")[0]
-
-
-OBJECTS = "objects "
-
-
-def describe_objects(objects: dict[str, str]) -> str:
-    """Describe `objects` (name to class name), for display and for `are_alike`."""
-    each = (name if name == cls else f"{name} ({cls})" for name, cls in sorted(objects.items()))
-    return OBJECTS + ", ".join(each)
-
-
-def are_alike(one: str, other: str) -> bool:
-    """Whether two state machines may share a cluster, judging by their descriptions.
-
-    One may have a superset of the other's objects, because upgrades add or remove objects.
-    """
-    if not (one.startswith(OBJECTS) and other.startswith(OBJECTS)):
-        return one == other
-    first, second = (set(each.removeprefix(OBJECTS).split(", ")) for each in (one, other))
-    return first <= second or second <= first

@@ -7,6 +7,7 @@ import pytest
 import replog
 from replog.objects import Queue
 from replog.testing import cluster, virtual_time
+from tests.integration.objects.single_node import alone_in
 
 pytestmark = pytest.mark.slow
 QUEUE = Queue[int]()
@@ -54,8 +55,7 @@ async def test_a_job_that_was_requested_during_an_outage_is_not_lost_at_once():
 
 
 def test_a_thread_sees_the_loss_in_its_lease(tmp_path):
-    queue, config = Queue[int](), replog.NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
-    with replog.blocking.Node(replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}), config, queue) as node:
+    with replog.blocking.Node(*alone_in(tmp_path), queue := Queue[int]()) as node:
         node.call(queue.put, 1)
         working = node.job(queue, ttl=1.5)
 

@@ -12,6 +12,7 @@ import pytest
 import replog
 from replog.cluster_version import VERSION_9, VERSION_10
 from replog.testing import StateMachineFault, check_upgrade, cluster
+from tests.integration.objects.single_node import alone_in
 from tests.unit.objects.samples import alone, apply
 
 pytestmark = pytest.mark.slow
@@ -147,8 +148,7 @@ def release(*fields, migrate=None):
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory):
-    config = replog.NodeConfig(node_id="n1", data_dir=str(tmp_path_factory.mktemp("n1")), bind_address="127.0.0.1:0")
-    members, book = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}), release()
+    (members, config), book = alone_in(tmp_path_factory.mktemp("n1")), release()
     with replog.blocking.Node(members, config, book) as node:
         node.call(book.add, "ann")
     return config.data_dir

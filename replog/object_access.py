@@ -1,0 +1,242 @@
+"""`ObjectAccess`: the methods for replicated objects that nodes and clients share.
+
+This is the bridge from the core to `replog.objects`. Each method imports what it needs when it is
+first called, so a program with its own `StateMachine` never loads that package.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+from replog.deprecated import attributes
+from replog.types import Consistency, Index, Page
+
+if TYPE_CHECKING:
+    from replog.objects.access import Caller
+    from replog.objects.calls import ObjectMethod as ObjectMethod
+    from replog.objects.changes import Changes
+    from replog.objects.recipes.barriers import Barrier, DoubleBarrier
+    from replog.objects.recipes.election import Election
+    from replog.objects.recipes.lock import Lock, ReadWriteLock
+    from replog.objects.recipes.queue import Queue, Working
+    from replog.objects.replicated import Replicated
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+
+
+@attributes.of_object_access
+class ObjectAccess(ABC):
+    """The replicated-object API of `replog.Node` and `replog.ReplogClient`."""
+
+    @abstractmethod
+    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
+
+    @abstractmethod
+    async def query(
+        self,
+        request: bytes,
+        consistency: Consistency = "linearizable",
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> bytes: ...
+
+    @abstractmethod
+    async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
+        """Run a linearizable `query`; return its result and the log index of the state it read."""
+
+    @abstractmethod
+    async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
+        """Return the next commands applied after index `since`. `changes` is built on this.
+
+        The page may be empty; continue from `Page.upto`. Raises `UnknownCall` if a name in
+        `objects` is unknown to the cluster.
+        """
+
+    _resends_after_timeout = False
+    """See `ObjectCalls`."""
+
+    _objects_ready = True
+    """If False, `_before_objects` must be awaited before objects are used."""
+
+    async def _before_objects(  # noqa: B027 - a client has nothing to do
+        self, timeout: float | None = None, *, reads: bool = False
+    ) -> None:
+        """Wait until this node's commands have been announced to the cluster.
+
+        With `reads`, do not wait: queries need no announcement. Raises if the node cannot host
+        objects.
+        """
+
+    _plain_until = 0.0
+
+    def _makes_exact_calls(self) -> bool:
+        """False if the cluster version is known to be below 4."""
+        if self._plain_until and asyncio.get_running_loop().time() >= self._plain_until:
+            self._plain_until = 0.0
+        return not self._plain_until
+
+    def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
+        """Re-encode `call` for members that are not upgraded yet; None if that is impossible."""
+        return None
+
+    async def _replog_older_call(self, call: bytes, _timeout: float | None) -> bytes | None:
+        """Run `_in_older_words` in the thread that applies commands."""
+        return self._in_older_words(call)
+
+    @staticmethod
+    def _replog_query_of(method: object) -> ObjectMethod:
+        from replog.objects.access import query_of
+
+        return query_of(method)
+
+    @cached_property
+    def _caller(self) -> Caller:
+        from replog.objects.access import Caller
+
+        return Caller(self)
+
+    def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Coroutine[Any, Any, _R]:
+        """Run a command on every node: `await node.call(flags.put, "dark", True)`.
+
+        Returns the method's result once the command is durable on a majority. If the method raises,
+        the state is unchanged and the exception is re-raised here. It keeps its class, arguments
+        and attributes. If the caller has not imported its class, it becomes `CommandFailed`.
+
+        Also raises `TypeError` for an argument that does not fit its annotation, `UpgradePending`,
+        and the errors of `propose`.
+        """
+        return self._caller.call(method, *args, **kwargs)
+
+    def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> Coroutine[Any, Any, _R]:
+        """Run a linearizable query: `await node.read(flags.get, "dark")`.
+
+        The result reflects every command acknowledged before the call. Exceptions of the method are
+        re-raised as in `call`. Also raises the errors of `query`.
+        """
+        return self._caller.read(method, *args, **kwargs)
+
+    def read_with_index(
+        self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> Coroutine[Any, Any, tuple[_R, Index]]:
+        """Like `read`, but also return the log index of the state that was read.
+
+        Pass the index to `changes` to follow the state without a gap::
+
+            flags_now, index = await node.read_with_index(flags.all)
+            async for change in node.changes(flags, since=index): ...
+        """
+        return self._caller.read_with_index(method, *args, **kwargs)
+
+    def changes(self, *objects: Replicated, since: Index | None = None) -> Changes:
+        """Iterate over applied commands, in order and once each: `async for c in node.changes():`.
+
+        Iteration starts after index `since`, typically that of the last `Change` seen. 0 starts at
+        the first command, and None reports only new ones. Commands that raised are omitted, because
+        they changed nothing.
+
+        `objects` selects whose calls are reported. By default a node reports the calls of all its
+        objects, while a client or a node with a `StateMachine` reports every command as bytes.
+
+        A slow or disconnected consumer misses nothing as long as the log retains the entries.
+        Iteration raises:
+
+        - `HistoryCompacted` if the entries have been compacted;
+        - `IndexUnknown` if the log ends before `since`, as in a recreated cluster;
+        - `UnknownCall` if the cluster has no such object;
+        - `NodeStopped` when the node stops;
+        - `Unavailable` if a client cannot reach any node within its `timeout`.
+        """
+        begin = since if since is not None else self._newest_index()
+        from replog.objects.changes import Changes
+
+        return Changes(self.follow, begin, objects or self._own_objects(), self.query)
+
+    def _own_objects(self) -> Sequence[Replicated] | None:
+        """The objects to follow by default; None for all commands."""
+        return None
+
+    @abstractmethod
+    def _newest_index(self) -> Index | asyncio.Future[Index]:
+        """An index at or after every acknowledged command, and before every future one."""
+
+    def options(
+        self, *, timeout: float | None = None, consistency: Consistency = "linearizable", max_age: float | None = None
+    ) -> Caller:
+        """Return a `Caller` with custom options: `node.options(timeout=2).call(flags.put, ...)`.
+
+        The options have the same meaning as for `propose` and `query`.
+        """
+        from replog.objects.access import Caller
+
+        return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age)
+
+    @abstractmethod
+    async def wait_for(
+        self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> bool:
+        """Wait up to `seconds` for a query to return a true value, and return whether it did.
+
+        The query is re-evaluated on the node's local state whenever that changes. For a client, the
+        node that it contacts does this.
+        """
+
+    # -- what every cluster has -------------------------------------------------------------------
+
+    def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = "") -> Lock:
+        """Return a distributed lock: `async with node.lock("report", ttl=10) as lease:`.
+
+        The lock is renewed automatically. If its holder dies, the next waiter gets it within `ttl`
+        seconds. Acquiring it raises `TimeoutError` after `timeout` seconds (None waits forever, 0
+        does not wait). `identifier` names this contender in `Lock.contenders`.
+        """
+        from replog.objects.recipes.lock import Lock
+
+        return Lock(self, name, ttl=ttl, limit=1, timeout=timeout, identifier=identifier)
+
+    def semaphore(
+        self, name: str, limit: int, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = ""
+    ) -> Lock:
+        """Like `lock`, but for up to `limit` concurrent holders. All must pass the same limit."""
+        from replog.objects.recipes.lock import Lock
+
+        return Lock(self, name, ttl=ttl, limit=limit, timeout=timeout, identifier=identifier)
+
+    def read_write_lock(
+        self, name: str, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = ""
+    ) -> ReadWriteLock:
+        """Return a lock for many readers or one writer: `async with lock.read:`, or `lock.write`.
+
+        The options are those of `lock`. Readers need cluster version 4.
+        """
+        from replog.objects.recipes.lock import ReadWriteLock
+
+        return ReadWriteLock(self, name, ttl=ttl, timeout=timeout, identifier=identifier)
+
+    def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
+        """Return a leader election: `async for leading in node.election("cron"):`."""
+        from replog.objects.recipes.election import Election
+
+        return Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
+
+    def barrier(self, name: str) -> Barrier:
+        """Return a barrier that blocks its waiters until it is removed."""
+        from replog.objects.recipes.barriers import Barrier
+
+        return Barrier(self, name)
+
+    def double_barrier(self, name: str, count: int, *, ttl: float = 10.0) -> DoubleBarrier:
+        """Return a barrier at which `count` participants start together and finish together."""
+        from replog.objects.recipes.barriers import DoubleBarrier
+
+        return DoubleBarrier(self, name, count, ttl=ttl)
+
+    def job(self, queue: Queue[_R], *, ttl: float = 30.0, timeout: float | None = None) -> Working[_R]:
+        """Take the next job of a queue: `async with node.job(queue) as job:`."""
+        from replog.objects.recipes.queue import Working
+
+        return Working(self, queue, ttl=ttl, timeout=timeout)
