@@ -101,6 +101,8 @@ class Query(Struct, array_like=True):
 
 class Read(Query, tag=0):
     steps: list[SQLStep]
+    snapshot: bytes = b""
+    """Reads with the same name see one version, if possible. Releases before 0.12.0 ignore it."""
 
 
 class Speculate(Query, tag=1):
@@ -126,7 +128,7 @@ class ExportFile(Query, tag=4):
 class Fetch(Query, tag=5):
     spool: bytes
     offset: int | None
-    """None deletes the spool."""
+    """None deletes the spool, or ends the snapshot, that has this name."""
 
 
 class Status(IntEnum):

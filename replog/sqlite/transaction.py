@@ -187,7 +187,8 @@ class OpenTransaction:
             error = MemoryError(OUT_OF_MEMORY) if isinstance(aborted.error, MemoryError) else aborted.error
             clear_frames(aborted.error.__traceback__)  # they hold the rows so far
         began = time.monotonic()
-        verifies = began >= self._verify_at and not isinstance(error, QueryFailed | MemoryError)
+        is_interrupt = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
+        verifies = began >= self._verify_at and not (is_interrupt or isinstance(error, QueryFailed | MemoryError))
         self._redo(verifies=verifies)
         if verifies:
             self._verify_at = began + _VERIFY_PAUSE * (time.monotonic() - began)

@@ -256,6 +256,14 @@ class SQLChannel:
         while self._abandoned:
             self._clean_up(protocol.Fetch(self.serial(), self._abandoned.pop(), None))
 
+    def end_snapshot(self, name: bytes) -> None:
+        """Without waiting, since that would add a round trip to each transaction that reads."""
+        request = protocol.pack(self._secret, protocol.Fetch(self.serial(), name, None))
+        with suppress(errors.ReplogError, RuntimeError):  # it also expires
+            self._client._loop_thread.submit(
+                partial(self._client._inner.query, request, "stale", timeout=self._timeout)
+            )
+
     def unlock(self) -> None:
         self._clean_up(protocol.Unlock(0))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 import time
 from typing import Final, NoReturn
@@ -37,6 +38,8 @@ class ClientTransaction:
         """Each with the number of writes before it."""
         self._after: tuple[int, str] | None = None
         """Names the node's speculation, if that has exactly `_steps`."""
+        self._snapshot, self._version = b"", ""
+        """The name of the node's snapshot, and the version in which all reads so far hold."""
         self._seconds = 0.0
         self._failure: type[sqlite3.Error] | None = None
         """All further calls raise it, so that no retry commits only a part, or nothing."""
@@ -97,14 +100,47 @@ class ClientTransaction:
         if self._locks:
             reply = self.speculate([step])
         elif step.kind is StepKind.READ:
-            reply = self._channel.query(Read(self._channel.serial(), [step]))
             if not self._checks_reads:
-                return reply
+                return self._channel.query(Read(self._channel.serial(), [step]))
+            reply = self._read(step)
             if len(self._steps) >= READS_MAX:
                 self._forget_reads(step)
         step.digest, step.version = reply.digest, reply.version
         self._steps.append(step)
         return reply
+
+    def _read(self, step: SQLStep) -> SQLReply:
+        """Read in the transaction's snapshot.
+
+        If the node has lost that, the transaction moves to a new one, provided that all of its
+        earlier results still hold there.
+        """
+        channel = self._channel
+        if self._snapshot:
+            reply = channel.query(Read(channel.serial(), [step], self._snapshot), "stale")
+            if reply.version == self._version:
+                return reply
+            channel.rows(reply).close()
+        reads = [each for each in self._steps if each.kind is StepKind.READ]
+        self._snapshot = os.urandom(16)
+        try:
+            reply = channel.query(Read(channel.serial(), [*reads, step], self._snapshot))
+        except BaseException:
+            self._end_snapshot()
+            raise
+        if reply.status is Status.CONFLICT:
+            self._fail(
+                "the transaction's snapshot is gone, as after a failover or ten minutes, and a result has changed"
+            )
+        self._version = reply.version
+        for each in reads:
+            each.version = reply.version
+        return reply
+
+    def _end_snapshot(self) -> None:
+        if name := self._snapshot:
+            self._snapshot = b""
+            self._channel.end_snapshot(name)
 
     def _forget_reads(self, example: SQLStep) -> None:
         """Replace them by one that conflicts with any write since the first."""
@@ -122,12 +158,12 @@ class ClientTransaction:
                 query = Speculate(self._channel.serial(), part, after)
                 reply = self._channel.query(query, "stale" if after else "linearizable")
                 if reply.status is Status.CONFLICT:
-                    self._fail()
+                    self._fail("another transaction has changed a result")
                 if reply.status is Status.STALE:
                     break
                 after = query.serial, reply.version
             else:
-                self._after = after
+                self._after, self._snapshot = after, b""  # the node has ended it
                 self._seconds += time.monotonic() - began
                 return reply
             after, deadline = None, deadline or self._channel.deadline()
@@ -148,8 +184,7 @@ class ClientTransaction:
 
     def _commit(self) -> None:
         if not self._writes:
-            self._check_reads()
-            self.unlock()
+            self.unlock()  # each read has agreed with the earlier ones
             return
         deadline = self._channel.deadline()
         while True:
@@ -159,22 +194,14 @@ class ClientTransaction:
             self._after = None
             self._channel.check(deadline)
 
-    def _check_reads(self) -> None:
-        """All results must hold in one version of the database."""
-        if self._after or len({step.version for step in self._steps if step.version}) < 2:
-            return
-        reads = [step for step in self._steps if step.statement]
-        if any(step.kind is StepKind.WRITE for step in reads):
-            self.speculate([])
-        elif self._channel.query(Read(self._channel.serial(), reads)).status is Status.CONFLICT:
-            self._fail()
-
     def unlock(self) -> None:
+        """Give up the write lock and the snapshot."""
+        self._end_snapshot()
         if self._locks:
             self._locks = False
             self._channel.unlock()
 
-    def _fail(self) -> NoReturn:
+    def _fail(self, cause: str) -> NoReturn:
         self._failure = SerializationError
         self.unlock()
-        raise SerializationError("could not serialize the transaction; roll it back and run it again")
+        raise SerializationError(f"could not serialize the transaction; roll it back and run it again: {cause}")

@@ -5,12 +5,13 @@ Its commit is one command with its writes and the version of the database that t
 node runs them if the database still has that version, so they have the results that the application
 saw. Otherwise the client runs all steps again, and commits only if no result has changed.
 
-Safety rests on that version alone. The lock, the speculation and the spools are local to a node,
-and may be lost at any time.
+Safety rests on that version alone. The lock, the speculation, the snapshots and the spools are
+local to a node, and may be lost at any time.
 """
 
 from __future__ import annotations
 
+import math
 import sqlite3
 import time as clock
 from collections import deque
@@ -27,10 +28,11 @@ from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol
 from replog.sqlite.database import Database
 from replog.sqlite.failures import free_bytes_in, temporary_directory
+from replog.sqlite.files import FILE_NAME
 from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
-from replog.sqlite.service import commands, reads
+from replog.sqlite.service import commands, reads, snapshots
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.lock import WriteLock
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
@@ -46,6 +48,7 @@ QUICK_SECONDS: Final = 0.025
 """A read that is not done this long after its arrival leaves the thread that applies commands."""
 _QUICK_HEAP_BYTES: Final = 1 << 30
 """Ends a compilation that explodes. It is generous, since the whole process shares it."""
+_PAUSE_SECONDS: Final = 0.0002
 _HOLD_SECONDS: Final = 0.5
 """Every query gets a reply this soon, or its client would try another node."""
 _ABANDONED_SECONDS: Final = 5.0
@@ -54,6 +57,9 @@ _ABANDONED_WRITE_SECONDS: Final = 30.0
 _NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's data or temporary directory"
 _AMPLE_BYTES: Final = 512 << 20
 _READERS: Final = 4
+_SNAPSHOT_READERS: Final = 16
+_LONG_SECONDS: Final = 0.1
+"""A statement that has run this long starts over if reads wait for a checkpoint behind it."""
 _READS_MAX: Final = 1024
 _SMALL_READ_BYTES: Final = 16 << 10
 
@@ -76,6 +82,17 @@ class _Job:
     """In the directories that it writes to, when the work was first seen to run."""
     cancellation: str = ""
     """Why the speculation is interrupted."""
+    may_restart: bool = False
+    """Its client repeats the speculation after `Status.STALE`."""
+    must_restart: bool = False
+    running_since: float = 0.0
+    quick_until: float = math.inf
+    """The deadline of `work` while that is a read in the thread that applies commands."""
+    snapshot: snapshots.Snapshot | None = None
+
+    @property
+    def is_pinned(self) -> bool:
+        return self.snapshot is not None and self.snapshot.is_pinned
 
     def is_abandoned(self, now: float) -> bool:
         """The polls of a large read repeat it, so they may be refused while memory is short."""
@@ -144,6 +161,10 @@ class SQLService(SQLiteStateMachine):
     _changes: int
     _flushed: int
     _wanted: int
+    _running: _Job | None = None
+    """The speculation that the thread is running."""
+    _restarted_for: int
+    """The last value of `_wanted` for which a statement has started over."""
 
     # -- commands --
 
@@ -230,6 +251,10 @@ class SQLService(SQLiteStateMachine):
     ) -> list[bytes | CommandError]:
         if self._batch is None and all(map(protocol.is_hello, payloads)):  # waiting writers end no speculation
             return self._on_applied(payloads, [commands.HELLO_RESULT] * len(payloads))
+        is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
+        if self._batch is None and not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
+            clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
+            return []
         return self._on_applied(payloads, super()._apply_some(first_index, term, time, payloads, is_over))
 
     def _on_applied(self, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
@@ -288,6 +313,7 @@ class SQLService(SQLiteStateMachine):
             return encode(SQLReply())
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
+            self._snapshots.release(connection)
             if not self._lock.is_writer(connection):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
             is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
@@ -309,6 +335,8 @@ class SQLService(SQLiteStateMachine):
         job.reply, job.polled_at, job.size_bytes = reply, clock.monotonic(), len(request)
         if work := job.work:
             work.add_done_callback(job.deliver)
+        elif job.reader:
+            self._advance(job, job.reader)
         return reply
 
     def _may_hold(self, size_bytes: int) -> bool:
@@ -320,19 +348,40 @@ class SQLService(SQLiteStateMachine):
 
     def _start(self, connection: bytes, query: protocol.Query) -> _Job:
         if isinstance(query, protocol.Speculate):
-            job = _Job(None, is_speculation=True)
+            job = _Job(None, is_speculation=True, may_restart=True)
             job.work = self._submit_query(
                 self._speculate, job, Speculation.run, connection, query, self._cluster_version
             )
             return job
+        if isinstance(query, protocol.Fetch) and query.offset is None:
+            self._snapshots.release(connection, query.spool)
         if len(self._jobs) >= _READS_MAX:
             raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
         if isinstance(query, protocol.Fetch):
             return _Job(self._fetcher.submit(_encoded, self._fetch, query))
         if isinstance(query, protocol.Read):
-            quick = self._submit_query(self._read_quickly, query, clock.monotonic() + QUICK_SECONDS)
-            return _Job(quick, IsolatedRead(self._file.path, query.steps, self._children), self._changes)
+            return self._start_read(connection, query)
         return _Job(None, SlowRead(self._file.path, partial(reads.export, self._spools)), self._changes)
+
+    def _start_read(self, connection: bytes, query: protocol.Read) -> _Job:
+        job, path = _Job(None, changes=self._changes), self._file.path
+        if query.snapshot:
+            job.snapshot = self._snapshots.use(connection, query.snapshot)
+            job.reader = snapshots.SnapshotRead(path, query.steps, self._children, job.snapshot)
+            job.changes += self._batch is not None  # a snapshot that is not pinned includes that batch
+        else:
+            job.reader = IsolatedRead(path, query.steps, self._children)
+        if not (job.is_pinned or self._is_thread_busy(job)):
+            job.quick_until = clock.monotonic() + QUICK_SECONDS
+            job.work = self._submit_query(self._read_quickly, query, job.quick_until)
+        return job
+
+    def _is_thread_busy(self, read: _Job) -> bool:
+        """Whether `read` should go around a long statement of another connection."""
+        if (long := self._running) is None:
+            return False
+        is_possible = long.may_restart or read.changes <= self._flushed
+        return is_possible and clock.monotonic() - long.running_since > QUICK_SECONDS
 
     def _fetch(self, query: protocol.Fetch) -> SQLReply:
         if query.offset is not None:
@@ -360,6 +409,7 @@ class SQLService(SQLiteStateMachine):
 
     def _speculate(self, job: _Job, run: Callable[..., SQLReply], *arguments: object) -> SQLReply:
         assert self._speculation is not None
+        job.running_since, self._running = clock.monotonic(), job
         try:
             return self._replog_contain(partial(run, self._speculation, *arguments), trims=False)
         except LocalFailure:
@@ -368,14 +418,17 @@ class SQLService(SQLiteStateMachine):
             self._speculation.end()
             if job.cancellation or is_full(error) or isinstance(error, DiskFull):
                 raise sqlite3.OperationalError(job.cancellation or _NO_SPACE) from None
-            if not isinstance(error, MemoryError) and self._speculation.retry_exactly():
+            if job.must_restart or (not isinstance(error, MemoryError) and self._speculation.retry_exactly()):
                 return SQLReply(Status.STALE)
             raise
+        finally:
+            self._running = None
 
     def _run_background_step(self) -> None:
         super()._run_background_step()
         now = clock.monotonic()
         self._lock.expire()
+        self._snapshots.expire(snapshots.SECONDS_MAX)
         while self._waiters and now - self._waiters[0][0] > _HOLD_SECONDS:
             _resolve(*self._waiters.popleft()[1:])
         for name in self._spools.idle():
@@ -408,17 +461,31 @@ class SQLService(SQLiteStateMachine):
             job.cancellation = _NO_SPACE
         elif now - job.polled_at > _ABANDONED_WRITE_SECONDS:
             job.cancellation = "interrupted"
-        if job.cancellation:
+        elif (
+            job is self._running
+            and job.may_restart
+            and now - job.running_since > _LONG_SECONDS
+            and self._is_flushing
+            and self._flushed < self._wanted != self._restarted_for
+        ):
+            # The queued checkpoint would end the speculation anyway, but only after this statement.
+            job.must_restart, self._restarted_for = True, self._wanted
+        if job.cancellation or (job.must_restart and job is self._running):
             self._replog_interrupt()
 
     def _advance(self, job: _Job, reader: SlowRead) -> None:
         reader.poll(self._file._wal_bytes)
-        if (work := job.work) is None:  # another thread may clear it
-            if self._file._wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it
-                job.changes = self._changes = max(self._changes, self._flushed + 1)
-            self._wanted = max(self._wanted, job.changes)
-            if reader.is_cancelled or (job.changes <= self._flushed and reader.may_start()):
-                work = job.work = self._readers.submit(_encoded, reader.run)
+        work = job.work  # another thread may clear it
+        if work and clock.monotonic() > job.quick_until and not work.done() and self._is_thread_busy(job):
+            work = None  # it is still queued, and will do nothing after its deadline
+        if work is None:
+            job.work, job.quick_until, is_pinned = None, math.inf, job.is_pinned
+            if not is_pinned:
+                if self._file._wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it
+                    job.changes = self._changes = max(self._changes, self._flushed + 1)
+                self._wanted = max(self._wanted, min(job.changes, self._changes))
+            if reader.is_cancelled or is_pinned or (job.changes <= self._flushed and reader.may_start()):
+                work = job.work = (self._snapshot_readers if is_pinned else self._readers).submit(_encoded, reader.run)
                 work.add_done_callback(job.deliver)
         elif work.running() and job.has_filled(temporary_directory()):
             reader.cancel("the node's temporary directory is nearly full")
@@ -433,7 +500,9 @@ class SQLService(SQLiteStateMachine):
         self._waiters: deque[tuple[float, Future[bytes], Status]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
-        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
+        self._snapshots = snapshots.Snapshots(Path(directory, FILE_NAME).absolute())
+        self._is_flushing, self._restarted_for = False, 0
+        self._start_readers()
         self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
         try:
             record = super().open(directory)
@@ -445,6 +514,10 @@ class SQLService(SQLiteStateMachine):
         self._changes, self._flushed, self._wanted = int(record is None), 0, 0
         self._speculation = self._new_speculation()
         return record
+
+    def _start_readers(self) -> None:
+        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
+        self._snapshot_readers = ThreadPoolExecutor(_SNAPSHOT_READERS, "replog-sql-snapshot")
 
     def _new_speculation(self) -> Speculation:
         self._gate = WriteGate(self._file, self._replog_memory)
@@ -459,19 +532,24 @@ class SQLService(SQLiteStateMachine):
         )
 
     def needs_checkpoint(self) -> bool:
-        """Also when a slow read waits for one."""
+        """Also when a slow read or a snapshot waits for one."""
         is_restart = self._batch is not None and self._is_committed
         # The pages of a large speculation also grow the WAL, and a checkpoint would only end it.
         is_useless = self._changes == self._flushed and self._lock.is_contended
-        return (super().needs_checkpoint() and not is_useless) or (self._wanted > self._flushed and not is_restart)
+        wanted = self._changes if self._snapshots.need_checkpoint else self._wanted
+        return (super().needs_checkpoint() and not is_useless) or (wanted > self._flushed and not is_restart)
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Commit the commands since the last checkpoint, which shows them to slow reads."""
         commit, changes = super().checkpoint(checkpoint), self._changes
+        self._is_flushing = True
 
         def flush() -> None:
-            commit()
-            self._flushed = changes
+            try:
+                commit()
+                self._flushed = changes
+            finally:
+                self._is_flushing = False
 
         return flush
 
@@ -486,7 +564,7 @@ class SQLService(SQLiteStateMachine):
     def restore(self, source: BinaryIO) -> None:
         """Replace the database file."""
         self._end_reads("the node is restoring a snapshot")
-        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
+        self._start_readers()
         wait([self._submit(bool)])  # ends the speculation, unless the connection has failed
         self._speculation = self._new_speculation()
         super().restore(source)
@@ -513,3 +591,5 @@ class SQLService(SQLiteStateMachine):
                 job.reader.cancel(cause)
         self._replog_interrupt()
         self._readers.shutdown()
+        self._snapshot_readers.shutdown()
+        self._snapshots.expire(0)

@@ -342,12 +342,18 @@ class SlowRead:
 
     def _read(self) -> SQLReply | None:
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
-        db = Database(connection, str(self._path), lambda: self.is_cancelled)
-        with closing(connection), closing(db._plain), self._interrupted_by(connection.interrupt):
+        with closing(connection):
             connection.execute("BEGIN")
+            with self._database_on(connection) as db:
+                return self._work(db)
+
+    @contextmanager
+    def _database_on(self, connection: sqlite3.Connection) -> Iterator[Database]:
+        db = Database(connection, str(self._path), lambda: self.is_cancelled)
+        with closing(db._plain), self._interrupted_by(connection.interrupt):
             db._set_tick()
             db._mode = "query"
-            return self._work(db)
+            yield db
 
     @contextmanager
     def _interrupted_by(self, interrupt: Callable[[], None]) -> Iterator[None]:

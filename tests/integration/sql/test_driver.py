@@ -18,7 +18,7 @@ from replog.errors import CommandFailed, OutcomeUnknown
 from replog.kv import KeyValueStore
 from replog.security.identity import ClientRole
 from replog.sqlite import RefusedSQL, dbapi, protocol
-from replog.sqlite.dbapi import SerializationError, transaction
+from replog.sqlite.dbapi import SerializationError
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
 from replog.sqlite.service import commands, lock, machine, reads, speculation
@@ -125,17 +125,6 @@ def test_write_skew_is_a_conflict_that_fails_the_whole_transaction(auto, connect
             call()
     second.rollback()
     assert column(second) == [1]
-
-
-@pytest.mark.parametrize("reads_max", [1, 100])
-def test_the_commit_of_inconsistent_reads_is_a_conflict(reads_max, auto, connect, monkeypatch):
-    monkeypatch.setattr(transaction, "READS_MAX", reads_max)
-    db = connect()
-    column(db)
-    auto.execute(INSERT, [1])
-    column(db)
-    with pytest.raises(SerializationError):
-        db.commit()
 
 
 def test_an_overtaken_commit_fails_if_a_result_has_changed(auto, connect, no_lock):

@@ -1,0 +1,152 @@
+"""The reads of a transaction see one version of the database."""
+
+import sqlite3
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from replog.sqlite import dbapi
+from replog.sqlite.dbapi import transaction
+from replog.sqlite.service import commands, machine, readers, snapshots
+from tests.integration.sql.conftest import AMPLE_SECONDS, column
+
+INSERT = "INSERT INTO t (v) VALUES (?)"
+
+
+@pytest.fixture(autouse=True)
+def patient_writes(monkeypatch):
+    monkeypatch.setattr(snapshots, "_CHECKPOINT_SECONDS_MAX", AMPLE_SECONDS)
+
+
+@pytest.fixture
+def service(node):
+    return node._inner.state_machine
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.005)
+
+
+def test_a_read_transaction_keeps_its_version_and_commits(service, auto, connect):
+    first, second = connect(), connect()
+    assert column(first) == []
+    auto.execute(INSERT, [1])
+    assert column(second) == [1]
+    auto.execute("DROP TABLE t")
+    with pytest.raises(sqlite3.OperationalError, match="no such column"):
+        first.execute("SELECT missing FROM t")
+    assert (column(first), column(second)) == ([], [1])
+    first.commit()
+    second.rollback()
+    wait_until(lambda: not service._snapshots._by_owner)
+
+
+def test_a_transaction_needs_no_checkpoint_for_its_own_write(service, auto, connect):
+    flushed = service._flushed
+    with connect() as db:
+        db.execute(INSERT, [len(column(db))])
+    assert service._flushed == flushed
+
+
+@pytest.mark.parametrize(
+    ("table", "reads_max", "conflicts"), [("other", 100, False), ("t", 100, True), ("other", 1, True)]
+)
+def test_a_lost_snapshot_is_an_error_only_if_a_result_may_have_changed(
+    table, reads_max, conflicts, service, auto, connect, monkeypatch
+):
+    monkeypatch.setattr(transaction, "READS_MAX", reads_max)
+    db = connect()
+    assert column(db) == column(db) == []
+    with monkeypatch.context() as patch:
+        patch.setattr(snapshots, "SECONDS_MAX", 0)
+        wait_until(lambda: not service._snapshots._by_owner)
+    auto.execute(f"INSERT INTO {table} (v) VALUES (1)")
+    if conflicts:
+        with pytest.raises(dbapi.SerializationError, match="snapshot is gone"):
+            column(db, "SELECT v FROM other")
+        db.rollback()
+    assert column(db, f"SELECT v FROM {table}") == [1]
+
+
+def test_a_forgotten_snapshot_does_not_let_the_wal_grow(service, auto, connect, monkeypatch):
+    monkeypatch.setattr(snapshots, "_WAL_BYTES_MAX", 0)
+    monkeypatch.setattr(snapshots, "_DRAIN_SECONDS", 0.01)
+    forgotten, busy = connect(), connect()
+    column(forgotten)
+    for number in range(4):
+        with busy:
+            seen = column(busy)
+            auto.execute(INSERT, [number])
+            assert column(busy) == seen
+        wait_until(lambda: len(service._snapshots._by_owner) < 2)
+    assert service._file._wal_bytes == 0
+    with pytest.raises(dbapi.SerializationError):
+        column(forgotten)
+
+
+@pytest.mark.long
+def test_a_slow_read_that_a_write_overtakes_returns_to_its_snapshot(node, auto, connect, monkeypatch):
+    db, read = connect(), readers.IsolatedRead._read
+
+    def overtaken(self):
+        auto.execute(INSERT, [1])
+        node.take_snapshot()
+        return read(self)
+
+    monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
+    assert column(db) == []
+    monkeypatch.setattr(readers.IsolatedRead, "_read", overtaken)
+    assert column(db, "SELECT printf('%s', v) FROM t") == []
+
+
+@pytest.mark.long
+def test_audits_see_whole_transfers_and_never_fail(auto, connect):
+    auto.execute("INSERT INTO other VALUES (100), (100)")
+    done = threading.Event()
+
+    def audit(db):
+        totals = set()
+        while not (totals and done.is_set()):
+            with db:
+                totals.add(sum(column(db, f"SELECT v FROM other WHERE rowid = {row}")[0] for row in (1, 2)))
+        return totals
+
+    with ThreadPoolExecutor() as pool:
+        audits = [pool.submit(audit, connect()) for _ in range(3)]
+        try:
+            for _ in range(60):
+                auto.execute("UPDATE other SET v = v + 3 - 2 * rowid WHERE rowid IN (1, 2)")
+        finally:
+            done.set()
+    assert [each.result() for each in audits] == [{200}] * 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("level", [None, "DEFERRED"])
+def test_reads_go_around_a_long_statement(level, auto, connect, monkeypatch):
+    auto.execute(INSERT, [1])  # no checkpoint has it, so the statement must start over
+    started, may_end, run = threading.Event(), threading.Event(), commands.run
+
+    def slowly(db, statement):
+        while statement.sql.startswith("UPDATE") and not may_end.wait(0.005):
+            started.set()
+            db.execute("SELECT 1")
+        return run(db, statement)
+
+    def update(db):
+        with db:
+            db.execute("UPDATE t SET v = v + 1")
+
+    monkeypatch.setattr(commands, "run", slowly)
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(update, connect())
+        started.wait()
+        try:
+            assert [column(connect(isolation_level=level)) for _ in range(2)] == [[1], [1]]
+        finally:
+            may_end.set()
+    writer.result()
+    assert column(auto) == [2]
