@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import io
 import math
 import os
@@ -10,6 +9,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, cast
@@ -35,6 +35,8 @@ _SHORTCUTS: Final = {
     ".schema": f"SELECT sql || ';' {_OBJECTS}",
 }
 _SHELL_HELP: Final = "End each statement with a semicolon. Other commands: .tables, .schema, .quit"
+_CSV_SYNTAX: Final = frozenset(',"\r\n')
+_FORMULA_STARTS: Final = ("=", "+", "-", "@", "\t", "\r")
 _MEASURED_ROWS: Final = 1000
 _COLUMN_WIDTH_MAX: Final = 60
 """Longer values are printed in full, but do not widen their column."""
@@ -56,6 +58,12 @@ def sql(
         str | None, typer.Option("--export", parser=values.path, help="Write the database to this new SQLite file.")
     ] = None,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV with a header.")] = False,
+    null: Annotated[
+        str | None, typer.Option("--null", help="In CSV, print this for NULL, and quote text that equals it.")
+    ] = None,
+    escape_formulas: Annotated[
+        bool, typer.Option("--escape-formulas", help="In CSV, put ' before text that a spreadsheet would evaluate.")
+    ] = False,
     as_json: bool = JSON_OPTION,
     endpoints: Endpoints = None,
     directory: Directory = DIRECTORY_DEFAULT,
@@ -73,9 +81,14 @@ def sql(
         raise typer.BadParameter("give only one of STATEMENTS, --file, --import and --export")
     if as_csv and as_json:
         raise typer.BadParameter("--csv and --json are mutually exclusive")
+    if (null is not None or escape_formulas) and not as_csv:
+        raise typer.BadParameter("--null and --escape-formulas need --csv")
+    if null and not _CSV_SYNTAX.isdisjoint(null):
+        raise ConfigError("--null", null, "text without a comma, a quote or a line break")
     if target is not None and (os.path.lexists(target) or not Path(target).parent.is_dir()):
         raise ConfigError("--export", target, "a new file in an existing directory")
-    printer = _print_csv if as_csv else _print_json if as_json else _print_table
+    print_csv = partial(_print_csv, null=null, escape_formulas=escape_formulas)
+    printer: _Printer = print_csv if as_csv else _print_json if as_json else _print_table
     addresses, cluster_id, tls = find_cluster(endpoints, directory, certificates)
     try:
         connection = dbapi.connect(addresses, timeout=timeout, isolation_level=None, cluster_id=cluster_id, tls=tls)
@@ -104,16 +117,19 @@ def sql(
 
 
 def _run(connection: Connection, lines: Iterable[str], printer: _Printer) -> None:
+    from replog.sqlite.dbapi.script import Script
     from replog.sqlite.transfer import statements_in
 
-    for statement in statements_in(lines):
-        try:
-            cursor = connection.execute(statement)
-        except sqlite3.Error as error:
-            raise type(error)(f"{error}, in: {' '.join(statement[:1000].split())[:80]}") from None
+    def execute(statement: str) -> None:
+        cursor = connection.execute(statement)
         if cursor.description:
             printer([column[0] for column in cursor.description], cursor)
             sys.stdout.flush()
+
+    try:
+        Script(connection, execute).run(statements_in(lines))
+    except sqlite3.Error as error:
+        raise type(error)(", ".join([str(error), *getattr(error, "__notes__", ())])) from None
 
 
 def _shell(connection: Connection, printer: _Printer) -> None:
@@ -169,10 +185,18 @@ def _print_table(names: list[str], cursor: Cursor) -> None:
         )
 
 
-def _print_csv(names: list[str], cursor: Cursor) -> None:
+def _print_csv(names: list[str], cursor: Cursor, *, null: str | None, escape_formulas: bool) -> None:
+    def field(value: object) -> str:
+        if value is None:
+            return null or ""
+        text = str(_plain(value))
+        if escape_formulas and isinstance(value, str) and text.startswith(_FORMULA_STARTS):
+            text = f"'{text}"
+        return '"' + text.replace('"', '""') + '"' if text == null or not _CSV_SYNTAX.isdisjoint(text) else text
+
     for row in chain([names], cursor):
-        csv.writer(line := io.StringIO()).writerow(map(_plain, row))
-        write_data(line.getvalue().removesuffix("\r\n").encode())
+        line = ",".join(map(field, row))
+        write_data((line or ('""' if null is None else "")).encode())  # many readers skip an empty line
 
 
 def _print_json(names: list[str], cursor: Cursor) -> None:

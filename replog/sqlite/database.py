@@ -18,7 +18,7 @@ from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10
 from replog.sqlite.budget import (
     BYTES_PER_STEP,
     CACHED_STATEMENTS,
@@ -34,6 +34,8 @@ from replog.sqlite.catalog import Recursion, SchemaInfo, opcodes
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
 from replog.sqlite.functions import (
+    CANONICAL_PARTS,
+    CANONICAL_TIME,
     CLOCK_KEYWORDS,
     DATE_FUNCTIONS,
     OF_CONNECTION,
@@ -41,6 +43,7 @@ from replog.sqlite.functions import (
     USE_SET_CLOCK,
     VOLATILE,
     RandomStream,
+    are_plain_modifiers,
     at_time,
     reads_clock,
 )
@@ -48,7 +51,16 @@ from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
-from replog.sqlite.statements import calls, has_keyword, keywords, may_have_keyword, may_recurse, split, write_verb
+from replog.sqlite.statements import (
+    calls,
+    has_keyword,
+    keywords,
+    may_have_keyword,
+    may_recurse,
+    split,
+    target_table,
+    write_verb,
+)
 from replog.sqlite.virtual_tables import IndexSettings, index_tables, reload_schema
 from replog.types import Entry
 
@@ -117,6 +129,8 @@ class _Statement(NamedTuple):
     may_recurse: bool = False
     returns_rows: bool = False
     """From cluster version 8 on: a write with `RETURNING`."""
+    target: str = ""
+    """From cluster version 10 on: its `target_table`."""
 
 
 _QUERY: Final = _Statement()
@@ -139,6 +153,7 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
     if change and cluster_version >= VERSION_8 and calls(sql, "fts3_tokenizer"):
         raise RefusedSQL(f"refused {_TOKENIZER}")  # the authorizer misses some definitions of columns
+    target = target_table(sql) if cluster_version >= VERSION_10 else ""
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
         is_upsert = "CONFLICT" in words.upper()
@@ -149,6 +164,7 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
             is_uncounted=is_uncounted,
             may_recurse=may_recurse(sql),
             returns_rows=returns_rows,
+            target=target,
         )
     return _Statement(
         change,
@@ -156,6 +172,7 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         is_definition=bool(re.match(r"(?i)[\s;]*(?:CREATE|ALTER|DROP)\b", words)),
         is_pragma=bool(re.match(_PRAGMA, words, re.IGNORECASE)),
         may_recurse=may_recurse(sql),
+        target=target,
     )
 
 
@@ -211,7 +228,7 @@ class Database:
         for name in (*VOLATILE, *OF_CONNECTION):
             connection.create_function(name, -1, partial(self._volatile, name))
         for name in DATE_FUNCTIONS:
-            connection.create_function(name, -1, partial(self._date, name), deterministic=True)
+            connection.create_function(name, -1, self._date_function(name), deterministic=True)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Rows:
         """Run one statement, and return all of its rows.
@@ -465,7 +482,7 @@ class Database:
         elif statement.change:
             self._probe.note_table(sql)
         if statement.change in ("ALTER", "VIRTUAL"):  # the triggers must be those that a restart would create
-            self._internally(unguard_rowids)
+            self._internally(partial(unguard_rowids, table=statement.target))
 
     def _run_statement(self, run: Any, sql: str, parameters: object, statement: _Statement) -> Rows:
         self._prepare(sql, statement)
@@ -493,6 +510,8 @@ class Database:
                 self._internally(self._keys.find_actions)
                 self._internally(self._guard_rowids)
             if statement.is_definition and self._failure is None:
+                if not statement.change and self._cluster_version >= VERSION_10:  # it may be about a trigger
+                    self._internally(self._keys.find_actions)
                 self._check_definition()
             if self._settings.written and self._mode == "command" and self._failure is None:
                 self._internally(self._settings.after_statement)
@@ -616,7 +635,8 @@ class Database:
         return self._objection_in_command(action, first, second, database)
 
     def _objection_in_command(self, action: int, first: str, second: str, database: str | None) -> str:
-        if self._keys.is_off and self._statement.write and self._keys.may_be_action(action, first, second):
+        statement = self._statement
+        if self._keys.is_off and statement.write and self._keys.may_be_action(action, first, second, statement.target):
             return f"a change of {first} that a foreign key's action may cause: set foreign_keys = ON first"
         if action == sqlite3.SQLITE_CREATE_TRIGGER and self._statement.is_trigger and second in self._index_tables:
             return f"a trigger on {second}, which is part of a full-text index: it can crash SQLite"
@@ -660,6 +680,23 @@ class Database:
         if 2 * size > self._memory_bytes:  # SQLite copies it
             raise MemoryError
         return size
+
+    def _date_function(self, name: str) -> Callable[..., Any]:
+        """`_date`, with shortcuts for the arguments that a bulk update has in each row."""
+        part, is_canonical, first = CANONICAL_PARTS.get(name), CANONICAL_TIME.fullmatch, int(name == "strftime")
+        execute, calls = self._plain.cursor().execute, [f'SELECT "{name}"({",".join("?" * n)})' for n in range(8)]
+
+        def function(*given: Any) -> Any:
+            if first < len(given) < len(calls) and name != "timediff":
+                value = given[first]
+                if part and len(given) == 1 and type(value) is str and is_canonical(value):
+                    return value[part]
+                is_fixed = value[:1].isdigit() if type(value) is str else type(value) is not bytes
+                if is_fixed and are_plain_modifiers(given[first + 1 :]):
+                    return execute(calls[len(given)], given).fetchone()[0]
+            return self._date(name, *given)
+
+        return function
 
     def _date(self, name: str, *given: object) -> Any:
         arguments = at_time(self._now, name, given) if self._now else given

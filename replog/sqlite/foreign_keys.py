@@ -30,6 +30,8 @@ class ForeignKeys:
         """While keys are off: the tables that have one, in lower case."""
         self._actions: set[tuple[int, str, str]] = set()
         """The writes of all actions, as the authorizer sees them."""
+        self._may_cause_own_actions: set[str] = set()
+        """The tables that reference themselves or have a trigger."""
 
     def apply_pragma(self, pragma: str, value: str, connection: sqlite3.Connection) -> None:
         is_on, is_switch = BOOLEANS[value], pragma == "foreign_keys"
@@ -42,23 +44,33 @@ class ForeignKeys:
             self.find_actions(connection)
 
     def find_actions(self, connection: sqlite3.Connection) -> None:
-        """Called after each change of a table."""
+        """Called after each change of a table, and after a new trigger."""
         if not self.is_off:
             return
         connection.execute("PRAGMA defer_foreign_keys = ON")  # cached statements are authorized again
         self._actions.clear()
         self.children.clear()
+        triggers = connection.execute("SELECT tbl_name FROM main.sqlite_master WHERE type = 'trigger'")
+        self._may_cause_own_actions = {table.lower() for (table,) in triggers}
         for table in _tables(connection):
             keys = connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
-            for _, _, _, column, _, on_update, on_delete, _ in keys:
+            for _, _, parent, column, _, on_update, on_delete, _ in keys:
+                if parent.lower() == table.lower():
+                    self._may_cause_own_actions.add(table.lower())
                 self.children.add(table.lower())
                 if on_delete == "CASCADE":
                     self._actions.add((sqlite3.SQLITE_DELETE, table.lower(), ""))
                 if on_delete.startswith("SET") or on_update.startswith(("SET", "CASCADE")):
                     self._actions.add((sqlite3.SQLITE_UPDATE, table.lower(), column.lower()))
 
-    def may_be_action(self, action: int, table: str, column: str) -> bool:
-        return (action, table, column) in self._actions
+    def may_be_action(self, action: int, table: str, column: str, target: str) -> bool:
+        """`target` is the table that the statement names, if the rules exempt that.
+
+        An action can write to it only after a write to its parent. Without a trigger, that takes an
+        action on another table, which is refused.
+        """
+        is_exempt = table == target and table not in self._may_cause_own_actions
+        return not is_exempt and (action, table, column) in self._actions
 
     def check(self, connection: sqlite3.Connection) -> None:
         """Raise `IntegrityError` for a violated key, which would fail the next checkpoint."""

@@ -40,9 +40,14 @@ def guard_rowids(connection: sqlite3.Connection, *, all_sequences: bool) -> None
             )
 
 
-def unguard_rowids(connection: sqlite3.Connection) -> None:
-    """Drop all triggers, which ALTER TABLE or a new virtual table may outdate."""
-    for (name,) in connection.execute("SELECT name FROM sqlite_temp_master").fetchall():
+def unguard_rowids(connection: sqlite3.Connection, table: str = "") -> None:
+    """Drop the triggers that ALTER TABLE or a new virtual table may outdate.
+
+    Those of `table` suffice unless it is virtual, since its name decides which others are storage.
+    """
+    triggers = connection.execute("SELECT name, tbl_name FROM sqlite_temp_master").fetchall()
+    own = [name for name, guarded in triggers if table and guarded.lower() == table]
+    for name in own or [name for name, _ in triggers]:  # a virtual table has none
         connection.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final
 
 _NOT_KEYWORDS: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
@@ -49,6 +49,24 @@ def calls(sql: str, function: str) -> bool:
     if function not in sql.lower():
         return False
     return (function, "(") in pairwise(token.strip('"`[]') for token in tokens(_without_unclosed_brackets(sql)))
+
+
+def target_table(sql: str) -> str:
+    """The table, in lower case, of an ALTER TABLE, a DROP TABLE, or a plain DELETE or UPDATE.
+
+    It is empty for any other statement. This is a rule of cluster version 10.
+    """
+    match [*islice((found[1].lower() for found in _TOKENS.finditer(without_prefix(sql)) if found[1]), 7)]:
+        case ["drop", "table", "if", "exists", *rest] | ["update", "or", _, *rest]:
+            pass
+        case ["alter" | "drop", "table", *rest] | ["delete", "from", *rest] | ["update", *rest]:
+            pass
+        case _:
+            return ""
+    name = "".join(rest[2:3] if rest[1:2] == ["."] else rest[:1])
+    if name.startswith(("'", '"', "`")):
+        return name[1:-1].replace(2 * name[0], name[0])
+    return name[1:-1] if name.startswith("[") else name
 
 
 def without_prefix(sql: str) -> str:

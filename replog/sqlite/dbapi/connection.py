@@ -17,12 +17,14 @@ from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
+from replog.sqlite.dbapi.emulation import LAST_ROWID, legacy_rename, renames_table, with_last_rowid
 from replog.sqlite.dbapi.parsing import bindings_of, classify
+from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
 from replog.sqlite.dbapi.transaction import ClientTransaction
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
-from replog.sqlite.statements import split
+from replog.sqlite.statements import keywords, split, write_verb
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
 
@@ -101,6 +103,8 @@ class Connection:
         self._transaction: ClientTransaction | None = None
         self._level: str | None = None
         self._settings = ConnectionSettings()
+        self._last_rowid: int | None = 0
+        """None after `executemany`, whose reply does not have it."""
         self._ends_at_release = False
         """A savepoint has begun the transaction."""
 
@@ -196,6 +200,10 @@ class Connection:
         finally:
             self.rollback()
 
+    @property
+    def _keys_off(self) -> bool:
+        return self._settings.keys_off
+
     def _open(self) -> SQLChannel:
         if self._channel is None:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
@@ -215,9 +223,39 @@ class Connection:
         kind, argument = classify(sql)
         if kind not in ("read", "write", "definition", "drop_table"):
             return self._control(kind, argument)
+        sql = self._settings.applied_to(sql, kind)
+        if kind == "definition" and self._settings.switches["legacy_alter_table"] and renames_table(sql):
+            return self._rename_as_legacy(sql)
+        if kind != "definition" and self._last_rowid is not None and "last_insert_rowid" in sql.lower():
+            value = f"CAST({self._last_rowid} AS INTEGER)"
+            reply = self._run(with_last_rowid(sql, value), kind, bindings)
+            reply.columns = tuple([name.replace(value, LAST_ROWID) for name in reply.columns])
+        else:
+            reply = self._run(sql, kind, bindings)
+        if reply.lastrowid is not None:
+            self._last_rowid = reply.lastrowid
+        return reply
+
+    def _rename_as_legacy(self, sql: str) -> SQLReply:
+        def execute(sql: str, bindings: Bindings) -> Iterator[Any]:
+            return self._open().rows(self._run(sql, "read", bindings))
+
+        commits = self._transaction is None and self._level in (None, _READ_COMMITTED)
+        transaction = self._begin("IMMEDIATE" if commits else self._level)
+        try:
+            with transaction.atomically():
+                for each in legacy_rename(sql, execute, keys_off=self._keys_off):
+                    self._run(each, "definition", [])
+            if commits:
+                self.commit()
+        finally:
+            if commits:
+                self.rollback()
+        return SQLReply()
+
+    def _run(self, sql: str, kind: str, bindings: Bindings) -> SQLReply:
         # With foreign keys on, DROP TABLE would delete the child rows of a table that is rebuilt.
-        keys_off = self._settings.keys_off or kind == "drop_table"
-        statement = statement_of(self._settings.applied_to(sql, kind), [bindings], keys_off=keys_off)
+        statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
         begins = kind == "write" if self._level == _READ_COMMITTED else self._level is not None
         if self._transaction is not None or begins:
             return self._begin(self._level).execute(StepKind.READ if kind == "read" else StepKind.WRITE, statement)
@@ -235,14 +273,8 @@ class Connection:
         transaction, first = self._begin(self._level), [*islice(statements, 2)]
         if len(first) == 1:
             return transaction.execute(StepKind.WRITE, first[0]).rowcount
-        transaction.savepoint(StepKind.SAVEPOINT, "\0")
-        try:
-            count = sum(transaction.execute(StepKind.WRITE, each).rowcount for each in chain(first, statements))
-            transaction.savepoint(StepKind.RELEASE, "\0")
-        except BaseException:
-            transaction.savepoint(StepKind.ROLLBACK_TO, "\0")
-            raise
-        return count
+        with transaction.atomically():
+            return sum(transaction.execute(StepKind.WRITE, each).rowcount for each in chain(first, statements))
 
     def _control(self, kind: str, argument: str) -> SQLReply:
         match kind:
@@ -307,16 +339,20 @@ class Cursor:
         if (kind := classify(sql)[0]) not in ("write", "definition"):
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
         sql = self.connection._settings.applied_to(sql, kind)
-        parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._settings.keys_off
+        parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._keys_off
+        if write_verb(keywords(sql)) == "INSERT":
+            self.connection._last_rowid = None
         self.rowcount = self.connection._execute_many(statement_of(sql, part, keys_off=keys_off) for part in parts)
         return self
 
     def executescript(self, script: str, /) -> Self:
-        """Commit, and run several statements. Outside of `BEGIN`, each commits by itself."""
+        """Commit, and run several statements. Outside of `BEGIN`, each commits by itself.
+
+        An error has a note with its statement and line.
+        """
         level, self.connection.isolation_level = self.connection.isolation_level, None
         try:
-            for statement in split(script):
-                self.execute(statement)
+            Script(self.connection, self.execute).run(split(script))
         finally:
             self.connection._level = level
         return self

@@ -10,7 +10,7 @@ from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import SQLReply, error_of
 from replog.sqlite.statements import tokens
 
-SWITCHES: Final = {"foreign_keys": True, "case_sensitive_like": False, "query_only": False}
+SWITCHES: Final = {"foreign_keys": True, "case_sensitive_like": False, "legacy_alter_table": False, "query_only": False}
 """The pragmas that change results, with their defaults."""
 TUNING: Final[dict[str, int | str]] = {
     "analysis_limit": 0,

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sqlite3
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final, NoReturn
 
 from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts
@@ -93,6 +95,17 @@ class ClientTransaction:
         else:
             self._run(SQLStep(kind, depth=depth))
             del self._savepoints[depth:]
+
+    @contextmanager
+    def atomically(self) -> Iterator[None]:
+        """An exception takes back the statements of the block."""
+        self.savepoint(StepKind.SAVEPOINT, "\0")
+        try:
+            yield
+            self.savepoint(StepKind.RELEASE, "\0")
+        except BaseException:
+            self.savepoint(StepKind.ROLLBACK_TO, "\0")
+            raise
 
     def _run(self, step: SQLStep) -> SQLReply:
         self._check_usable()

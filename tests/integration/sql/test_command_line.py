@@ -46,10 +46,18 @@ def test_output_formats(sql):
     assert sql(query, "--json")[1] == '{"a":1,"a_":"x,\\u001b","n":null,"b":"x\'ff\'"}\n'
 
 
+def test_csv_can_distinguish_null_and_keep_formulas_as_text(sql):
+    query = """SELECT NULL AS "=a", '' AS b, '=1+1' AS c, -1 AS d, 'say "x"' AS e"""
+    assert sql(query, "--csv")[1] == '=a,b,c,d,e\n,,=1+1,-1,"say ""x"""\n'
+    assert sql(query, "--csv", "--null", "", "--escape-formulas")[1] == '\'=a,b,c,d,e\n,"",\'=1+1,-1,"say ""x"""\n'
+    assert sql("SELECT NULL AS n UNION ALL SELECT 'NULL'", "--csv", "--null", "NULL")[1] == 'n\nNULL\n"NULL"\n'
+    assert sql(query, "--null", "x")[0] == sql(query, "--csv", "--null", ",")[0] == 2
+
+
 def test_a_script_stops_at_its_first_error(sql, auto, tmp_path, monkeypatch):
     script = tmp_path / "script.sql"
     script.write_bytes(codecs.BOM_UTF8 + b"INSERT INTO t VALUES (1, 1);\r\nBEGIN; DELETE FROM t; oops; COMMIT")
-    assert sql("-f", script) == (1, "", 'replog: near "oops": syntax error, in: oops;\n')
+    assert sql("-f", script) == (1, "", 'replog: near "oops": syntax error, in line 2: oops;\n')
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(b"BEGIN; DELETE FROM t"))))
     assert "has no COMMIT" in sql()[2]
     assert column(auto) == [1]

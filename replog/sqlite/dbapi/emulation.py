@@ -1,0 +1,62 @@
+"""Features of a SQLite connection that the driver provides, because a node's is shared."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from replog.sqlite.rowids import quoted
+from replog.sqlite.statements import keywords, target_table, tokens, write_verb
+
+LAST_ROWID: Final = "last_insert_rowid()"
+_CALLS: Final = re.compile(
+    r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)|(\blast_insert_rowid\s*\(\s*\))""",
+    re.DOTALL | re.IGNORECASE,
+)
+_DEPENDENTS: Final = """
+    SELECT type, name, sql FROM sqlite_master
+    WHERE type = 'view' OR (type = 'trigger' AND tbl_name != ? COLLATE NOCASE) ORDER BY rowid
+"""
+_CHILDREN: Final = """
+    SELECT t.name FROM sqlite_master AS t, pragma_foreign_key_list(t.name) AS k
+    WHERE t.type = 'table' AND k."table" = ?1 COLLATE NOCASE AND t.name != ?1 COLLATE NOCASE
+"""
+
+
+def with_last_rowid(sql: str, value: str) -> str:
+    """Replace the calls of `last_insert_rowid()`, unless their value would change between rows."""
+    if write_verb(words := keywords(sql)) == "INSERT" and _may_insert_several(tokens(words)):
+        return sql
+    return _CALLS.sub(lambda found: value if found[1] else found[0], sql)
+
+
+def _may_insert_several(words: list[str]) -> bool:
+    depth = 0
+    for at, word in enumerate(words):
+        depth += (word == "(") - (word == ")")
+        if not depth and (word == "select" or words[at : at + 3] == [")", ",", "("]):
+            return True
+    return False
+
+
+def renames_table(sql: str) -> bool:
+    return bool(re.match(r"(?is)[\s;]*ALTER\s+TABLE\b.*\bRENAME\s+TO\b", keywords(sql)))
+
+
+def legacy_rename(sql: str, execute: Callable[..., Iterable[Any]], *, keys_off: bool) -> list[str]:
+    """Return the statements that rename a table as under `PRAGMA legacy_alter_table`.
+
+    Views and other tables' triggers keep their text. They may name a table that is being rebuilt,
+    and so does not exist, which SQLite would otherwise report as an error.
+    """
+    table = target_table(sql)
+    if keys_off and (children := [*execute(_CHILDREN, [table])]):
+        raise sqlite3.NotSupportedError(
+            f"renaming {table} would also change the foreign key of {children[0][0]}; to rebuild a table,"
+            " fill a new one, drop the old one, and rename the new one"
+        )
+    dependents = [*execute(_DEPENDENTS, [table])]
+    drops = [f"DROP {kind} {quoted(name)}" for kind, name, _ in reversed(dependents)]
+    return [*drops, sql, *(definition for _, _, definition in dependents)]
