@@ -5,8 +5,15 @@ Each runs an event loop in a background thread (`loop_thread`). `recipes` has th
 elections, barriers and jobs. `threaded_node` offers the same background thread to asyncio code.
 """
 
+from typing import TYPE_CHECKING
+
+from replog._exports import lazy
 from replog.blocking.client import ReplogClient
-from replog.blocking.node import Node
 from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock, ReadWriteLock
+
+if TYPE_CHECKING:
+    from replog.blocking.node import Node
+else:
+    __getattr__, __dir__ = lazy(__name__, {"node": ["Node"]})  # a client does not need the server
 
 __all__ = ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "Node", "ReadWriteLock", "ReplogClient"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import Any, Final
 
 from sqlalchemy import exc
@@ -35,6 +36,10 @@ class ReplogDialect(SQLiteDialect):
     @classmethod
     def import_dbapi(cls) -> Any:
         return dbapi
+
+    @classmethod
+    def get_async_dialect_cls(cls, _url: URL) -> Any:
+        return import_module("replog.sqlite.async_dialect").AsyncReplogDialect  # it imports this module
 
     def create_connect_args(self, url: URL) -> tuple[list[Any], dict[str, Any]]:
         options: dict[str, Any] = {name: ",".join(values) for name, values in url.normalized_query.items()}

@@ -12,17 +12,19 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from itertools import chain, count, islice
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import DecodeError
 
 from replog import errors
 from replog.blocking.client import ReplogClient
-from replog.blocking.node import Node
 from replog.client.requests import Consistency
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.parsing import needs_dry_run
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
+
+if TYPE_CHECKING:
+    from replog.blocking.node import Node
 
 _T = TypeVar("_T")
 _RETRY_SECONDS: Final = 0.05
@@ -72,12 +74,7 @@ def _translated(error: Exception, *, may_commit: bool = False) -> sqlite3.Error:
     return sqlite3.OperationalError(str(error))
 
 
-def _call(request: Callable[[], bytes]) -> SQLReply:
-    if asyncio._get_running_loop() is None:
-        data = request()
-    else:  # the client refuses to block a loop, but programs and notebooks use `sqlite3` there
-        with ThreadPoolExecutor(1) as thread:
-            data = thread.submit(request).result()
+def _decoded(data: bytes) -> SQLReply:
     try:
         return protocol.REPLIES.decode(data)
     except (DecodeError, ValueError):
@@ -89,6 +86,7 @@ class SQLChannel:
 
     def __init__(self, client: ReplogClient | Node, timeout: float) -> None:
         self._client, self._timeout = client, timeout
+        self._is_embedded = not isinstance(client, ReplogClient)
         self._secret = os.urandom(16)
         self._name = protocol.public_name(self._secret)
         self.serial = count(1).__next__
@@ -104,15 +102,24 @@ class SQLChannel:
                 raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from error.__cause__
             raise
 
-    def _request(self, timeout: float, method: Callable[..., bytes], *arguments: object) -> SQLReply:
+    def _send(self, method: str, arguments: tuple[object, ...], timeout: float) -> bytes:
+        """Call the client's `query` or `propose`. This is where a connection to addresses waits."""
+        request: Callable[[], bytes] = partial(getattr(self._client, method), *arguments, timeout=timeout)
+        if asyncio._get_running_loop() is None:
+            return request()
+        # The client refuses to block a loop, but programs and notebooks use `sqlite3` there.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(request).result()
+
+    def _request(self, timeout: float, method: str, *arguments: object) -> SQLReply:
         """A client waits for a leader by itself, but an embedded node does not."""
         deadline = time.monotonic() + timeout
         while True:
             try:
-                return _call(partial(method, *arguments, timeout=timeout))
+                return _decoded(self._send(method, arguments, timeout))
             except (errors.Unavailable, errors.Busy):  # nothing was appended
                 timeout = deadline - time.monotonic() - _RETRY_SECONDS
-                if timeout < _RETRY_SECONDS or not isinstance(self._client, Node):
+                if timeout < _RETRY_SECONDS or not self._is_embedded:
                     raise
             time.sleep(_RETRY_SECONDS)
 
@@ -121,14 +128,14 @@ class SQLChannel:
         # The client batches queries that have equal timeouts, and a batch waits for its slowest.
         timeout += int.from_bytes(self._name[:4]) * 1e-12
         try:
-            return self._request(timeout, self._client.query, request, consistency)
+            return self._request(timeout, "query", request, consistency)
         except (errors.ReplogError, protocol.SQLFailed, OSError) as error:
             raise _translated(error) from error
 
     def _propose(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         payload = protocol.pack(self._name, command)
         try:
-            return self._request(self._timeout + seconds, self._client.propose, payload)
+            return self._request(self._timeout + seconds, "propose", payload)
         except errors.ReplogError as error:
             raise _translated(error, may_commit=isinstance(command, protocol.RunStatements)) from error
 
@@ -164,18 +171,18 @@ class SQLChannel:
     def _command(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         """The leader defers it while another connection has the lock, or for a dry run."""
         deadline, began, pause = self.deadline() + seconds, time.monotonic(), 0.0
-        reply, is_embedded = self._propose(command, seconds), isinstance(self._client, Node)
+        reply = self._propose(command, seconds)
         try:
             while reply.status is Status.LOCKED:
                 self.check(deadline)
                 self.query(protocol.Share(self.serial()), seconds=seconds)
-                if is_embedded:  # the queries of a follower do not wait for the leader
+                if self._is_embedded:  # the queries of a follower do not wait for the leader
                     time.sleep(pause)
                     pause = min(2 * pause + 0.001, _RETRY_SECONDS)
                 reply = self._propose(command, seconds + 2 * int(time.monotonic() - began))
         except BaseException:
             self.unlock()
-            if is_embedded:  # nor does that reach it, but any other command ends the dry run
+            if self._is_embedded:  # nor does that reach it, but any other command ends the dry run
                 with suppress(sqlite3.Error):
                     self._propose(protocol.Hello(), _CLEANUP_SECONDS - self._timeout)
             raise

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import lru_cache, partial
 from itertools import chain, islice
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
+from replog.blocking.access import BlockingAccess
 from replog.blocking.client import ReplogClient
-from replog.blocking.node import Node
 from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
 from replog.sqlite.database import Parameters
@@ -27,6 +27,9 @@ from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import keywords, split, write_verb
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
+
+if TYPE_CHECKING:
+    from replog.blocking.node import Node
 
 _READ_COMMITTED: Final = "READ COMMITTED"
 _LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED)
@@ -72,19 +75,24 @@ def connect(
 
 
 def channel_opener(
-    cluster: str | Sequence[str] | ReplogClient | Node, *, timeout: float = 30.0, cluster_id: str = "", tls: Tls = None
+    cluster: str | Sequence[str] | ReplogClient | Node,
+    *,
+    timeout: float = 30.0,
+    cluster_id: str = "",
+    tls: Tls = None,
+    channel: type[SQLChannel] = SQLChannel,
 ) -> Callable[[], SQLChannel]:
     """Check the arguments of `connect`, and return a function that opens a channel with them."""
     check_seconds("timeout", timeout)
     if not timeout:
         raise ConfigError("timeout", timeout, "more than 0 seconds")
-    if isinstance(cluster, ReplogClient | Node):
-        return partial(SQLChannel, cluster, timeout)
+    if isinstance(cluster, BlockingAccess):
+        return partial(channel, cluster, timeout)
     needs_tls = parsing.endpoints("cluster", [*cluster] if isinstance(cluster, tuple) else cluster)
     files = chosen(tls, [*needs_tls])
     if files is None and any(needs_tls.values()):
         raise ConfigError("cluster", cluster, "https:// only with a certificate: pass tls")
-    return lambda: SQLChannel(_shared_client((*needs_tls,), cluster_id, files or ""), timeout)
+    return lambda: channel(_shared_client((*needs_tls,), cluster_id, files or ""), timeout)
 
 
 class Connection:

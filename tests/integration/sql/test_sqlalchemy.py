@@ -1,5 +1,6 @@
 """The dialect, Alembic, and SQLAlchemy's compliance suite."""
 
+import asyncio
 import re
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.config import Config
 from alembic.migration import MigrationContext
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from replog.sqlite.dialect import ReplogDialect
 from tests import ROOT
@@ -45,6 +47,58 @@ def test_the_pool_restores_the_level_of_the_url(option, level, node):
     with engine.connect() as connection:
         assert connection.connection.isolation_level == level
     engine.dispose()
+
+
+@pytest.fixture
+async def async_engine(node, auto):
+    engine = create_async_engine(f"sqlite+replog://{node.bound_address}?timeout=200", pool_pre_ping=True)
+    yield engine
+    await engine.dispose()
+
+
+async def test_async_transactions_wait_for_each_other_on_one_loop(async_engine, auto):
+    """A driver that blocked the loop while it waits for the lock would never get it."""
+
+    async def insert(number):
+        async with AsyncSession(async_engine) as session, session.begin():
+            await session.execute(sa.text("INSERT INTO t (v) VALUES (:v)"), {"v": number})
+            await asyncio.sleep(0)
+            return await session.scalar(sa.text("SELECT count(*) FROM t"))
+
+    assert sorted(await asyncio.gather(*map(insert, range(4)))) == [1, 2, 3, 4]
+    with pytest.raises(sa.exc.IntegrityError):
+        await insert(0)
+
+
+async def test_an_async_result_may_have_several_pages(async_engine):
+    query = sa.text("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) SELECT i, zeroblob(9000) FROM n")
+    async with async_engine.connect() as connection:
+        assert (await connection.scalars(query)).all() == [*range(1, 301)]
+        assert [row[0] async for row in await connection.stream(query)] == [*range(1, 301)]
+
+
+async def test_a_task_that_is_cancelled_while_it_waits_for_the_lock_leaves_nothing(node, async_engine, auto):
+    async def insert(number):
+        async with async_engine.begin() as connection:
+            await connection.execute(sa.text("INSERT INTO t (v) VALUES (:v)"), {"v": number})
+
+    auto.execute("BEGIN IMMEDIATE")
+    task = asyncio.create_task(insert(1))
+    while len(node._inner.state_machine._lock._queue) < 2:
+        await asyncio.sleep(0.005)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    auto.rollback()
+    await insert(2)
+    assert column(auto) == [2]
+
+
+@pytest.mark.long
+def test_the_driver_does_not_import_the_server():
+    program = "import sys, replog.sqlite.async_dialect; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert {"replog.sqlite.service", "replog.sqlite.machine", "replog.node.node", "replog.wal"}.isdisjoint(modules)
 
 
 def test_autogenerate_sees_only_the_tables_of_the_application(engine):
