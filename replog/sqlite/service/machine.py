@@ -34,7 +34,7 @@ from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, reads, snapshots
 from replog.sqlite.service.gate import WriteGate
-from replog.sqlite.service.lock import WriteLock
+from replog.sqlite.service.lock import Handover, WriteLock
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
@@ -136,6 +136,11 @@ def _resolve(reply: Future[bytes], status: Status) -> None:
         reply.set_result(encode(SQLReply(status)))
 
 
+def _resumes(query: protocol.Speculate) -> bool:
+    """Whether its transaction has already had the lock."""
+    return bool(query.after) or any(step.digest and step.kind is protocol.StepKind.WRITE for step in query.steps)
+
+
 def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | None:
     try:
         reply = work(*arguments)
@@ -182,6 +187,7 @@ class SQLService(SQLiteStateMachine):
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """Defer the writes that need a dry run, or would overtake a transaction."""
         lock = self._lock
+        self._handover.on_screened()
         is_contended = lock.is_contended
         if payloads and not is_contended:  # the next transaction waits until these are applied
             lock.acquire(connection_of(payloads[-1]), is_exclusive=False)
@@ -251,6 +257,8 @@ class SQLService(SQLiteStateMachine):
     ) -> list[bytes | CommandError]:
         if self._batch is None and all(map(protocol.is_hello, payloads)):  # waiting writers end no speculation
             return self._on_applied(payloads, [commands.HELLO_RESULT] * len(payloads))
+        if self._batch is None:
+            self._handover.on_write(term)
         is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
         if self._batch is None and not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
             clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
@@ -316,6 +324,9 @@ class SQLService(SQLiteStateMachine):
             self._snapshots.release(connection)
             if not self._lock.is_writer(connection):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
+            if isinstance(query, protocol.Speculate) and not self._handover.admits(resumes=_resumes(query)):
+                self._waiters.append((clock.monotonic(), reply, Status.RUNNING))
+                return reply
             is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
             if not is_exclusive and self._is_deferred(connection):
                 is_granted = (job := self._try_deferred(connection, wake)) is not None
@@ -495,7 +506,7 @@ class SQLService(SQLiteStateMachine):
     def open(self, directory: str) -> bytes | None:
         """Open or create the database in `directory`."""
         self._speculation: Speculation | None = None
-        self._lock = WriteLock()
+        self._lock, self._handover = WriteLock(), Handover()
         self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
         self._waiters: deque[tuple[float, Future[bytes], Status]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
