@@ -63,6 +63,7 @@ STEPS = {
             "fault/operations/test_sqlite_upgrade.py",
         ],
         "third-party": ["deployment/", "fault/programs/", "fault/test_backup_s3.py"],
+        "sql-applications": ["fault/sql_applications/"],
     },
     "exhaustive": {
         "more-seeds": ["simulation/", "unit/", "property/"],

@@ -53,7 +53,8 @@ def listed(*names):
 def fake_tools(directory, failing="nothing"):
     """Return an environment in which the programs that steps call only print their arguments."""
     (programs := directory / "bin").mkdir()
-    (directory / "other-python").symlink_to(directory)
+    for environment in ("other-python", "applications"):
+        (directory / environment).symlink_to(directory)
     newest = re.search(r"newest_python=(\S+)", (ROOT / ".ci/run").read_text())[1]
     for name in ("python3", "python", f"python{newest}", "ruff", "lint-imports", "micromamba"):
         (programs / name).write_text(
