@@ -31,9 +31,10 @@ _NOT_IMPLICIT: Final = frozenset(
         "__exit__",
     }
     | {"__iadd__", "__isub__", "__imul__", "__ior__", "__iand__", "__ixor__", "__copy__", "__deepcopy__"}
+    | {"__getstate__", "__reduce__", "__reduce_ex__", "__get_pydantic_core_schema__"}
 )
 """A dry run intercepts these special methods, or never calls them."""
-_LIBRARIES: Final = ("builtins", "typing", "replog", "pydantic", "msgspec", "attr", "enum", "collections")
+_LIBRARIES: Final = ("replog", "pydantic", "msgspec", "attr")
 _SOURCES: Final = frozenset(
     {"time", "time_ns", "monotonic", "perf_counter", "now", "utcnow", "today", "uuid1", "uuid4", "uuid7", "urandom"}
 )
@@ -86,7 +87,8 @@ def _is_source(value: Any) -> bool:
 
 
 def _is_application(module: str) -> bool:
-    return not _is_library(module) and module.partition(".")[0] not in sys.stdlib_module_names
+    package = module.partition(".")[0]
+    return package not in _LIBRARIES and package not in sys.stdlib_module_names
 
 
 def writing_special_method(classes: Iterable[type]) -> str:
@@ -102,22 +104,23 @@ def writing_special_method(classes: Iterable[type]) -> str:
 def _writes(name: str, members: dict[str, Any], seen: set[str]) -> bool:
     seen.add(name)
     for function in _functions(members[name]):
-        if function.__code__.co_filename.startswith("<") or _is_library(function.__globals__.get("__name__", "")):
+        if function.__code__.co_filename.startswith("<") or not _is_application(
+            function.__globals__.get("__name__", "")
+        ):
             continue  # such as the `__repr__` of a dataclass
         for code in nested_code(function.__code__):
-            if not _WRITERS.isdisjoint(code.co_names) or any(it.opname in _STORES for it in dis.get_instructions(code)):
+            steps = {each.opname for each in dis.get_instructions(code)}
+            is_writing = not (_WRITERS.isdisjoint(code.co_names) and _STORES.isdisjoint(steps))
+            # Formatting often collects its parts in a local list or dict.
+            if "STORE_ATTR" in steps if name in ("__repr__", "__str__", "__format__") else is_writing:
                 return True
             if any(_writes(each, members, seen) for each in code.co_names if each in members and each not in seen):
                 return True
     return False
 
 
-def _is_library(module: str) -> bool:
-    return module.partition(".")[0] in (*_LIBRARIES, "dataclasses", "reprlib")
-
-
 def _own_members(cls: type) -> dict[str, Any]:
-    bases = [base for base in reversed(cls.__mro__) if not _is_library(base.__module__)]
+    bases = [base for base in reversed(cls.__mro__) if _is_application(base.__module__)]
     return {name: value for base in bases for name, value in vars(base).items()}
 
 

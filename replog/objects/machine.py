@@ -62,6 +62,7 @@ NOT_ANNOUNCED: Final = "NotAnnounced"
 """The error kind for calls made before the first announcement. The condition is transient."""
 UPGRADE_PENDING: Final = "UpgradePending"
 _STEPS_BYTES_MAX: Final = 256 * 1024
+_STEPS_SECONDS_MAX: Final = 0.05
 _PAUSE_MS: Final = 1_000
 _STEP_BYTES: Final = 64
 """The minimum size charged per step. Shadow copies catch up after `_STEPS_BYTES_MAX` of steps."""
@@ -158,12 +159,15 @@ class ObjectMachine(VersionedStateMachine):
         """Raises only `ApplicationOutdated` and `LocalFailure`; other errors become results."""
         results: list[bytes | CommandError] = []
         self.__position.begin_batch(first_index, time, payloads, results)
+        began = self._step_clock()
         self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
         try:
             self._apply(payloads, results)
         finally:
             self.thread, current.source = 0, outer
-        self._applied(sum(map(len, payloads)) + _STEP_BYTES * len(payloads))
+        # Slow commands count as large ones, or replaying them all at once would block the node.
+        as_bytes = int((self._step_clock() - began) / _STEPS_SECONDS_MAX * _STEPS_BYTES_MAX)
+        self._applied(max(as_bytes, sum(map(len, payloads)) + _STEP_BYTES * len(payloads)))
         return results
 
     def _apply(self, payloads: Sequence[bytes], results: list[bytes | CommandError]) -> list[bytes | CommandError]:

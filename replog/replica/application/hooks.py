@@ -124,7 +124,7 @@ class Application:
         """The index of a backup's snapshot, if the node has not served it before this start."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
-        if self.disk_machine is not None:
+        if self.disk_machine is not None or self.versioned is not None:
             self.hooks._step_clock = seconds
 
     @classmethod

@@ -12,11 +12,16 @@ import threading
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from functools import partial, wraps
+from ipaddress import IPv4Address
+from itertools import count
 from operator import setitem
+from pathlib import PurePosixPath
 from typing import NamedTuple
+from uuid import UUID
 
 import attrs
 import msgspec
@@ -380,6 +385,43 @@ def test_a_special_method_that_changes_the_state_is_rolled_back():
     cache, machine = hosted(Cache())
     assert apply(machine, cache.require, 2).kind == "KeyError"
     assert cache.keys == [1]
+
+
+@dataclass
+class Stamped:
+    id: UUID
+    at: datetime
+    price: Decimal
+    path: PurePosixPath
+    host: IPv4Address
+
+    def __str__(self):
+        parts = []
+        parts.append(self.id.hex)
+        return ", ".join(parts)
+
+
+def test_the_special_methods_of_standard_types_and_of_formatting_cause_no_rollback(rollbacks):
+    class Stamps(replog.Replicated):
+        def __init__(self) -> None:
+            self.stamps: dict[UUID, Stamped] = {}
+
+        @replog.command
+        def touch(self) -> None:
+            self.stamps[replog.uuid4()].at = replog.now()
+
+    stamps, machine = hosted(Stamps())
+    assert apply(machine, stamps.touch).kind == "KeyError"
+    assert not rollbacks
+
+
+def test_the_shadow_copy_does_not_save_up_slow_commands():
+    shop, machine = hosted(Shop())
+    machine._step_clock = partial(next, count(step=0.03))
+
+    for _ in range(30):
+        apply(machine, shop.require, 0)
+        assert len(machine.hosted["Shop"].shadow.steps) < 2
 
 
 def test_a_source_file_that_was_edited_after_the_import_is_not_trusted(tmp_path, monkeypatch):
