@@ -16,7 +16,7 @@ from sqlalchemy.util import await_only
 
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel
-from replog.sqlite.dbapi.connection import Connection, Cursor, channel_opener
+from replog.sqlite.dbapi.connection import Connection, Cursor, open_channel
 from replog.sqlite.dialect import ReplogDialect
 
 
@@ -68,7 +68,7 @@ class AsyncReplogDialect(ReplogDialect):
     def connect(self, *arguments: Any, **options: Any) -> Any:
         options.pop("check_same_thread", None)
         level = options.pop("isolation_level", "DEFERRED")
-        connection = _AwaitingConnection(channel_opener(*arguments, channel=_AwaitingChannel, **options))
+        connection = _AwaitingConnection(open_channel(*arguments, channel=_AwaitingChannel, **options))
         connection.isolation_level = level
         connection._open().greet()
         return connection

@@ -84,14 +84,20 @@ def _decoded(data: bytes) -> SQLReply:
 class SQLChannel:
     """All methods raise only `sqlite3.Error`."""
 
-    def __init__(self, client: ReplogClient | Node, timeout: float) -> None:
-        self._client, self._timeout = client, timeout
-        self._is_embedded = not isinstance(client, ReplogClient)
+    def __init__(self, get_client: Callable[[], ReplogClient | Node], timeout: float) -> None:
+        """`get_client` returns the client for the current process."""
+        self._get_client, self._pid = get_client, os.getpid()
+        self._client, self._timeout = get_client(), timeout
+        self._is_embedded = not isinstance(self._client, ReplogClient)
         self._secret = os.urandom(16)
         self._name = protocol.public_name(self._secret)
         self.serial = count(1).__next__
         self._abandoned: list[bytes] = []
         """Spools to delete later, because the garbage collector must not block."""
+
+    def in_this_process(self) -> SQLChannel:
+        """A forked child needs a new channel, since the lock and the sockets are its parent's."""
+        return self if self._pid == os.getpid() else type(self)(self._get_client, self._timeout)
 
     def greet(self) -> None:
         """Another state machine must never get a command of this one."""

@@ -68,31 +68,31 @@ def connect(
     - `isolation_level`: see `Connection.isolation_level`.
     - `cluster_id`, `tls`: as for `replog.ReplogClient`. They apply only to addresses.
     """
-    connection = Connection(channel_opener(cluster, timeout=timeout, cluster_id=cluster_id, tls=tls))
+    connection = Connection(open_channel(cluster, timeout=timeout, cluster_id=cluster_id, tls=tls))
     connection.isolation_level = isolation_level
     connection._open().greet()
     return connection
 
 
-def channel_opener(
+def open_channel(
     cluster: str | Sequence[str] | ReplogClient | Node,
     *,
     timeout: float = 30.0,
     cluster_id: str = "",
     tls: Tls = None,
     channel: type[SQLChannel] = SQLChannel,
-) -> Callable[[], SQLChannel]:
-    """Check the arguments of `connect`, and return a function that opens a channel with them."""
+) -> SQLChannel:
+    """Check the arguments of `connect`, and return a channel for them."""
     check_seconds("timeout", timeout)
     if not timeout:
         raise ConfigError("timeout", timeout, "more than 0 seconds")
     if isinstance(cluster, BlockingAccess):
-        return partial(channel, cluster, timeout)
+        return channel(lambda: cluster, timeout)
     needs_tls = parsing.endpoints("cluster", [*cluster] if isinstance(cluster, tuple) else cluster)
     files = chosen(tls, [*needs_tls])
     if files is None and any(needs_tls.values()):
         raise ConfigError("cluster", cluster, "https:// only with a certificate: pass tls")
-    return lambda: channel(_shared_client((*needs_tls,), cluster_id, files or ""), timeout)
+    return channel(partial(_shared_client, (*needs_tls,), cluster_id, files or ""), timeout)
 
 
 class Connection:
@@ -105,9 +105,8 @@ class Connection:
     row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
     """Converts the rows of new cursors, as in `sqlite3`. It may be `sqlite3.Row`."""
 
-    def __init__(self, _open_channel: Callable[[], SQLChannel], /) -> None:
-        self._open_channel, self._pid = _open_channel, os.getpid()
-        self._channel: SQLChannel | None = _open_channel()
+    def __init__(self, _channel: SQLChannel, /) -> None:
+        self._channel: SQLChannel | None = _channel
         self._transaction: ClientTransaction | None = None
         self._level: str | None = None
         self._settings = ConnectionSettings()
@@ -215,8 +214,8 @@ class Connection:
     def _open(self) -> SQLChannel:
         if self._channel is None:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
-        if self._pid != os.getpid():  # the old channel's lock and sockets belong to the parent
-            self._channel, self._pid = self._open_channel(), os.getpid()
+        if (channel := self._channel.in_this_process()) is not self._channel:
+            self._channel = channel
             self._transaction = self._transaction and self._transaction.after_fork(self._channel)
         return self._channel
 

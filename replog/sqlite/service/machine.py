@@ -60,6 +60,8 @@ _READERS: Final = 4
 _SNAPSHOT_READERS: Final = 16
 _LONG_SECONDS: Final = 0.1
 """A statement that has run this long starts over if reads wait for a checkpoint behind it."""
+_LONG_COMMIT_SECONDS: Final = 0.25
+"""Such a commit gets a checkpoint. Otherwise reads would wait for its redo after an interrupt."""
 _READS_MAX: Final = 1024
 _SMALL_READ_BYTES: Final = 16 << 10
 
@@ -168,6 +170,7 @@ class SQLService(SQLiteStateMachine):
     _wanted: int
     _running: _Job | None = None
     """The speculation that the thread is running."""
+    _batch_began_at = 0.0
     _restarted_for: int
     """The last value of `_wanted` for which a statement has started over."""
 
@@ -259,11 +262,17 @@ class SQLService(SQLiteStateMachine):
             return self._on_applied(payloads, [commands.HELLO_RESULT] * len(payloads))
         if self._batch is None:
             self._handover.on_write(term)
-        is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
-        if self._batch is None and not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
-            clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
-            return []
-        return self._on_applied(payloads, super()._apply_some(first_index, term, time, payloads, is_over))
+            is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
+            if not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
+                clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
+                return []
+            self._batch_began_at = clock.monotonic()
+        outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
+        is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS
+        self._on_applied(payloads, outcomes)
+        if outcomes and is_long:
+            self._wanted = self._changes
+        return outcomes
 
     def _on_applied(self, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
         for payload in payloads[: len(outcomes)]:
