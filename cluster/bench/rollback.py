@@ -1,6 +1,7 @@
 """The CPU time of a command that raises and of a query, in a small and in a large state.
 
-Calls go to the state machine directly, so the log and the network do not hide the cost.
+For the first table, calls go to the state machine directly, so the log and the network do not hide
+the cost. The second has whole calls of a single node, for each kind of value.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import replog
+from cluster.bench.rejections import rejections
 from cluster.bench.tables import Lines, header
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects import Queue, Set
@@ -129,6 +131,10 @@ async def rollback(items: int = LARGE_ITEMS) -> Lines:
         }
         small, large = (_microseconds(machine, case) for machine in hosted.values())
         yield f"| {case.name} | {small:,.1f} | {large:,.1f} |"
+    hosted.clear()
+    yield ""
+    async for line in rejections(items):
+        yield line
 
 
 def _host(instance: replog.Replicated) -> ObjectMachine:

@@ -198,7 +198,7 @@ SECTIONS: Final = {
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
     "backup": Section(lambda run: backup(run.directory, keys=run.keys, seconds=6 * run.seconds), 50),
-    "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 30),
+    "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "audit": Section(
         lambda run: audit(run.directory, seconds=run.seconds, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds),
         60,
