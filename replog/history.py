@@ -25,7 +25,7 @@ from itertools import groupby
 from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from replog.errors import MalformedMessage
 
@@ -175,6 +175,10 @@ class HistoryRecord:
     """For an empty directory: a node that knows this node id as a member."""
     claimants: tuple[Name, ...] = ()
     """For an empty directory: see `replog.replica.admission.readmission`."""
+    is_duplicate: bool | UnsetType = UNSET
+    """As in `replog.replica.admission.routes`. Releases before cluster version 10 ignore it."""
+    forwarded: tuple[str, str] | UnsetType = UNSET
+    """Likewise."""
 
 
 NO_RECORD: Final = HistoryRecord()

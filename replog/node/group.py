@@ -535,9 +535,10 @@ class Group:
         Returns None if it knows no other member, so that the caller tries this node again.
         """
         if self._client is None:
-            self.running()
+            # The only voter is about to lead, and its learners may be down.
+            is_sole_voter = self.running().replica.core.membership.all_voters == {self.config.node_id}
             addresses = self.other_addresses()
-            if not addresses:
+            if is_sole_voter or not addresses:
                 await self.until_leader_known()
                 if not self.writable().replica.core.is_leader:  # its leader's membership has yet to arrive
                     await asyncio.sleep(self.cluster.tick_ms / 1000)

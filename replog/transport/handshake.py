@@ -22,6 +22,7 @@ from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
+from replog.replica.admission.routes import Standing
 from replog.replica.admission.table import DUPLICATE, OF_ROLLBACK, ORIGIN, FieldMismatch
 from replog.replica.claims import Claim
 from replog.replica.replica import Replica
@@ -173,6 +174,8 @@ class ReplicaHandshake:
             elif refusal.field == "incarnation" and (attestation := version_4_peers.attestation_of(own)):
                 refused.testimony.CopyFrom(attestation)
             return refused
+        if hello.address and peer.has_data and not (peer.addresses or admission.processes.has_answered(peer)):
+            admission.routes.offer(source, hello.address, Standing.LEADER if peer.is_leader else Standing.UNSTATED)
         self._replica.peers.announcer.version_seen(source, peer.version_max)
         name = hello.state_machine[:NAME_CHARACTERS_MAX]
         self._on_peer(source, ClusterConfig.from_fingerprint(fingerprint), name, hello.commands)

@@ -3,17 +3,23 @@
 Such a node finds no leader, since no member dials it, and all the members that it knows may have
 been replaced. So it asks its seeds too. The leader adds it only if the membership lists its data
 directory as `retired`, so a node that an operator has removed stays out.
+
+`Profile.member_of` has the node's history id and its latest committed entry, as
+`ID:INDEX:TERM:NONCE`. A copy of that directory may have continued in a cluster of its own, and
+would fence this one if it became a member.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from replog.cluster_version import VERSION_10
-from replog.errors import ReplogError
+from replog.errors import MalformedMessage, ReplogError
+from replog.history import Stamp
 from replog.node.group import Group
 from replog.node.joining import founding
 from replog.node.joining.profile import Profile
@@ -42,12 +48,26 @@ async def return_when_removed(group: Group, seeds: Seeds, profile: Callable[[], 
         for member in replica.core.peers.values():
             seeds.add(member.address)
         try:
-            refusal = await _ask(seeds, replace(profile(), member_of=history.id))
+            refusal = await _ask(
+                seeds, replace(profile(), member_of=_encode(history.id, replica.admission.committed()))
+            )
         except ReplogError as error:
             refusal = str(error)
         if refusal and refusal != outcome:
             logger.info("%s: cannot rejoin: %s", group.config.node_id, refusal)
         outcome = refusal
+
+
+def _encode(history_id: str, committed: Stamp) -> str:
+    return ":".join((history_id, *map(str, committed)))
+
+
+def decode_member_of(text: str) -> tuple[str, Stamp]:
+    """Raises `MalformedMessage`."""
+    found = re.fullmatch(r"([0-9a-f]{32}):([0-9]{1,19}):([0-9]{1,19}):([0-9]{1,19})", text)
+    if found is None:
+        raise MalformedMessage(f"member_of: found {text[:100]!r}, allowed: ID:INDEX:TERM:NONCE")
+    return found[1], Stamp(*map(int, found.groups()[1:]))
 
 
 async def _ask(seeds: Seeds, own: Profile) -> str:

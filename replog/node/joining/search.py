@@ -10,6 +10,7 @@ from typing import Final
 from replog.node.group import Group
 from replog.node.joining.profile import Profile
 from replog.node.joining.seeds import Seeds
+from replog.replica.admission.routes import Standing
 
 _PAUSE_SECONDS: Final = 1.0
 
@@ -35,4 +36,4 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
             if found.leader_address:
                 seeds.add(found.leader_address)
             if not is_connected(found.node_id):
-                routes.offer(found.node_id, found.address)
+                routes.offer(found.node_id, found.address, Standing.UNKNOWN)

@@ -15,8 +15,10 @@ from replog.node.group import Group
 from replog.node.joining import seeds
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.profile import Profile
+from replog.node.joining.returning import decode_member_of
 from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
+from replog.replica.admission.admission import Admission
 from replog.replica.peers.replacement import MEMBERS_MAX
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
@@ -114,10 +116,8 @@ class JoinService:
         replica = self._group.running().replica
         if not replica.core.is_leader:
             raise replica.not_leader()
-        if joiner.member_of:
-            history = replica.admission.history
-            if refusal := return_refusal(joiner, replica.core.membership, history.id if history is not None else ""):
-                raise MembershipRefused(refusal)
+        if joiner.member_of and (refusal := return_refusal(joiner, replica.core.membership, replica.admission)):
+            raise MembershipRefused(refusal)
         refusal = join_refusal(
             joiner,
             self._joiner.profile(),
@@ -169,15 +169,18 @@ def is_member(joiner: Profile, membership: Membership) -> bool:
     return member is not None and (member.incarnation, member.address) == (joiner.incarnation, joiner.address)
 
 
-def return_refusal(joiner: Profile, membership: Membership, history_id: str) -> str:
+def return_refusal(joiner: Profile, membership: Membership, admission: Admission) -> str:
     """Why `joiner`, which has data, does not join again; empty if it may."""
     node = joiner.node_id
-    if joiner.member_of != history_id:
-        return f"{node} has the data of history {joiner.member_of[:64]}, but the cluster's history is {history_id}"
+    (theirs, committed), ours = decode_member_of(joiner.member_of), admission.history.id if admission.history else ""
+    if theirs != ours:
+        return f"{node} has the data of history {theirs}, but the cluster's history is {ours}"
     if (member := membership.members.get(node)) is not None:
         return f"{node} is a member at {member.address}"
     if joiner.incarnation not in membership.retired:
         return f"{node} was removed; to add it again, run `replog member add-learner {node} {quote(joiner.address)}`"
+    if not admission.holds(committed):
+        return f"{node} has committed entries that this cluster lacks, so it belongs to a copy; give it other seeds"
     return ""
 
 

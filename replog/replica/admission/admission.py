@@ -23,6 +23,8 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import Final
 
+from msgspec import UNSET
+
 from replog import history
 from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
@@ -32,7 +34,7 @@ from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.processes import Processes
 from replog.replica.admission.readmission import Readmission
-from replog.replica.admission.routes import Routes
+from replog.replica.admission.routes import Routes, Standing
 from replog.replica.admission.table import Contact, FieldMismatch, HistoryRelation, Rule
 from replog.replica.claims import ADDRESS_CHARACTERS_MAX, Claim, Sample
 from replog.replica.context import ReplicaContext
@@ -78,7 +80,6 @@ class Admission:
         self.sampler = Sampler(core, log)
         self.directories = Directories(core, context.node_id, found, memberships)
         self.processes = Processes(announcer.is_connected)
-        self.routes = Routes(context, announcer.is_connected, lambda: self.lacks_commit)
         self.readmission = Readmission(context, self.directories, announcer.is_connected)
         self._cluster = context.cluster
         self._node_id = context.node_id
@@ -93,6 +94,7 @@ class Admission:
 
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
         self._age_ms = table.ESTABLISHED_MS if record.is_established else log.recovered_time
+        self.routes = Routes(context, record, announcer.is_connected, lambda: self.lacks_commit)
         self._saved = record
         self._bound = record.history
         self._followed = record.history
@@ -178,7 +180,12 @@ class Admission:
         """Whether a peer has reported a committed entry beyond the end of this log."""
         return self._core.last_entry < (self._known_commit.term, self._known_commit.index)
 
-    def _committed(self) -> Stamp:
+    def holds(self, entry: Stamp) -> bool:
+        """Whether this log has `entry`, or has continued too far since to tell."""
+        return self._timeline.current().find(entry) in (Presence.HELD, Presence.UNKNOWN)
+
+    def committed(self) -> Stamp:
+        """The latest entry that this node knows to be committed."""
         return max(self._known_commit, self._timeline.current().stamp(self._timeline.committed_index))
 
     def claim(self, target: NodeId) -> Claim:
@@ -202,7 +209,7 @@ class Admission:
             origin=core.membership.origin,
             fence=self.fence,
             timeline=timeline,
-            committed=self._committed(),
+            committed=self.committed(),
             written=timeline.stamp(self._timeline.written_index),
             promised_index=max(core.last_index, found.maybe_promised, found.salvaged_upto),
             may_have_lost_entries=core.may_have_lost_entries,
@@ -288,7 +295,7 @@ class Admission:
                 self.processes.called(peer)
             self._accept(peer)
             if peer.records_address and peer.records in (0, self.incarnation):  # or it sends no entries
-                self._follow(peer)
+                self._follow(contact)
             return None
         if rule.name in table.OF_ROLLBACK and peer.run.keys:
             self._refused_runs[peer.node] = peer.run.latest
@@ -298,16 +305,22 @@ class Admission:
 
     def _note_call(self, contact: Contact, rule: Rule | None) -> None:
         """Learn where the caller has reached this node, and where it runs if it has moved."""
-        own, peer = contact.own, contact.peer
+        peer = contact.peer
         if rule is not None and (rule.name != "copy" or table.first_match(table.OF_HISTORY, contact)):
             return
         self.routes.reached_by(peer)
+        self._note_routes()
         address = dict(peer.addresses).get(peer.node)
         # A directory that is new to the membership may be a file-level copy of the member's.
-        was_replaced = peer.incarnation != contact.expected and peer.incarnation in self.directories.known
-        if address is not None and peer.has_data and not (contact.is_dialled or was_replaced):
-            is_harmless = not peer.is_leader and own.timeline.find(peer.committed) in (Presence.HELD, Presence.UNKNOWN)
-            self.routes.offer(peer.node, address, is_harmless=is_harmless)
+        if address is not None and peer.has_data and not (contact.is_dialled or contact.is_former_member):
+            is_behind = self.holds(peer.committed)
+            standing = Standing.LEADER if peer.is_leader else Standing.BEHIND if is_behind else Standing.UNKNOWN
+            self.routes.offer(peer.node, address, standing)
+
+    def _note_routes(self) -> None:
+        """Have the next turn record what a restart must not forget."""
+        routes, saved = self.routes, self._saved
+        self.is_due |= (routes.is_duplicate, routes.forwarded) != (saved.is_duplicate is True, saved.forwarded or None)
 
     def overhear(self, peer: Claim, *, is_dialled: bool) -> None:
         """Learn from a node of the same cluster id, although there will be no connection."""
@@ -319,9 +332,9 @@ class Admission:
         if self._compare(contact, is_answer=True) is not None:
             return False
         expected = self._note_directory(contact, has_accepted=False).expected
-        if field == table.DUPLICATE and expected in (0, peer.incarnation):
+        if field == table.DUPLICATE and expected in (0, peer.incarnation) and not self.routes.is_duplicate:
             # The original has voted and acknowledged since the copy was made.
-            self.routes.is_duplicate = True
+            self.routes.is_duplicate = self.is_due = True
             if peer.records == self.incarnation:
                 self._note_rollback(peer)
         elif field in table.OF_ROLLBACK and expected == peer.incarnation:
@@ -369,6 +382,7 @@ class Admission:
             is_rival=processes.is_rival(peer),
             is_duplicate=processes.is_duplicate(peer),
             is_elsewhere=self.routes.is_elsewhere(peer),
+            is_former_member=peer.incarnation in self.directories.known and not self._is_recorded(peer),
             address=self._address_of(self._node_id),
             age_ms=self._age_ms,
             expected=self.directories.expected(node),
@@ -377,6 +391,9 @@ class Admission:
             acknowledged=acknowledged,
             acknowledged_at_hello=min(acknowledged, at_hello) if is_dialled and term == core.term else 0,
         )
+
+    def _is_recorded(self, peer: Claim) -> bool:
+        return peer.node in self._core.membership.members and self.directories.expected(peer.node) == peer.incarnation
 
     def _acknowledged(self, node: NodeId) -> Index:
         return next((each.match_index for each in self._core.status().peers if each.node == node), 0)
@@ -398,22 +415,31 @@ class Admission:
 
         rule = table.first_match(table.OF_HISTORY, contact)
         is_on_trial = self.routes.is_on_trial(peer.node)
+        # Only a leader can readmit another directory. To a follower, it would hide the member.
+        is_readmitted = peer.recorded_at > self._core.last_entry  # in an entry that this log lacks
+        is_other_directory = contact.expected not in (0, peer.incarnation) and not (own.is_leader or is_readmitted)
+        is_related = rule is None and not (peer.is_duplicate or is_other_directory)
         if is_answer:
-            self.routes.answered(peer.node, is_related=rule is None)
-        if rule is not None and is_on_trial:
+            self.routes.answered(peer.node, is_related=is_related)
+        if is_on_trial and not is_related:
             self.processes.forget(peer.node)  # a copy, which this node has dialled on its own word
-            return rule
+            return rule or table.OF_COPY[0]
         self._conflicts.pop(peer.node, None)
         if rule is None:
             # A leader announces by itself the commit of an entry that this log has.
             is_news = not peer.is_leader or own.timeline.find(peer.committed) is not Presence.HELD
             known = max(own.committed, (self._witness or own).committed)
-            if is_news and contact.relation is HistoryRelation.SAME and peer.committed > known:
+            if (
+                is_news
+                and contact.relation is HistoryRelation.SAME
+                and peer.committed > known
+                and not contact.is_unproven
+            ):
                 self._witness, self.is_due = peer, True
             return None
         if len(self._conflicts) < _NODES_MAX and (rule.name != "fenced" or peer.fence):
             self._conflicts[peer.node] = self._now_ticks, rule.name, _difference(rule, contact)
-        if (fence := rule.fence(contact)) is not None:
+        if contact.may_fence and (fence := rule.fence(contact)) is not None:
             self.raise_fence(fence)
         return rule
 
@@ -450,9 +476,10 @@ class Admission:
             self._followed = peer.history
         self.refused.discard(peer.node)
 
-    def _follow(self, peer: Claim) -> None:
-        """If the accepted `peer` leads, process its messages from now on, and adopt its history."""
-        if not peer.is_leader or peer.term < self._core.term:
+    def _follow(self, contact: Contact) -> None:
+        """If the accepted peer leads, process its messages from now on, and adopt its history."""
+        peer = contact.peer
+        if not peer.is_leader or peer.term < self._core.term or (contact.is_unproven and self.routes.dials(peer.node)):
             return
         if peer.term == self.verified_term and peer.node != self._verified_leader:
             self._refuse(peer.node)  # of another history, which this log cannot show yet
@@ -464,6 +491,8 @@ class Admission:
         if self._bound is None:
             self._followed = peer.history
             if peer.is_bound and self._announcer.supported_version() >= VERSION_5:
+                if not self._has_data:
+                    self.directories.forget_proofs(peer.node)
                 self._bound, self._leader_term = peer.history, peer.term
                 self.has_notes = self.is_due = True
 
@@ -521,13 +550,15 @@ class Admission:
         source = message.source
         if self.processes.is_rival(message.claim):
             return  # the message has outlasted its connection
-        if self._compare(self._meet(message.claim, is_dialled=False)) is not None:
+        if self._compare(contact := self._meet(message.claim, is_dialled=False)) is not None:
             self._refuse(source)
             self.must_reconnect = self.is_due = True
         else:
             self._accept(message.claim)
             self.readmission.heard(message.claim)
-            self._follow(message.claim)
+            self._follow(contact)
+            if message.claim.is_leader:
+                self.routes.leads(source)
             if self._core.is_leader and (not message.claim.is_leader or message.claim.term < self._core.term):
                 self.recipients.add(source)
                 self._core.probe_again(source)  # it has dropped the first append if it lacked a sample
@@ -627,7 +658,7 @@ class Admission:
         fence = self.fence if self.fence is not None and not self.fence.epoch else None  # that has its own field
         if not (self._bound or fence or self._listed_by):
             return NO_RECORD  # an earlier release may still have to open the directory
-        committed = self._committed() if self._bound is not None else NO_STAMP
+        committed = self.committed() if self._bound is not None else NO_STAMP
         return HistoryRecord(
             epoch=self.epoch,
             history=self._bound,
@@ -636,6 +667,8 @@ class Admission:
             fence=fence,
             listed_by=self._listed_by,
             claimants=self.readmission.claimants()[:_CLAIMANTS_MAX] if not self._has_data else (),
+            is_duplicate=self.routes.is_duplicate or UNSET,
+            forwarded=self.routes.forwarded or UNSET,
         )
 
     def take_notes(self) -> Notes:

@@ -46,8 +46,7 @@ class Processes:
 
     def has_answered(self, peer: Claim) -> bool:
         """Whether `peer` is the process that this node reaches at the address of its id."""
-        answerer = self._answerers.get(peer.node)
-        return answerer is not None and answerer.latest == peer.run.latest
+        return self._answerers.get(peer.node) == peer.run.latest
 
     def is_rival(self, peer: Claim) -> bool:
         """Whether `peer` has data, and calls under the id of another process that is connected."""
@@ -56,15 +55,15 @@ class Processes:
         return is_taken and peer.has_data and not self.has_answered(peer)
 
     def is_duplicate(self, peer: Claim) -> bool:
-        """Whether `peer`, or an earlier run of its directory, has run beside the member."""
-        proven = (run for (node, run), state in self._rivals.items() if node == peer.node and state is _Rival.PROVEN)
-        return not self.has_answered(peer) and (peer.is_duplicate or any(map(peer.run.follows, proven)))
+        """Whether `peer` has run beside the member, as this node or an earlier one has told it."""
+        is_proven = peer.is_duplicate or self._rivals.get((peer.node, peer.run.latest)) is _Rival.PROVEN
+        return is_proven and not self.has_answered(peer)
 
     def suspect(self, peer: Claim) -> bool:
         """Note a rival. Returns whether the member must be dialled again to check it."""
         key = peer.node, peer.run.latest
-        if key in self._rivals or self._answerers[peer.node].follows(peer.run.latest):
-            return False  # the second case is a delayed hello of the member's previous run
+        if key in self._rivals:
+            return False
         self._rivals[key] = _Rival.SUSPECTED
         if len(self._rivals) > _RIVALS_MAX:
             del self._rivals[next(iter(self._rivals))]
@@ -80,17 +79,16 @@ class Processes:
         """`peer` has answered the latest hello, whether it has accepted or refused this node."""
         node, run = peer.node, peer.run.latest
         previous = self._answerers.pop(node, None)
-        self._answerers[node] = peer.run
+        self._answerers[node] = run
         if len(self._answerers) > _NODES_MAX:
             oldest = next(iter(self._answerers))
             del self._answerers[oldest]
             self._callers.pop(oldest, None)
         if self._callers.get(node) == (run, False):
             self._callers[node] = run, True
-        is_same_process = previous is not None and previous.latest == run
         for key, state in [each for each in self._rivals.items() if each[0][0] == node]:
             # A duplicate answers only after an operator has given it the member's address.
-            if peer.run.follows(key[1]) or (state is not _Rival.PROVEN and not is_same_process):
+            if key[1] == run or (state is not _Rival.PROVEN and previous != run):
                 del self._rivals[key]
             elif state is _Rival.CHECKING:
                 self._rivals[key] = _Rival.PROVEN

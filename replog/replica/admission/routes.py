@@ -15,14 +15,19 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum
 from typing import Final
 
 from replog.errors import MembershipRefused, NotLeader, TryLater
+from replog.history import HistoryRecord
 from replog.raft.rules.membership import UpdateMember
 from replog.replica.claims import ADDRESS_CHARACTERS_MAX, Claim
 from replog.replica.context import ReplicaContext
 from replog.text.escaping import quote
+from replog.text.loggers import named_logger
 from replog.types import Index, NodeId
+
+logger = named_logger("replog")
 
 _PATIENCE_MS_MIN: Final = 4_000
 """An address is given up after this long without an answer. One attempt can take three seconds."""
@@ -40,6 +45,15 @@ class _Route:
     """The recorded address. It is None until this node has caught up."""
 
 
+class Standing(Enum):
+    """What is known of a process that offers an address."""
+
+    BEHIND = "it has no commit that this log lacks, so it cannot depose a leader"
+    LEADER = "it leads"
+    UNKNOWN = "it may be ahead of this node"
+    UNSTATED = "it is below cluster version 10, so the address is merely the advertised one"
+
+
 @dataclass(slots=True)
 class _Offer:
     """An address that was stated for a member, and the ticks between which it was."""
@@ -47,15 +61,18 @@ class _Offer:
     address: str
     first_tick: int
     last_tick: int
-    is_harmless: bool
-    """The claim had no commit that this log lacks, so following it cannot depose a leader."""
+    standing: Standing
 
 
 class Routes:
     """One node's view of where its peers are. It does no I/O."""
 
     def __init__(
-        self, context: ReplicaContext, is_connected: Callable[[NodeId], bool], lacks_commit: Callable[[], bool]
+        self,
+        context: ReplicaContext,
+        record: HistoryRecord,
+        is_connected: Callable[[NodeId], bool],
+        lacks_commit: Callable[[], bool],
     ) -> None:
         """`lacks_commit`: whether a peer has reported a committed entry beyond this log."""
         cluster = context.cluster
@@ -63,8 +80,13 @@ class Routes:
         """The addresses that an operator has set offline, until they are committed."""
         self.own_address = ""
         """Where this process runs, if that may not be its member address. Set before the start."""
-        self.is_duplicate = False
-        """A member has seen this process run beside another with its id, so it must stay put."""
+        self.is_duplicate = record.is_duplicate is True
+        """A member has seen this directory run beside another with its id, so it must stay put."""
+        self.forwarded = record.forwarded or None
+        """A member address that has proved to lead to this node, and its own address at the time.
+
+        The node has not moved while both stay the same, however long a proxy or resolver is down.
+        """
         self.redial: set[NodeId] = set()
         """The peers whose connections must be opened again, to see who answers now."""
         self._node_id = context.node_id
@@ -82,8 +104,8 @@ class Routes:
         self._offers: dict[NodeId, _Offer] = {}
         self._leaders_commit: Index = 0
         """The leader's addresses are newer than the membership until the log reaches this."""
-        self._reached_at: set[str] = set()
-        """The addresses of this node that a peer has dialled with success."""
+        self._is_reached = False
+        """A peer has dialled `own_address` with success."""
         self._now_ticks = 0
 
     # -- lookups ----------------------------------------------------------------------------------
@@ -111,6 +133,13 @@ class Routes:
             addresses[self._node_id] = own
         return tuple(each for each in sorted(addresses.items()) if len(each[1]) <= ADDRESS_CHARACTERS_MAX)
 
+    def dials(self, node: NodeId) -> bool:
+        """Whether this node has an address for `node`."""
+        return node in self._current()
+
+    def _current(self) -> dict[NodeId, str]:
+        return self._dialled if self._dialled is not None else self.update()
+
     def is_on_trial(self, node: NodeId) -> bool:
         """Whether `node` is dialled at an address on somebody's word, and has not answered yet."""
         return node in self._routes and self._routes[node].on_trial_since is not None
@@ -120,7 +149,7 @@ class Routes:
 
         A copy of this cluster can commit only with a quorum of its own, which runs elsewhere.
         """
-        theirs, ours = dict(peer.addresses), self._dialled if self._dialled is not None else self.update()
+        theirs, ours = dict(peer.addresses), self._current()
         voters = self._core.membership.all_voters
         same = [theirs[node] == ours[node] for node in voters if node in theirs and node in ours]
         same += [True] * (self._node_id in voters and self._node_id in theirs)  # it has reached this node
@@ -148,7 +177,7 @@ class Routes:
     def new_address(self) -> str:
         """This node's address, unless the recorded one is that or has proved to lead here."""
         recorded = self._recorded(self._node_id)
-        has_moved = recorded not in (None, self.own_address, *self._reached_at)
+        has_moved = recorded not in (None, self.own_address) and self.forwarded != (recorded, self.own_address)
         return self.own_address if has_moved else ""
 
     @property
@@ -165,36 +194,42 @@ class Routes:
         """`peer` has dialled this node."""
         self.is_duplicate &= not peer.is_leader  # an operator has given it the member's place
         address = dict(peer.addresses).get(self._node_id)
-        if address is not None and address in (self.own_address, self._recorded(self._node_id)):
-            self._reached_at.add(address)
+        if address and address == self.own_address:
+            self._is_reached = True
+        elif address and self.own_address and address == self._recorded(self._node_id):
+            self.forwarded = address, self.own_address
 
     def follow(self, leader: Claim, *, is_blank: bool) -> None:
         """Take the addresses of an accepted leader, if this log lacks entries that it committed."""
         if not leader.addresses or leader.committed.index <= self._core.last_index:
             return
+        self._leaders_commit, former = leader.committed.index, self._routes.get(leader.node)
+        self._routes = {node: _Route(address, None, None) for node, address in leader.addresses}
+        self._routes.pop(self._node_id, None)
         # The leader's word for its own address does not replace a route, since it may be a clone.
-        own_route = None if is_blank else (self._dialled or {}).get(leader.node)
-        addresses = dict(leader.addresses) | ({leader.node: own_route} if own_route else {})
-        addresses.pop(self._node_id, None)
-        self._leaders_commit = leader.committed.index
-        self._routes = {node: _Route(address, None, None) for node, address in addresses.items()}
+        if not is_blank and (dialled := (self._dialled or {}).get(leader.node)):
+            self._routes[leader.node] = former or _Route(dialled, None, dialled)
 
-    def offer(self, node: NodeId, address: str, *, is_harmless: bool = False) -> None:
+    def offer(self, node: NodeId, address: str, standing: Standing) -> None:
         """A process with the id `node` says that it is at `address`."""
-        dialled = (self._dialled or {}).get(node)
-        if not self._is_enabled or self.is_duplicate or dialled in (None, address):
+        if self.is_duplicate or (self._dialled or {}).get(node) in (None, address):
             return
         offer = self._offers.get(node)
         if offer is not None and offer.address == address:
             offer.last_tick = self._now_ticks
-            offer.is_harmless |= is_harmless
+            offer.standing = offer.standing if standing is Standing.UNKNOWN else standing
         elif offer is None or self._now_ticks - offer.last_tick >= self._patience_ticks // 2:
-            self._offers[node] = _Offer(address, self._now_ticks, self._now_ticks, is_harmless)
-            if offer is None:
+            self._offers[node] = _Offer(address, self._now_ticks, self._now_ticks, standing)
+            if offer is None and standing is not Standing.UNSTATED:
                 self.redial.add(node)  # an open connection would hide that the old address answers
 
+    def leads(self, node: NodeId) -> None:
+        """The process that is connected as `node` has become the leader since its offer."""
+        if node in self._offers:
+            self._offers[node].standing = Standing.LEADER
+
     def answered(self, node: NodeId, *, is_related: bool) -> None:
-        """A process with the id `node` has answered. `is_related`: it has this node's history."""
+        """A process with the id `node` has answered. `is_related`: it can be the member."""
         self._offers.pop(node, None)
         if self.is_on_trial(node):
             if is_related:
@@ -207,23 +242,36 @@ class Routes:
     def tick(self, now_ticks: int) -> None:
         """Try the offered addresses that are due, and give up those that have not answered."""
         self._now_ticks = now_ticks
+        if not (self._routes or self._offers):
+            return
         oldest = now_ticks - self._patience_ticks
         for node, route in [*self._routes.items()]:
             if route.on_trial_since is not None and route.on_trial_since <= oldest:
                 del self._routes[node]
+        # When this node has moved too, it reaches all others together. Two stale images of disks
+        # could otherwise elect a leader just before they meet the member with the latest writes.
+        first_tick = min((offer.first_tick for offer in self._offers.values()), default=now_ticks)
+        are_all_due = first_tick <= oldest and self._core.is_cut_off and self.new_address()
         for node, offer in [*self._offers.items()]:
             if self._is_connected(node):
                 offer.last_tick = now_ticks
             if offer.last_tick <= oldest - self._patience_ticks or node not in self._core.peers:
                 del self._offers[node]
-            elif offer.first_tick <= oldest and self._may_try(node, offer):
-                self._routes[node] = _Route(self._offers.pop(node).address, now_ticks, None)
+            elif (offer.first_tick <= oldest or are_all_due) and self._may_try(node, offer):
+                self._routes[node] = _Route(offer.address, now_ticks, None)
+                offer.first_tick = now_ticks + self._patience_ticks  # in case this trial fails
 
     def _may_try(self, node: NodeId, offer: _Offer) -> bool:
         core = self._core
+        if self.is_on_trial(node):
+            return False
+        if node == core.leader or (core.is_cut_off and offer.standing is Standing.LEADER):
+            return True  # it may have moved in an entry that this node gets only once it replies
+        if not self._is_enabled or offer.standing is Standing.UNSTATED:
+            return False
         if core.is_leader:
-            return offer.is_harmless
-        return core.is_cut_off or node == core.leader or offer.address == self._recorded(node)
+            return offer.standing is Standing.BEHIND
+        return core.is_cut_off or offer.address == self._recorded(node)
 
     def update(self) -> dict[NodeId, str]:
         """The addresses to dial now. They include removed nodes until those are notified."""
@@ -263,6 +311,7 @@ class Routes:
 
         Call it every tick. It does nothing while another membership change is in progress.
         """
+        self.is_duplicate &= not self._core.is_leader
         if not (self._routes or self.own_address) or self.moved():
             return
         members = self._core.membership.members
@@ -271,9 +320,13 @@ class Routes:
             for node, route in self._routes.items()
             if node in members and route.replaces and route.on_trial_since is None and self._is_connected(node)
         }
-        if self.new_address() in self._reached_at:
+        if self._is_reached and self.new_address():
             moves[self._node_id] = self.own_address
         updates = [UpdateMember(node=node, address=address) for node, address in sorted(moves.items())]
         if updates:
             with suppress(MembershipRefused, TryLater, NotLeader):
                 self._core.change_membership(updates, force=True)  # they are already at these addresses
+                for node, address in sorted(moves.items()):
+                    logger.warning(
+                        "%s: %s has moved from %s to %s", self._node_id, node, members[node].address, address
+                    )

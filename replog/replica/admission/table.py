@@ -85,6 +85,8 @@ class Contact:
     """As in `Processes`."""
     is_elsewhere: bool = False
     """As in `Routes`."""
+    is_former_member: bool = False
+    """This node's log has removed or replaced the peer's directory."""
     address: str = ""
     """This node's, in its own membership."""
     age_ms: int = 0
@@ -124,6 +126,16 @@ class Contact:
         has_two_leaders = any(own.timeline.find(start) is Presence.CLASH for start in peer.timeline.starts)
         is_rewritten = _first_difference(own, peer) > 0
         return is_overtaken or has_two_leaders or is_rewritten or _contradicts(own, peer) or _contradicts(peer, own)
+
+    @property
+    def is_unproven(self) -> bool:
+        """Whether the peer may be a clone that is a quorum by itself, whatever its address."""
+        return self.is_sole_voter and not self.is_dialled and bool(self.peer.addresses)
+
+    @property
+    def may_fence(self) -> bool:
+        """Whether a conflict with the peer stops this node too. The peer stops in any case."""
+        return not (self.is_unproven or (self.is_former_member and self.relation is HistoryRelation.SAME))
 
     @property
     def lacks_writes(self) -> bool:

@@ -270,6 +270,53 @@ async def test_without_auto_readmit_a_moved_member_names_the_remedy():
         await has_moved(cluster)
 
 
+@pytest.mark.parametrize("options", [{"auto_readmit": False}, {"cluster_version_max": 9}], ids=str)
+@virtual
+async def test_a_follower_that_missed_the_move_of_its_leader_always_catches_up(options):
+    cluster = Moving()
+    for name in THREE:
+        cluster.options[name] |= options
+    async with cluster:
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n2")
+        await cluster.stop("n1", "n3")
+        cluster.addresses["n1"] = "n1:8000"
+        move = cluster.nodes["n2"].change_membership([UpdateMember(node="n1", address="n1:8000")], force=True)
+        await asyncio.gather(move, cluster.start("n1"))
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await cluster.start("n3")
+        await has_moved(cluster)
+
+
+@virtual
+async def test_a_follower_that_missed_a_new_name_of_its_leader_does_not_bring_back_the_old_one():
+    async with Moving() as cluster:
+        cluster.network.aliases["first"] = ["n1"]
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n2")
+        await cluster.stop("n3")
+        await cluster.nodes["n2"].change_membership([UpdateMember(node="n1", address="first:7000")], force=True)
+        await cluster.nodes["n2"].transfer_leadership("n1")
+        await cluster.start("n3")
+        await asyncio.sleep(5)
+        await cluster.nodes["n1"].transfer_leadership("n3")
+        await asyncio.sleep(2)
+        assert (await cluster.membership()).members["n1"].address == "first:7000"
+
+
+@virtual
+async def test_a_member_address_that_has_led_to_the_node_is_kept_while_it_does_not_resolve():
+    async with Moving() as cluster:
+        cluster.network.aliases["third"] = ["n3"]
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await cluster.nodes["n1"].change_membership([UpdateMember(node="n3", address="third:7000")])
+        await restart_at(cluster, 7000, "n3")
+        await cluster.formed()
+
+        del cluster.network.aliases["third"]
+        await restart_at(cluster, 7000, "n3")
+        await asyncio.sleep(10)
+        assert (await cluster.membership()).members["n3"].address == "third:7000"
+
+
 @pytest.mark.parametrize(
     ("change", "scenario"),
     [

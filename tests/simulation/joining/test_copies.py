@@ -8,7 +8,8 @@ from random import Random
 import pytest
 from prometheus_client import generate_latest
 
-from replog.raft.rules.membership import UpdateMember
+from replog import ReplogError
+from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.replica.admission.admission import Admission
 from replog.replica.admission.processes import Processes
 from replog.replica.admission.routes import Routes
@@ -26,14 +27,15 @@ MACHINES = {"n1": "n4", "n2": "n5", "n3": "n6"}
 class Production(SeededCluster):
     """Three members, of which n1 leads, and four machines for copies and their joiners."""
 
-    def __init__(self):
-        super().__init__(7, initial=THREE)
+    def __init__(self, initial=THREE):
+        super().__init__(7, initial=initial)
+        self.initial = initial
         self.keys = Random(1)
         for disk in self.disks.values():
             disk.run_keys = self.keys
 
     async def __aenter__(self):
-        await self.start(*THREE)
+        await self.start(*self.initial)
         await self.formed()
         await self.nodes[await self.leader()].transfer_leadership("n1")
         await self.nodes["n1"].propose(b"k=first")
@@ -54,7 +56,7 @@ class Production(SeededCluster):
         return [(each.node, each.kind) for each in self.nodes[name].status().history_conflicts]
 
     async def is_unharmed(self):
-        for name in THREE:
+        for name in self.initial:
             node = self.nodes[name]
             assert not node.status().fenced
             assert await node.propose(b"k=later", timeout=5) == b"ok"
@@ -73,9 +75,9 @@ async def clones_run_during_a_rolling_restart(names=THREE, **options):
 
         for name in THREE:
             await cluster.stop(name)
-            await asyncio.sleep(12)
+            await asyncio.sleep(6)
             await cluster.start(name)
-            await asyncio.sleep(3)
+            await asyncio.sleep(1)
         await cluster.is_unharmed()
 
 
@@ -188,6 +190,97 @@ async def test_the_old_machines_of_a_moved_majority_give_way():
         assert await cluster.nodes["n3"].propose(b"k=later", timeout=5) == b"ok"
 
 
+@virtual
+async def test_a_clone_remembers_what_it_is_when_all_machines_restart():
+    async with Production() as cluster:
+        await cluster.start(*cluster.copy("n3"))
+        await asyncio.sleep(3)
+        await cluster.stop()
+        await cluster.start("n1", "n2", "n6")
+        await asyncio.sleep(8)
+        await cluster.start("n3")
+        await cluster.is_unharmed()
+
+
+@virtual
+async def test_a_follower_that_is_cut_off_does_not_follow_a_known_clone():
+    async with Production() as cluster:
+        cluster.network.part(["n2"], ["n1", "n3"])
+        await cluster.start(*cluster.copy("n1"))
+        await asyncio.sleep(10)
+        cluster.heal()
+        await cluster.is_unharmed()
+
+
+async def a_clone_of_the_only_voter_reaches_its_read_replica_first():
+    async with Production(("n1",)) as cluster:
+        cluster.options["n2"] = {}
+        await cluster.nodes["n1"].change_membership([AddLearner(node="n2", address="n2:7000", stays=True)])
+        await cluster.start("n2")
+        await asyncio.sleep(3)
+        cluster.members = cluster.nodes["n1"].status().membership.members
+        clones = cluster.copy("n1", advertise_address="n1:7000")
+        await cluster.stop("n2")
+        await cluster.nodes["n1"].propose(b"k=real")
+        await cluster.start(*clones)
+        await cluster.nodes["n4"].propose(b"k=test", timeout=5)
+        cluster.network.link("n1", "n2").change(latency_seconds=0.05)
+        await cluster.start("n2")
+        await asyncio.sleep(5)
+        await cluster.is_unharmed()
+        await until(lambda: cluster.nodes["n2"].state_machine.pairs == {"k": "later"}, "the replica follows", 5)
+
+
+def test_a_read_replica_follows_only_the_voter_that_it_has_reached():
+    run(a_clone_of_the_only_voter_reaches_its_read_replica_first(), seed=1)
+
+
+async def a_moved_copy_outlives_the_members_that_it_was_made_from():
+    async with Production() as cluster:
+        machines = cluster.copy("n1", "n2")
+        for machine in machines:
+            record_move("data", {"n1": "n4:7000", "n2": "n5:7000"}, fs=cluster.disks[machine])
+        cluster.network.part(machines, ["n3"])
+        await cluster.start(*machines)
+        await cluster.nodes["n4"].propose(b"k=test", timeout=30)
+        await cluster.nodes["n1"].transfer_leadership("n3")
+        for name in ("n1", "n2"):
+            await cluster.nodes["n3"].change_membership([RemoveNode(node=name)])
+            await cluster.stop(name)
+            await asyncio.sleep(1)
+        await cluster.nodes["n3"].propose(b"k=real")
+        await asyncio.sleep(10)
+        cluster.heal()
+        await asyncio.sleep(5)
+        assert not cluster.nodes["n3"].status().fenced
+
+
+def test_copies_of_former_members_do_not_fence_their_successors():
+    run(a_moved_copy_outlives_the_members_that_it_was_made_from(), seed=1)
+
+
+@virtual
+async def test_a_copy_with_writes_of_its_own_does_not_return_in_place_of_a_retired_member():
+    cluster = Production()
+    for options in cluster.options.values():
+        options["dead_member_seconds"] = 8
+    async with cluster:
+        machines = cluster.copy(*THREE)
+        for machine in machines:
+            record_move("data", {name: f"{MACHINES[name]}:7000" for name in THREE}, fs=cluster.disks[machine])
+        await cluster.start(*machines)
+        await cluster.nodes["n4"].propose(b"k=test", timeout=10)
+        await asyncio.sleep(1)
+        await cluster.stop(*machines, "n3")
+        cluster.options["n7"]["join"] = cluster.options["n6"]["join"] = ["n1:7000"]
+        await cluster.start("n7")
+        await until(lambda: cluster.nodes["n1"].status().membership.retired, "n3 is retired")
+
+        await cluster.start("n6")
+        await asyncio.sleep(10)
+        assert (await cluster.membership()).nodes == ("n1", "n2", "n7")
+
+
 RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)"
 
 
@@ -200,9 +293,17 @@ RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)
             a_clone_starts_while_its_original_restarts,
         ),
         ((Routes.tick, "offer.first_tick <= oldest", "True"), a_clone_starts_while_its_original_restarts),
+        (
+            (Admission._meet, "is_sole_voter=core", "is_sole_voter=False and core"),
+            a_clone_of_the_only_voter_reaches_its_read_replica_first,
+        ),
+        (
+            (Admission._meet, "is_former_member=peer", "is_former_member=False and peer"),
+            a_moved_copy_outlives_the_members_that_it_was_made_from,
+        ),
         ((Routes.is_elsewhere, "return bool(same)", "return False"), a_moved_copy_still_lists_an_original),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):
-    with edited(edit(*change)), pytest.raises(AssertionError):
+    with edited(edit(*change)), pytest.raises((AssertionError, ReplogError)):
         run(scenario(), seed=1)
