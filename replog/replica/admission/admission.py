@@ -312,7 +312,9 @@ class Admission:
         self._note_routes()
         address = dict(peer.addresses).get(peer.node)
         # A directory that is new to the membership may be a file-level copy of the member's.
-        if address is not None and peer.has_data and not (contact.is_dialled or contact.is_former_member):
+        is_member = peer.has_data and not contact.is_former_member
+        # An empty node cannot compare histories, so it follows only a cluster that lists it.
+        if address and is_member and not contact.is_dialled and (peer.records_address or not contact.own.is_blank):
             is_behind = self.holds(peer.committed)
             standing = Standing.LEADER if peer.is_leader else Standing.BEHIND if is_behind else Standing.UNKNOWN
             self.routes.offer(peer.node, address, standing)
@@ -414,14 +416,14 @@ class Admission:
             self._listed_by, self.is_due = peer.node, True
 
         rule = table.first_match(table.OF_HISTORY, contact)
-        is_on_trial = self.routes.is_on_trial(peer.node)
+        is_offered = self.routes.is_offered(peer.node)
         # Only a leader can readmit another directory. To a follower, it would hide the member.
         is_readmitted = peer.recorded_at > self._core.last_entry  # in an entry that this log lacks
         is_other_directory = contact.expected not in (0, peer.incarnation) and not (own.is_leader or is_readmitted)
         is_related = rule is None and not (peer.is_duplicate or is_other_directory)
         if is_answer:
             self.routes.answered(peer.node, is_related=is_related)
-        if is_on_trial and not is_related:
+        if is_offered and not is_related:
             self.processes.forget(peer.node)  # a copy, which this node has dialled on its own word
             return rule or table.OF_COPY[0]
         self._conflicts.pop(peer.node, None)
@@ -492,7 +494,7 @@ class Admission:
             self._followed = peer.history
             if peer.is_bound and self._announcer.supported_version() >= VERSION_5:
                 if not self._has_data:
-                    self.directories.forget_proofs(peer.node)
+                    self.directories.forget_proofs(peer)
                 self._bound, self._leader_term = peer.history, peer.term
                 self.has_notes = self.is_due = True
 

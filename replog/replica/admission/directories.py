@@ -94,9 +94,10 @@ class Directories:
         if peer.recorded_at > newest and (is_same_history or self._knows_our_voters(peer)):
             self._proven[peer.node] = peer.recorded_at, peer.incarnation
 
-    def forget_proofs(self, leader: NodeId) -> None:
+    def forget_proofs(self, leader: Claim) -> None:
         """This empty node adopts the history of `leader`. It may have believed nodes of another."""
-        self._proven = {node: proof for node, proof in self._proven.items() if node == leader}
+        self._proven.clear()
+        self.presented(leader, is_same_history=True)
 
     def _knows_our_voters(self, peer: Claim) -> bool:
         """Stands in for the history's id. A cluster that a wiped majority has founded does not."""

@@ -43,6 +43,8 @@ class _Route:
     """The tick since which it is dialled; None once the member has answered there."""
     replaces: str | None
     """The recorded address. It is None until this node has caught up."""
+    is_offered: bool = False
+    """It rests on the word of the process there, and not on that of a leader."""
 
 
 class Standing(Enum):
@@ -140,9 +142,9 @@ class Routes:
     def _current(self) -> dict[NodeId, str]:
         return self._dialled if self._dialled is not None else self.update()
 
-    def is_on_trial(self, node: NodeId) -> bool:
-        """Whether `node` is dialled at an address on somebody's word, and has not answered yet."""
-        return node in self._routes and self._routes[node].on_trial_since is not None
+    def is_offered(self, node: NodeId) -> bool:
+        """Whether `node` is dialled on its own word, so that the process there may be a copy."""
+        return node in self._routes and self._routes[node].is_offered
 
     def is_elsewhere(self, peer: Claim) -> bool:
         """Whether the cluster of `peer` has at least half of the shared voters at other addresses.
@@ -231,7 +233,7 @@ class Routes:
     def answered(self, node: NodeId, *, is_related: bool) -> None:
         """A process with the id `node` has answered. `is_related`: it can be the member."""
         self._offers.pop(node, None)
-        if self.is_on_trial(node):
+        if self.is_offered(node):
             if is_related:
                 self._routes[node].on_trial_since = None
             else:
@@ -258,12 +260,12 @@ class Routes:
             if offer.last_tick <= oldest - self._patience_ticks or node not in self._core.peers:
                 del self._offers[node]
             elif (offer.first_tick <= oldest or are_all_due) and self._may_try(node, offer):
-                self._routes[node] = _Route(offer.address, now_ticks, None)
+                self._routes[node] = _Route(offer.address, now_ticks, None, is_offered=True)
                 offer.first_tick = now_ticks + self._patience_ticks  # in case this trial fails
 
     def _may_try(self, node: NodeId, offer: _Offer) -> bool:
         core = self._core
-        if self.is_on_trial(node):
+        if node in self._routes and self._routes[node].on_trial_since is not None:
             return False
         if node == core.leader or (core.is_cut_off and offer.standing is Standing.LEADER):
             return True  # it may have moved in an entry that this node gets only once it replies

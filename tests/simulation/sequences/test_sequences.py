@@ -24,6 +24,11 @@ pytestmark = pytest.mark.slow
 
 # A single step of the family `disks` needs no entry.
 REGRESSIONS = {
+    "a wiped node carries the fence of a recovered copy": "3: crash n1 n2, wipe n1, recover-copy n2",
+    "a follower that is cut off follows a clone": "3: partition n2, clone n1",
+    "the same, with a file-level copy": "3: crash n2, partition n3, copy n1",
+    "a moved member is taken for its clone": "2: clone n2, move n2",
+    "an empty node believes a recovered copy": "3/172: replace-id n1, replace-id n1, recover-copy n2, replace-both n1 n2",
     "a wiped founder splits the cluster that grew from it": "1: grow n2, wipe n1",
     "a rolled-back founder continues alone": "1: grow n2, crash n1, rollback n1",
     "refused nodes found a second cluster": "3: shrink n2 n3, wipe n2 n3",
