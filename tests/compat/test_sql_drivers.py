@@ -1,12 +1,14 @@
-"""The drivers of earlier releases know nothing of the leader's dry runs."""
+"""Drivers and servers of different releases work together."""
 
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
+from replog.sqlite import dbapi
 from tests.compat.releases import RELEASES, extract, release_id
-from tests.integration.sql.conftest import sql_node
+from tests.integration.sql.conftest import column, sql_node
 
 PROGRAM = """
 import os, sys
@@ -33,3 +35,32 @@ def test_an_old_driver_gets_results_and_refusals(commit, tmp_path, monkeypatch):
         command = [sys.executable, "-c", PROGRAM, node.bound_address]
         output = subprocess.check_output(command, cwd=extract(commit, tmp_path / "old"), text=True, timeout=120)
     assert output == "1 2\nout of memory\n[(8,)]\n"
+
+
+SERVER = """
+import os, sys
+from pathlib import Path
+from tests.integration.sql.conftest import dbapi, sql_node
+
+assert dbapi.__file__.startswith(os.getcwd())
+with sql_node(Path(sys.argv[1])) as node:
+    print(node.bound_address, flush=True)
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.long
+def test_reads_stay_consistent_on_a_server_without_snapshots(tmp_path):
+    command, tree = [sys.executable, "-c", SERVER, tmp_path / "n1"], extract("e9967796", tmp_path / "old")
+    with subprocess.Popen(command, cwd=tree, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        address = server.stdout.readline().strip()
+        with closing(dbapi.connect(address, tls="")) as db, closing(dbapi.connect(address, tls="")) as writer:
+            writer.executescript("CREATE TABLE t (id, v); CREATE TABLE other (v)")
+            assert column(db) == []
+            writer.executescript("INSERT INTO other VALUES (1)")
+            assert column(db, "SELECT v FROM other") == [1]
+            writer.executescript("INSERT INTO t VALUES (1, 1)")
+            with pytest.raises(dbapi.SerializationError):
+                column(db)
+            db.rollback()
+            assert column(db) == [1]

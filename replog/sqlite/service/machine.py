@@ -328,6 +328,8 @@ class SQLService(SQLiteStateMachine):
                 if owner == connection:
                     each.cancellation = "interrupted"
             return encode(SQLReply())
+        if isinstance(query, protocol.Fetch) and self._snapshots.release(connection, query.spool):
+            return encode(SQLReply())
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
             self._snapshots.release(connection)
@@ -373,8 +375,6 @@ class SQLService(SQLiteStateMachine):
                 self._speculate, job, Speculation.run, connection, query, self._cluster_version
             )
             return job
-        if isinstance(query, protocol.Fetch) and query.offset is None:
-            self._snapshots.release(connection, query.spool)
         if len(self._jobs) >= _READS_MAX:
             raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
         if isinstance(query, protocol.Fetch):

@@ -94,9 +94,11 @@ class Snapshots:
         snapshot.used_at = time.monotonic()
         return snapshot
 
-    def release(self, owner: bytes, name: bytes | None = None) -> None:
-        if owner in self._by_owner and name in (None, self._by_owner[owner].name):
+    def release(self, owner: bytes, name: bytes | None = None) -> bool:
+        """Return whether the owner had such a snapshot."""
+        if is_found := owner in self._by_owner and name in (None, self._by_owner[owner].name):
             self._by_owner.pop(owner).drop()
+        return is_found
 
     def expire(self, seconds: float) -> None:
         now = time.monotonic()
