@@ -390,6 +390,7 @@ async def test_a_snapshot_that_was_waiting_for_the_log_does_not_turn_a_gap_into_
         renewal = asyncio.create_task(tenure._renew_snapshot())
         await until(lambda: node.status().first_index > tenure.index + 1)
         await shipped(node)
+        await until(lambda: node.status().backup.gaps)  # it is counted after the snapshot's export has closed
         await renewal
         await tenure._check_history()
 
