@@ -8,9 +8,10 @@ membership yet, or an outdated one, can reply to its leader.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 
+from replog.deprecated.aliases import warn
 from replog.net.certificates import Certificates
 from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import Tasks
@@ -39,8 +40,14 @@ class PeerTransport:
         certificates: Certificates | None = None,
         audit: AuditLog | None = None,
         redial_seconds_max: float = BACKOFF_SECONDS_MAX,
+        leader: Callable[[], NodeId | None] | None = None,
     ) -> None:
-        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
+        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected.
+
+        `leader` is deprecated, and has no effect.
+        """
+        if leader is not None:
+            warn("PeerTransport(leader=...)", "pass a moved leader's address to set_peers")
         self._local = LocalEnd(
             identity=identity,
             decode_frames=decode_frames,
