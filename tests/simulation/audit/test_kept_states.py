@@ -75,6 +75,7 @@ async def lagging(cluster):
     await asyncio.sleep(1)
     await cluster.stop(names[-1])
     await compact(cluster)
+    cluster.nodes[names[0]]._endpoints.transport._peers[names[-1]].outbox.clear()  # it may still hold the entries
     return names
 
 
