@@ -286,12 +286,12 @@ class Admission:
             rule = table.first_match(table.OF_DIRECTORY, contact)
         if rule is None:
             self._refused_runs.pop(peer.node, None)
-            if is_dialled:
+            if contact.is_dialled:
                 # A process can vote and acknowledge only if it is dialled. To record the run of a
                 # mere caller would make a clone the successor of its original.
                 self.directories.accepted(peer)
                 self.has_notes |= bool(self.directories.unsaved_runs)
-            else:
+            if not is_dialled:
                 self.processes.called(peer)
             self._accept(peer)
             if peer.records_address and peer.records in (0, self.incarnation):  # or it sends no entries
@@ -425,18 +425,14 @@ class Admission:
             self.routes.answered(peer.node, is_related=is_related)
         if is_offered and not is_related:
             self.processes.forget(peer.node)  # a copy, which this node has dialled on its own word
-            return rule or table.OF_COPY[0]
+            return rule or table.DUPLICATE_RULE
         self._conflicts.pop(peer.node, None)
         if rule is None:
             # A leader announces by itself the commit of an entry that this log has.
             is_news = not peer.is_leader or own.timeline.find(peer.committed) is not Presence.HELD
             known = max(own.committed, (self._witness or own).committed)
-            if (
-                is_news
-                and contact.relation is HistoryRelation.SAME
-                and peer.committed > known
-                and not contact.is_unproven
-            ):
+            is_witness = contact.relation is HistoryRelation.SAME and not contact.is_unproven
+            if is_news and is_witness and peer.committed > known:
                 self._witness, self.is_due = peer, True
             return None
         if len(self._conflicts) < _NODES_MAX and (rule.name != "fenced" or peer.fence):

@@ -207,8 +207,9 @@ def _second_process(field: str) -> Callable[[Contact], FieldMismatch]:
     return lambda m: _caller(m, field, f"{m.peer.node} at {dict(m.own.addresses).get(m.peer.node, 'its address')}")
 
 
+DUPLICATE_RULE: Final = Rule("duplicate", lambda m: m.is_duplicate, _second_process(DUPLICATE))
 OF_COPY: Final = (
-    Rule("duplicate", lambda m: m.is_duplicate, _second_process(DUPLICATE)),
+    DUPLICATE_RULE,
     Rule("rival", lambda m: m.is_rival, _second_process("process")),
     Rule(
         "copy",

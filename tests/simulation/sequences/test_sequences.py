@@ -101,7 +101,7 @@ _BELIEVE_CALLERS = partial(
 )
 STOPPING_MUTANTS = {
     "no new address is tried": (
-        partial(edited, edit(Routes.offer, "not self._is_enabled", "True")),
+        partial(edited, edit(Routes.offer, "self.is_duplicate", "True")),
         "3: readdress n2",
         "unavailable",
     ),
