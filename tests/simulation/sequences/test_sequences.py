@@ -97,7 +97,7 @@ _BELIEVE_CALLERS = partial(
     edited,
     edit(Admission._meet, "processes.has_answered(peer)", "True"),
     edit(Admission._compare, "table.OF_COPY", "()"),
-    edit(Admission.decide, "if is_dialled:", "if True:"),
+    edit(Admission.decide, "if contact.is_dialled:", "if True:"),
 )
 STOPPING_MUTANTS = {
     "no new address is tried": (
