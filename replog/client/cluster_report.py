@@ -231,14 +231,15 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     if best["transfer_target"]:
         notes.append(f"leadership is being transferred to {best['transfer_target']}")
     for row in rows:
-        if row.fenced_by_epoch:
+        if row.fenced:
+            notes.append(f"{row.node}: {row.fenced}")
+        elif row.fenced_by_epoch:  # an earlier release gives no reason
             notes.append(
                 f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.fenced_by_epoch}): "
-                "wipe its data directory (`replog reset DATA_DIR --yes`), start it without initial_members, "
-                "add it as a learner"
+                "it may have writes that the recovered node lacks. To keep those, stop the recovered node and run "
+                f"`replog recover` on {row.node}; to give them up, run `replog reset` on {row.node}, start it without "
+                "initial_members and add it as a learner"
             )
-        elif row.fenced:
-            notes.append(f"{row.node}: {row.fenced}")
         elif row.removed:
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")
         elif row.member == "none" and not row.bootstrap_pending.startswith("joining"):

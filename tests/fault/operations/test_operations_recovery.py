@@ -66,7 +66,7 @@ async def test_one_survivor_becomes_the_cluster_and_the_old_members_are_shut_out
         found = await report(cluster)
         assert (found["leader"], found["voters"], found["epoch"]) == ("n3", ["n3"], 1)
         assert any(
-            note.startswith("n1: fenced, because the cluster was recovered without it (epoch 1)")
+            note.startswith("n1: fenced: ") and "may have writes that the recovered node lacks" in note
             for note in found["notes"]
         )
         assert "recovered as epoch 1" in ready(cluster, "n1")[1]

@@ -261,6 +261,19 @@ def test_a_node_that_is_shut_out_and_one_whose_bootstrap_is_pending_are_reported
     assert [line for line in shown(found).splitlines() if line.startswith("n2 ") and "fenced" in line]
 
 
+def test_a_superseded_node_is_never_simply_told_to_wipe_its_data() -> None:
+    found = answers(
+        LEADER, status("n2", fenced_by_epoch=1, fenced="fenced: its own reason"), status("n3", fenced_by_epoch=1)
+    )
+    del found["10.0.0.3:7000"]["fenced"]
+
+    own, of_earlier_release = report_of(found).notes
+
+    assert own == "n2: fenced: its own reason"
+    assert "it may have writes that the recovered node lacks. To keep those" in of_earlier_release
+    assert "wipe" not in of_earlier_release
+
+
 def test_a_removed_node_and_a_stranger_are_told() -> None:
     without = replace(
         MEMBERSHIP, voters=("n1", "n2"), members={node: MEMBERSHIP.members[node] for node in ("n1", "n2")}
