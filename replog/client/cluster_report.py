@@ -62,6 +62,8 @@ class NodeRow:
     fenced: str = ""
     """Why it serves nothing until it is recovered or reset."""
     history_id: str = ""
+    history_conflicts: tuple[Mapping[str, str], ...] = ()
+    """The nodes that it refuses for their data, each with `node`, `kind` and `difference`."""
     bootstrap_pending: str = ""
     corruption: str = ""
     """Names the corrupt entries that the node cannot repair."""
@@ -189,8 +191,8 @@ def _row(node: str, best: Status, status: Status | None, queried_at: str, silent
         "lag": _lag(node, best, status),
         "silent_seconds": best["silent_seconds"].get(node),
     }
-    if status is not None:  # the other fields are the node's own; earlier releases lack these three
-        own = {"corruption": "", "fenced": "", "history_id": "", **status}
+    if status is not None:  # the other fields are the node's own; earlier releases lack these four
+        own = {"corruption": "", "fenced": "", "history_id": "", "history_conflicts": (), **status}
         row |= {each.name: own[each.name] for each in fields(NodeRow) if each.name not in row}
     return NodeRow(**row)
 
@@ -275,6 +277,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         if not row.answers:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
+    notes += _copy_notes(rows)
     notes += _different_histories(rows) + _different_machines(by_node) + _different_releases(by_node)
     notes += _absence_notes(best, rows)
     notes += _backup_notes(by_node) + _different_sqlite(by_node)
@@ -335,6 +338,26 @@ def _divergence_notes(by_node: _ByNode) -> list[str]:
             f"the nodes' states differ since index {min(disputed)}, and none has a majority, so reads depend on the"
             f" node: their logs name what differs. Choose one to keep, and {remedy}"
         )
+    return notes
+
+
+def _copy_notes(rows: tuple[NodeRow, ...]) -> list[str]:
+    """A note per copy that calls the members. The other kinds of conflict have their own notes."""
+    refusers: dict[tuple[str, str, str], list[str]] = {}
+    for row in rows:
+        for each in row.history_conflicts:
+            if each["kind"] in ("duplicate", "copy"):
+                refusers.setdefault((each["node"], each["kind"], each["difference"]), []).append(row.node)
+    notes = []
+    for (node, kind, difference), nodes in refusers.items():
+        names = ", ".join(nodes)
+        if kind == "duplicate":
+            notes.append(f"{names}: refused a copy of the running member {node} ({difference}): stop the copy")
+        else:
+            notes.append(
+                f"{names}: refused {node}, which is in a copy of this cluster ({difference}): stop the copy, or remove "
+                f"{names} from the copy's membership. After a move of at least half of the voters, this ends by itself"
+            )
     return notes
 
 

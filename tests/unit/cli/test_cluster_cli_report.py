@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
+from dataclasses import asdict, replace
 from io import StringIO
 from typing import Any
 
@@ -13,7 +13,7 @@ from rich.console import Console
 from replog.cli.cluster.tables import print_members, print_status
 from replog.client.cluster_report import members, report_of
 from replog.node.metrics.definitions import METRICS
-from replog.node.status import HookFailures, NodeStatus
+from replog.node.status import HistoryConflict, HookFailures, NodeStatus
 from replog.node.status_page.view import PAGE
 from replog.raft.status import PeerStatus
 from replog.storage.repairs import Repair
@@ -272,6 +272,24 @@ def test_a_superseded_node_is_never_simply_told_to_wipe_its_data() -> None:
     assert own == "n2: fenced: its own reason"
     assert "it may have writes that the recovered node lacks. To keep those" in of_earlier_release
     assert "wipe" not in of_earlier_release
+
+
+def test_a_copy_is_named_once_with_its_remedy() -> None:
+    clone = HistoryConflict(node="n1", kind="duplicate", difference="n1 at 10.0.0.21:7000")
+    copy = HistoryConflict(node="n4", kind="copy", difference="n4 at 10.0.0.24:7000")
+    other = HistoryConflict(node="n5", kind="foreign", difference="another history")
+    found = answers(
+        LEADER, status("n2", history_conflicts=(clone, other)), status("n3", history_conflicts=(clone, copy))
+    )
+    del found["10.0.0.1:7000"]["history_conflicts"]  # as in an earlier release
+
+    report = json.loads(json.dumps(report_of(found).as_json()))
+
+    of_clone, of_copy = report["notes"]
+    assert of_clone == "n2, n3: refused a copy of the running member n1 (n1 at 10.0.0.21:7000): stop the copy"
+    assert "(n4 at 10.0.0.24:7000): stop the copy, or remove n3 from the copy's membership" in of_copy
+    assert [row["history_conflicts"] for row in report["nodes"]][::2] == [[], [asdict(clone), asdict(copy)]]
+    assert "10.0.0.21:7000" in shown(found)
 
 
 def test_a_removed_node_and_a_stranger_are_told() -> None:
