@@ -348,12 +348,18 @@ def recover(
         return
     with keeping_owner(directory):
         done = execute_lost_quorum_recovery(plan)
-    print_result(
-        as_json,
-        {**plan.as_dict(), "executed": True, "membership_index": done.index},
-        f"done: start {plan.node_id} again, wipe the others' directories (`replog reset DATA_DIR --yes`), start them "
-        "without initial_members, and add them as learners (`replog member add-learner NODE ADDRESS`)",
-    )
+    if leader:
+        advice = (
+            "done, but the other nodes are still serving and may have newer writes, so keep their data. Do not start "
+            f"{plan.node_id} at its original's address, where it would stop them. To make it an independent cluster, "
+            f"run `replog recover {quote(directory)} --as-new-cluster --address HOST:PORT --yes`"
+        )
+    else:
+        advice = (
+            f"done: start {plan.node_id} again, wipe the others' directories (`replog reset DATA_DIR --yes`), start "
+            "them without initial_members, and add them as learners (`replog member add-learner NODE ADDRESS`)"
+        )
+    print_result(as_json, {**plan.as_dict(), "executed": True, "membership_index": done.index}, advice)
 
 
 def _make_new_cluster(plan: LostQuorumPlan, *, has_address: bool, yes: bool, as_json: bool) -> None:
