@@ -49,9 +49,10 @@ def may_have_moved(member_address: str, bound_address: str) -> bool:
 
 def _warn(config: NodeConfig, member_address: str, bound_address: str) -> None:
     logger.warning(
-        '%s: this node is not reachable at its member address %s, because it listens on %s; set %s="%s", or change'
-        " the member address with `replog member update NODE ADDRESS`. If that address is forwarded to this"
-        " node, set it as advertise_address",
+        "%s: this node is not reachable at its member address %s, because it listens on %s. If it has moved, the"
+        " members follow it once the old address is silent. If it has not moved, or they do not follow,"
+        ' set %s="%s", or change the member address with `replog member update NODE ADDRESS`. If the member'
+        " address is forwarded to this node, set it as advertise_address",
         config.node_id,
         member_address,
         bound_address,

@@ -23,7 +23,7 @@ async def test_a_node_on_a_free_port_works_and_its_advice_ends_the_warning(tmp_p
 
     bound = await run({"n1": address})
     assert f"not reachable at its member address {address}, because it listens on {bound}" in caplog.text
-    assert f'set bind_address="{address}"' in caplog.text
+    assert caplog.text.index("the members follow it") < caplog.text.index(f'set bind_address="{address}"')
 
     await run({"n1": address}, bind_address=address, peer_bind_address="127.0.0.1:0")
     assert f'set peer_bind_address="{address}"' in caplog.text
