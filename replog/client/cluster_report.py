@@ -239,8 +239,8 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
             notes.append(
                 f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.fenced_by_epoch}): "
                 "it may have writes that the recovered node lacks. To keep those, stop the recovered node and run "
-                f"`replog recover` on {row.node}; to give them up, run `replog reset` on {row.node}, start it without "
-                "initial_members and add it as a learner"
+                f"`replog recover DATA_DIR` on {row.node}; to give them up, run `replog reset DATA_DIR --yes` on "
+                f"{row.node}, start it without initial_members and add it as a learner"
             )
         elif row.removed:
             notes.append(f"{row.node}: removed from the membership and no longer serving: stop it, or add it again")

@@ -352,7 +352,7 @@ def recover(
         advice = (
             "done, but the other nodes are still serving and may have newer writes, so keep their data. Do not start "
             f"{plan.node_id} at its original's address, where it would stop them. To make it an independent cluster, "
-            f"run `replog recover {quote(directory)} --as-new-cluster --address HOST:PORT --yes`"
+            f"run `replog recover {quote(directory)} --as-new-cluster`"
         )
     else:
         advice = (

@@ -57,7 +57,7 @@ async def test_recover_warns_for_as_long_as_the_old_cluster_has_a_leader(tmp_pat
     assert planned.json["executed"] is False
     assert "wipe" not in done.out
     assert "may have newer writes, so keep their data. Do not start n3 at its original's address" in done.out
-    assert f"`replog recover {copy} --as-new-cluster --address HOST:PORT --yes`" in done.out
+    assert f"`replog recover {copy} --as-new-cluster`" in done.out
     separated = await replog("recover", copy, "--as-new-cluster", "--address", free_address(), "--yes")
     assert "done: start n3 at" in separated.out
     for each in (planned, done):
