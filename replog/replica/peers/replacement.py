@@ -10,7 +10,7 @@ step     when                                                       change
 resize   the cluster has grown on purpose                           record `intended_voters`
 promote  a learner has caught up, and a voter is absent             swap the two by joint consensus
 promote  a learner has caught up, and every voter has answered      promote it
-demote   a voter stays absent, and there are more than intended     make it a learner
+demote   a voter is silent, and there are more than intended        make it a learner
 retire   a learner is dead, and there are more than intended        remove it, and record that
 =======  =========================================================  ==============================
 
@@ -34,6 +34,7 @@ from typing import Final, NamedTuple
 from replog.cluster_version import VERSION_10
 from replog.config import VOTERS_MAX
 from replog.errors import MembershipRefused, TryLater
+from replog.raft.quorum import failures_tolerated
 from replog.raft.rules.membership import AddLearner, AddVoter, AnyChange, IntendVoters, RetireNode
 from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
@@ -64,7 +65,7 @@ class Replacement:
         self._core = context.core
         self._announcer = announcer
         self._report_ticks = 2 * cluster.heartbeat_ticks
-        """Within this time, a learner reports bad health (`replog.replica.peers.fitness`)."""
+        """In this time, a peer answers and reports its health (`replog.replica.peers.fitness`)."""
         self._absent_ticks = cluster.election_timeout_ticks_max
         self._gone_ticks = GONE_TIMEOUTS * cluster.election_timeout_ticks_max
         self._dead_ticks = max(self._gone_ticks, config.dead_member_seconds * 1000 / cluster.tick_ms)
@@ -173,15 +174,35 @@ class Replacement:
         return sorted(absent, key=lambda node: (members[node].address != address, -core.silent_ticks(node)))
 
     def _demote(self) -> Iterator[_Step]:
-        """Going from an even number of voters to an odd one lowers the quorum, so it is urgent."""
         core, membership = self._core, self._core.membership
         count = len(membership.voters)
         if count <= max(membership.intended_voters, _VOTERS_MIN) or not self._config.auto_promote:
             return
-        for voter in self._absent_voters():
-            if core.silent_ticks(voter) >= (self._dead_ticks if count % 2 else self._gone_ticks):
+        answering = [voter for voter in membership.voters if core.silent_ticks(voter) <= self._report_ticks]
+        if len(answering) <= (count - 1) // 2:
+            return  # the voters that remain might not commit the change
+        for voter in sorted(membership.voters, key=lambda node: -core.silent_ticks(node)):
+            if voter not in answering and self._is_demotion_due(voter):
                 text = f"demoting {voter}, which does not answer; {count - 1} voters remain"
                 yield _Step(text, [AddLearner(node=voter)])
+
+    def _is_demotion_due(self, voter: NodeId) -> bool:
+        """Whether to demote a surplus voter that has missed two heartbeats.
+
+        Going from an even number of voters to an odd one lowers the quorum, so it costs nothing
+        even if the voter only restarts. It is urgent too: after one of four voters has stopped, a
+        supervisor may stop the next. A promotion requires a connection, so a voter is demoted at
+        most once for each connection that it loses, or for each time that it is absent.
+
+        Going from an odd number to an even one keeps the quorum, and helps only through the
+        demotion that follows. So it waits, unless the next failure would stop the cluster.
+        """
+        voters = self._core.membership.voters
+        if len(voters) % 2 == 0:
+            return self.is_absent(voter) or not self._announcer.is_connected(voter)
+        present = [each for each in voters if not self.is_absent(each)]
+        ticks_min = self._dead_ticks if failures_tolerated(present, voters) else self._gone_ticks
+        return self._core.silent_ticks(voter) >= ticks_min
 
     def _retire(self) -> Iterator[_Step]:
         """Read replicas stay, and so do nodes that an operator has added before their start."""

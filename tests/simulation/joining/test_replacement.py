@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from itertools import product
+from itertools import groupby, product
 
 import pytest
 
@@ -169,8 +169,8 @@ def test_machines_are_replaced_in_any_way_while_leadership_moves(seed):
     ids=["keeps the absent voter", "does not wait for answers"],
 )
 def test_mutant_that_promotes_beside_a_dead_voter(mutant):
-    with edited(mutant), pytest.raises(AssertionError, match="is ready"):
-        run(all_machines_are_replaced(), seed=1)
+    with edited(mutant), pytest.raises(AssertionError, match="the quorum grew"):
+        run(voters_are_swapped(), seed=1)
 
 
 def test_mutant_that_is_ready_without_a_vote():
@@ -179,33 +179,74 @@ def test_mutant_that_is_ready_without_a_vote():
         run(all_machines_are_replaced(), seed=1)
 
 
-@virtual
-async def test_one_joint_change_swaps_the_voters_and_the_absent_one_can_vote_again():
+async def voters_are_swapped():
     async with Fleet() as fleet:
         await fleet.stop("n1")
         await fleet.launch("n4")
         await fleet.becomes(["n2", "n3", "n4"], ["n1"])
-        assert {each.voters for each in fleet.memberships} == {THREE, ("n2", "n3", "n4")}
+        assert {each.voters for each in fleet.memberships} == {THREE, ("n2", "n3", "n4")}, "the quorum grew"
 
         await fleet.start("n1")
 
         await fleet.settles()
 
 
-@virtual
-async def test_a_surplus_voter_is_demoted_so_that_the_next_machine_may_stop_first():
-    async with Fleet(5) as fleet:
-        await fleet.replace("n1", "n4", "n4", starts_first=True)
-        await fleet.becomes(["n2", "n3", "n4"], ["n1"], GONE + 1)
+def test_one_joint_change_swaps_the_voters_and_the_absent_one_can_vote_again():
+    run(voters_are_swapped(), seed=1)
 
-        await fleet.replace("n2", "n5", "n5", starts_first=False)
+
+async def next_machine_stops_a_second_later(*, leader_first):
+    async with Fleet(5) as fleet:
+        first = await (fleet.leader() if leader_first else fleet.follower())
+        second = next(name for name in THREE if name != first)
+        await fleet.launch("n4")
+        await fleet.ready("n4")
+        await fleet.stop(first)
+        await asyncio.sleep(1)
+
+        await fleet.replace(second, "n5", "n5", starts_first=False)
 
         await fleet.settles()
 
 
+@pytest.mark.parametrize("leader_first", [False, True])
+def test_a_surplus_voter_is_demoted_so_that_the_next_machine_may_stop_first(leader_first):
+    run(next_machine_stops_a_second_later(leader_first=leader_first))
+
+
+@virtual
+async def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_stop():
+    async with Fleet() as fleet:
+        await fleet.start("n4")
+        await fleet.settles()
+
+        await fleet.stop(name := await fleet.follower())
+        await asyncio.sleep(0.25)
+
+        assert (await fleet.membership()).learners == (name,)
+
+
+@virtual
+async def test_a_cluster_that_has_doubled_tolerates_a_failure_soon_after_its_old_machines_stop():
+    async with Fleet(6, dead_member_seconds=600) as fleet:
+        await fleet.start("n4", "n5", "n6")
+        await fleet.settles()
+        for name in ("n1", "n2"):
+            await fleet.stop(name)
+            await asyncio.sleep(GONE)
+        assert (await fleet.membership()).voters == fleet.names[1:]  # these tolerate a failure
+
+        await fleet.stop("n3")
+
+        await fleet.becomes(["n4", "n5", "n6"], THREE, GONE)
+        fleet.kill(await fleet.leader())
+        await fleet.write()
+
+
 async def dead_voter_has_no_replacement(size):
     async with Fleet(size, size) as fleet:
-        fleet.kill(await fleet.follower())
+        for _ in range((size - 1) // 2):
+            fleet.kill(await fleet.follower())
         await asyncio.sleep(2 * DEAD)
         assert not fleet.memberships, "it has shrunk"
 
@@ -262,20 +303,39 @@ async def test_an_operator_lowers_the_intended_size_by_removing_voters():
         await fleet.settles()
 
 
+@pytest.mark.parametrize("count", [3, 4, 5])
 @virtual
-async def test_a_rolling_restart_changes_no_membership_even_above_the_intended_size():
-    async with Fleet() as fleet:
-        await fleet.start("n4")
+async def test_a_rolling_restart_demotes_only_from_an_even_surplus_and_each_voter_once(count):
+    async with Fleet(count) as fleet:
+        for name in fleet.names[3:]:
+            await fleet.start(name)
         await fleet.settles()
-        before = fleet.nodes["n4"].status().membership_index
+        fleet.memberships.clear()
 
         for name in fleet.names:
             await fleet.stop(name)
             await asyncio.sleep(2)
             await fleet.start(name)
-            await fleet.ready(name)
+            await fleet.settles()
+        await asyncio.sleep(GONE)
 
-        assert fleet.nodes["n4"].status().membership_index == before
+        demoted = [learners for learners, _ in groupby(each.learners for each in fleet.memberships) if learners]
+        assert demoted == ([(name,) for name in fleet.names] if count == 4 else [])
+        assert (await fleet.membership()).voters == fleet.names
+
+
+@virtual
+async def test_new_leaders_demote_no_voter_that_runs():
+    async with Fleet() as fleet:
+        await fleet.start("n4")
+        await fleet.settles()
+        fleet.memberships.clear()
+
+        for _ in range(4):
+            await fleet.nodes[await fleet.leader()].transfer_leadership(await fleet.follower())
+            await asyncio.sleep(1)
+
+        assert not fleet.memberships
 
 
 @virtual
