@@ -86,7 +86,7 @@ def test_a_command_that_depends_on_the_order_of_a_set_raises_on_a_single_node() 
     taken = [apply(machine, draw.take) for _ in range(10)]  # one of them may be the same by chance
     refused = [each for each in taken if isinstance(each, CommandError)]
 
-    assert "set iteration order" in refused[0].message
+    assert "sort what comes out of a set" in refused[0].message
     assert len(draw.names) == len(names) - len(taken) + len(refused)
 
 
