@@ -6,7 +6,7 @@ import asyncio
 import gc
 import random
 from collections.abc import Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final, TypeVar
 
 from replog.system.wall_clock import clocks
@@ -83,10 +83,22 @@ def run(
 class Steps:
     """Runs successive coroutines on a virtual loop, whose clock is stopped in between."""
 
-    def __init__(self, loop: VirtualLoop) -> None:
+    def __init__(self, loop: VirtualLoop, *, keeps_date: bool = True) -> None:
+        """`keeps_date`: this thread has the virtual date until `end`, which must then be called."""
         self.loop = loop
         self._random_state = random.Random(f"random {loop.seed}").getstate()
+        self._date = ExitStack()
+        if keeps_date:
+            self._date.enter_context(self.virtual_date())
+
+    @contextmanager
+    def virtual_date(self) -> Iterator[None]:
+        """Replace the wall clock that applications see on this thread."""
         clocks.virtual.append(self._unix_seconds)
+        try:
+            yield
+        finally:
+            clocks.virtual.remove(self._unix_seconds)
 
     def _unix_seconds(self) -> float:
         return _BEGINNING + self.loop.time()
@@ -103,7 +115,7 @@ class Steps:
             try:
                 return _clean_up(self.loop)
             finally:
-                clocks.virtual.remove(self._unix_seconds)
+                self._date.close()
                 self.loop.close()
 
     def first_error(self) -> BaseException | None:

@@ -34,7 +34,7 @@ class VirtualClock:
 
     def __init__(self, loop: VirtualLoop) -> None:
         self.loop = loop
-        self._steps = Steps(loop)
+        self._steps = Steps(loop, keeps_date=False)
         self._context = Context()
         self._error: BaseException | None = None
 
@@ -71,7 +71,7 @@ class VirtualClock:
         if self._error is None:
             self.loop.set_exception_handler(self._on_exception)
             self.at(time_us, self.loop.stop)
-            with self.entered(None), self._steps.repeatable():
+            with self.entered(None), self._steps.repeatable(), self._steps.virtual_date():
                 self.loop.run_forever()
         if self._error is not None:
             raise self._error

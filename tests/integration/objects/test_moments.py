@@ -12,6 +12,8 @@ import replog
 from replog.cluster_version import VERSION_9
 from replog.system.wall_clock import clocks
 from replog.testing import cluster, virtual_time
+from replog.testing.shell.loop import VirtualLoop
+from replog.testing.simulator.clock import VirtualClock
 
 pytestmark = pytest.mark.slow
 
@@ -62,6 +64,14 @@ SHOP = Shop()
 
 def is_recent(moment):
     return abs(replog.now() - moment) < timedelta(seconds=0.2)
+
+
+def test_the_simulator_does_not_keep_the_clock():
+    clock = VirtualClock(VirtualLoop(1))
+    clock.run_until(1)
+    clock.close()
+
+    assert not clocks.virtual
 
 
 def test_without_a_cluster_they_are_the_local_clock_and_randomness():
