@@ -38,7 +38,7 @@ class ShadowCopy:
         """`run` applies an encoded command to an object."""
         self.steps: list[Step] = []
         self.moment: Moment | None = None
-        """That of the last step that has asked for one, which may be the step that is running."""
+        """The time and seed of the last step that asked for them, which may still be running."""
         self._original = original
         self._run = run
         self.instance = type(original).__new__(type(original))

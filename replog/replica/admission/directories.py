@@ -95,7 +95,7 @@ class Directories:
             self._proven[peer.node] = peer.recorded_at, peer.incarnation
 
     def forget_proofs(self, leader: Claim) -> None:
-        """This empty node adopts the history of `leader`. It may have believed nodes of another."""
+        """Keep only the incarnation of `leader`. An empty node may have noted foreign ones."""
         self._proven.clear()
         self.presented(leader, is_same_history=True)
 

@@ -44,7 +44,7 @@ class _Route:
     replaces: str | None
     """The recorded address. It is None until this node has caught up."""
     is_offered: bool = False
-    """It rests on the word of the process there, and not on that of a leader."""
+    """The address comes from an offer, and no leader has stated it. A copy may be there."""
 
 
 class Standing(Enum):

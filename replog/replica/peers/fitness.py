@@ -27,7 +27,7 @@ class _Peer:
     machine: str = ""
     other_kind: str = ""
     is_alike: bool = True
-    """Its state machine's name fits this node's."""
+    """The name of the peer's state machine matches that of this node's."""
     differs: bool = False
     target_index: Index = 0
     """The commit index when its probation began."""

@@ -42,7 +42,7 @@ class Script:
         self._implicit: _Located | None = None
         """The statement that has begun the implicit transaction."""
         self._drops: list[_Located] = []
-        """Those that wait for the following `DROP TABLE` statements."""
+        """The `DROP TABLE` statements that are held back, since more of them may follow."""
 
     def run(self, statements: Iterable[str]) -> None:
         line = 1

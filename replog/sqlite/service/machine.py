@@ -85,7 +85,7 @@ class _Job:
     cancellation: str = ""
     """Why the speculation is interrupted."""
     may_restart: bool = False
-    """Its client repeats the speculation after `Status.STALE`."""
+    """Whether the client repeats this speculation after `Status.STALE`."""
     must_restart: bool = False
     running_since: float = 0.0
     quick_until: float = math.inf
