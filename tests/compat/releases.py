@@ -22,6 +22,7 @@ RELEASES = (
     "eaf9726b",
     "9bc5ed78",
     "e9967796",
+    "18348bab",
 )
 """Add each new release here."""
 
