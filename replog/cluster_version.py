@@ -29,7 +29,9 @@ VERSION_9: Final = 9
 """The log and snapshots record the application's code version (`replog.replica.rollout`)."""
 VERSION_10: Final = 10
 """Members follow each other to new addresses (`replog.replica.peers.routes`)."""
-NEWEST_VERSION: Final = VERSION_10
+VERSION_11: Final = 11
+"""SQL commands can turn foreign keys off as SQLite does."""
+NEWEST_VERSION: Final = VERSION_11
 """The newest one that this release supports."""
 
 
