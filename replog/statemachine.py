@@ -494,6 +494,9 @@ class BuiltInStateMachine(StateMachine):
         """The steps of the deferred work. Commands and queries may run between them."""
         return iter(())
 
+    def _replog_follow_role(self, role: Callable[[], tuple[Term, bool]]) -> None:
+        """Receive a function that returns the node's term and whether it leads, for local work."""
+
     def _run_background_step(self) -> None:
         """Do a short step of local work that changes no result. Called on every tick."""
 

@@ -237,6 +237,7 @@ class Group:
             self._threads,
         )
         self.forwarded_reads.replica = replica
+        replica.application.hooks._replog_follow_role(lambda: (replica.core.term, replica.core.is_leader))
         self.owner.propose_again = self._retry_each
         self.queries = EmbeddedQueries(self.state_machine, inbox, self.owner.gate.wait)
         self.queries.forward = lambda: self.query_anywhere if self.forwarded_reads.are_needed() else None

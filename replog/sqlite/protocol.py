@@ -17,7 +17,7 @@ from enum import IntEnum
 from hashlib import sha256
 from typing import Any, Final
 
-from msgspec import DecodeError, Struct, msgpack
+from msgspec import DecodeError, Raw, Struct, msgpack
 
 from replog.sqlite.database import RECORD_TABLE, RefusedSQL
 
@@ -191,6 +191,24 @@ def is_hello(data: bytes) -> bool:
 def is_write(data: bytes) -> bool:
     """By the tag alone, which is too little to decide a result."""
     return len(data) > 18 and data[18] == RunStatements.__struct_config__.tag
+
+
+class _Versioned(Struct, array_like=True, tag=1):
+    """`RunStatements` with undecoded statements."""
+
+    statements: Raw
+    version: str = ""
+
+
+_VERSIONED: Final = msgpack.Decoder(_Versioned)
+
+
+def is_commit(data: bytes) -> bool:
+    """Whether this is the write that ends a transaction."""
+    try:
+        return is_write(data) and bool(_VERSIONED.decode(memoryview(data)[17:]).version)
+    except (DecodeError, ValueError, RecursionError):
+        return False
 
 
 def is_stage(data: bytes) -> bool:

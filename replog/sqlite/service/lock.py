@@ -6,7 +6,6 @@ loop.
 
 from __future__ import annotations
 
-import math
 import time
 from collections import OrderedDict
 from collections.abc import Callable
@@ -19,40 +18,6 @@ _SHARED_SECONDS_MAX: Final = 1.5
 _WRITERS_MAX: Final = 65_536
 _WRITER_SECONDS_MAX: Final = 600.0
 """After this long without a command, a connection must prove its role again."""
-RESUME_SECONDS: Final = 1.0
-_OWN_COMMAND_SECONDS: Final = 2.0
-"""A node that has screened a command this recently is taken to be the leader."""
-
-
-class Handover:
-    """Lets the transaction that had the previous leader's lock resume before a new one begins.
-
-    If a new one inserted a row first, the old one would get another `lastrowid`, and so conflict.
-    Programs written for SQLite do not retry that.
-    """
-
-    def __init__(self) -> None:
-        self._term = 0
-        self._screened_at = self._ends_at = -math.inf
-        self._is_due = False
-
-    def on_screened(self) -> None:
-        self._screened_at = time.monotonic()
-
-    def on_write(self, term: int) -> None:
-        """Another leader's write shows that this node follows. Its own write ends the wait."""
-        if time.monotonic() - self._screened_at < _OWN_COMMAND_SECONDS:
-            self._is_due, self._ends_at = False, -math.inf
-        elif term != self._term:
-            self._is_due = True
-        self._term = term
-
-    def admits(self, *, resumes: bool) -> bool:
-        """Whether a transaction may queue for the lock. The first request begins the wait."""
-        now = time.monotonic()
-        if resumes or self._is_due:
-            self._is_due, self._ends_at = False, now if resumes else now + RESUME_SECONDS
-        return now >= self._ends_at
 
 
 @dataclass(slots=True)

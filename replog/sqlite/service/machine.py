@@ -34,7 +34,8 @@ from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, reads, snapshots
 from replog.sqlite.service.gate import WriteGate
-from replog.sqlite.service.lock import Handover, WriteLock
+from replog.sqlite.service.handover import Handover
+from replog.sqlite.service.lock import WriteLock
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
@@ -138,6 +139,11 @@ def _resolve(reply: Future[bytes], status: Status) -> None:
         reply.set_result(encode(SQLReply(status)))
 
 
+def _in_place_of(command: bytes) -> bytes:
+    """What the leader logs for a command that must wait. Its result makes the client repeat it."""
+    return protocol.pack(connection_of(command), protocol.Hello())
+
+
 def _resumes(query: protocol.Speculate) -> bool:
     """Whether its transaction has already had the lock."""
     return bool(query.after) or any(step.digest and step.kind is protocol.StepKind.WRITE for step in query.steps)
@@ -174,6 +180,11 @@ class SQLService(SQLiteStateMachine):
     _restarted_for: int
     """The last value of `_wanted` for which a statement has started over."""
 
+    _role: Callable[[], tuple[Term, bool]] = staticmethod(lambda: (0, True))
+
+    def _replog_follow_role(self, role: Callable[[], tuple[Term, bool]]) -> None:
+        self._role = self._handover.role = role
+
     # -- commands --
 
     def set_cluster_version(self, version: int) -> None:
@@ -190,7 +201,8 @@ class SQLService(SQLiteStateMachine):
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """Defer the writes that need a dry run, or would overtake a transaction."""
         lock = self._lock
-        self._handover.on_screened()
+        if self._handover.is_waiting:
+            payloads = [each if self._handover.passes(each) else _in_place_of(each) for each in payloads]
         is_contended = lock.is_contended
         if payloads and not is_contended:  # the next transaction waits until these are applied
             lock.acquire(connection_of(payloads[-1]), is_exclusive=False)
@@ -198,7 +210,7 @@ class SQLService(SQLiteStateMachine):
             each
             if not each.startswith(protocol.FORMAT)
             or (self._passes(each) and (not is_contended or lock.is_held_by(connection_of(each))))
-            else protocol.pack(connection_of(each), protocol.Hello())
+            else _in_place_of(each)
             for each in payloads
         ]
 
@@ -253,15 +265,14 @@ class SQLService(SQLiteStateMachine):
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes]
     ) -> list[bytes | CommandError]:
         """Apply the commands, and wait for them."""
-        return self._on_applied(payloads, super().apply_batch(first_index, term, time, payloads))
+        return self._on_applied(term, payloads, super().apply_batch(first_index, term, time, payloads))
 
     def _apply_some(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> list[bytes | CommandError]:
         if self._batch is None and all(map(protocol.is_hello, payloads)):  # waiting writers end no speculation
-            return self._on_applied(payloads, [commands.HELLO_RESULT] * len(payloads))
+            return self._on_applied(term, payloads, [commands.HELLO_RESULT] * len(payloads))
         if self._batch is None:
-            self._handover.on_write(term)
             is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
             if not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
                 clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
@@ -269,14 +280,15 @@ class SQLService(SQLiteStateMachine):
             self._batch_began_at = clock.monotonic()
         outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
         is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS
-        self._on_applied(payloads, outcomes)
+        self._on_applied(term, payloads, outcomes)
         if outcomes and is_long:
             self._wanted = self._changes
         return outcomes
 
-    def _on_applied(self, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
+    def _on_applied(self, term: Term, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
         for payload in payloads[: len(outcomes)]:
             self._gate.on_applied(payload)
+            self._handover.on_applied(payload, term)
             self._changes += not protocol.is_hello(payload)
             self._lock.on_applied(connection := connection_of(payload), ends_transaction=protocol.is_write(payload))
             if connection in self._deferred and protocol.is_write(payload):
@@ -323,6 +335,7 @@ class SQLService(SQLiteStateMachine):
             if self._lock.is_held_by(connection) and self._speculation is not None:
                 self._submit_query(self._speculation.end, connection)
             self._lock.release(connection)
+            self._handover.has_no_lock(connection)
             self._deferred.pop(connection, None)
             for (owner, _), each in self._jobs.items():
                 if owner == connection:
@@ -333,12 +346,12 @@ class SQLService(SQLiteStateMachine):
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
             self._snapshots.release(connection)
-            if not self._lock.is_writer(connection):
+            is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
+            if not self._lock.is_writer(connection) or (is_exclusive and self._handover.redirects(connection)):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
-            if isinstance(query, protocol.Speculate) and not self._handover.admits(resumes=_resumes(query)):
+            if not self._may_queue(connection, query):
                 self._waiters.append((clock.monotonic(), reply, Status.RUNNING))
                 return reply
-            is_exclusive, wake = isinstance(query, protocol.Speculate), partial(_resolve, reply, Status.RUNNING)
             if not is_exclusive and self._is_deferred(connection):
                 is_granted = (job := self._try_deferred(connection, wake)) is not None
             else:
@@ -349,6 +362,8 @@ class SQLService(SQLiteStateMachine):
                 return reply
             if not (is_exclusive or job):
                 return encode(SQLReply())
+            if is_exclusive and not self._handover.is_announced(connection):
+                return encode(SQLReply(Status.UNKNOWN_WRITER))
         if job is None and isinstance(query, protocol.Read) and not self._may_hold(len(request)):
             self._waiters.append((clock.monotonic(), reply, Status.RUNNING))
             return reply
@@ -360,6 +375,11 @@ class SQLService(SQLiteStateMachine):
         elif job.reader:
             self._advance(job, job.reader)
         return reply
+
+    def _may_queue(self, connection: bytes, query: protocol.Speculate | protocol.Share) -> bool:
+        if isinstance(query, protocol.Share):
+            return self._handover.may_propose(connection)
+        return self._handover.admits(connection, resumes=_resumes(query))
 
     def _may_hold(self, size_bytes: int) -> bool:
         """Whether another read fits those that are queued. Otherwise its client keeps it."""
@@ -447,6 +467,7 @@ class SQLService(SQLiteStateMachine):
     def _run_background_step(self) -> None:
         super()._run_background_step()
         now = clock.monotonic()
+        self._handover.observe_role()
         self._lock.expire()
         self._snapshots.expire(snapshots.SECONDS_MAX)
         while self._waiters and now - self._waiters[0][0] > _HOLD_SECONDS:
@@ -515,7 +536,7 @@ class SQLService(SQLiteStateMachine):
     def open(self, directory: str) -> bytes | None:
         """Open or create the database in `directory`."""
         self._speculation: Speculation | None = None
-        self._lock, self._handover = WriteLock(), Handover()
+        self._lock, self._handover = WriteLock(), Handover(self._role)
         self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
         self._waiters: deque[tuple[float, Future[bytes], Status]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}

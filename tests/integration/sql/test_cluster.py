@@ -1,9 +1,7 @@
 """The SQL service on several nodes."""
 
 import sqlite3
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -15,7 +13,6 @@ from replog.restore import plan_restore, restore_node
 from replog.security.identity import ClientRole
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLService, dbapi
-from replog.sqlite.service import lock
 from replog.transport.transport import PeerTransport
 from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
@@ -113,34 +110,3 @@ def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_
             with dbapi.connect(node) as db:
                 db.execute("INSERT INTO t VALUES (0, 'new')")
             assert column(db, SLOW) == [*values, "new"]
-
-
-@pytest.mark.long
-def test_an_interrupted_transaction_resumes_before_a_new_one(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock, "RESUME_SECONDS", 200)
-    members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
-    insert, asked, admits = "INSERT INTO t (v) VALUES (?)", threading.Event(), lock.Handover.admits
-
-    def write(db, value):
-        with db:
-            db.execute(insert, [value])
-
-    with ExitStack() as stack:
-        nodes = [
-            stack.enter_context(sql_node(tmp_path / name, members=members, bind_address=address))
-            for name, address in members.items()
-        ]
-        old, new = (stack.enter_context(closing(dbapi.connect([*members.values()], tls=""))) for _ in range(2))
-        with monkeypatch.context() as patch:
-            patch.setattr(lock, "RESUME_SECONDS", 0)
-            old.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
-            old.execute(insert, ["old"])
-        for node in nodes:
-            node.read_barrier()
-        next(node for node in nodes if node.is_leader).stop()
-        monkeypatch.setattr(lock.Handover, "admits", lambda *given, **named: (admits(*given, **named), asked.set())[0])
-        waiting = stack.enter_context(ThreadPoolExecutor()).submit(write, new, "new")
-        asked.wait()
-        old.commit()
-        waiting.result()
-        assert column(new) == ["old", "new"]

@@ -1,0 +1,158 @@
+"""A transaction keeps the write lock when the leader changes."""
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+from replog.server.local_files import free_ports
+from replog.sqlite import dbapi, protocol
+from replog.sqlite.dbapi.channel import statement_of
+from replog.sqlite.service import handover
+from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node
+
+INSERT = "INSERT INTO t (v) VALUES (?)"
+
+
+class Cluster:
+    def __init__(self, stack, directory):
+        self.members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
+        self.stack = stack
+        self.nodes = {
+            name: stack.enter_context(sql_node(directory / name, members=self.members, bind_address=address))
+            for name, address in self.members.items()
+        }
+        self.connect(isolation_level=None).executescript(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t (v) VALUES ('first')"
+        )
+
+    def connect(self, *, isolation_level="READ COMMITTED"):
+        addresses = [*self.members.values()]
+        return self.stack.enter_context(closing(dbapi.connect(addresses, tls="", isolation_level=isolation_level)))
+
+    def leader(self, other_than=None):
+        while not (leaders := [name for name, node in self.nodes.items() if name != other_than and node.is_leader]):
+            time.sleep(0.01)
+        return leaders[0]
+
+    def stop_leader(self):
+        for node in self.nodes.values():
+            node.read_barrier()
+        self.nodes.pop(self.leader()).stop()
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr(handover, "RESUME_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(handover, "_CANDIDATE_SECONDS", AMPLE_SECONDS)
+    with ExitStack() as stack:
+        yield Cluster(stack, tmp_path)
+
+
+def begin_rival(cluster, db, monkeypatch):
+    """Insert a row in another thread. Returns once that has ended, or has been held back twice."""
+    has_tried, request, refusals = threading.Event(), db._channel._request, []
+
+    def counted(*arguments):
+        reply = request(*arguments)
+        refusals.extend([reply] * (reply.status is protocol.Status.RUNNING))
+        if len(refusals) > 1:
+            has_tried.set()
+        return reply
+
+    def write():
+        with db:
+            db.execute(INSERT, ["rival"])
+
+    monkeypatch.setattr(db._channel, "_request", counted)
+    future = cluster.stack.enter_context(ThreadPoolExecutor(1)).submit(write)
+    future.add_done_callback(lambda _: has_tried.set())
+    has_tried.wait()
+    return future
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("level", "further"),
+    [("READ COMMITTED", []), ("READ COMMITTED", ["next"]), (None, []), (None, ["x" * 600_000] * 2)],
+)
+def test_an_interrupted_transaction_resumes_before_other_writes(level, further, cluster, monkeypatch):
+    old, new = cluster.connect(), cluster.connect(isolation_level=level)
+    assert old.execute(INSERT, ["old"]).lastrowid == 2
+    cluster.stop_leader()
+    rival = begin_rival(cluster, new, monkeypatch)
+    for value in further:
+        old.execute(INSERT, [value])
+    old.commit()
+    rival.result()
+    assert column(new) == ["first", "old", *further, "rival"]
+
+
+@pytest.mark.long
+def test_a_client_that_an_election_has_left_at_a_follower_takes_the_lock_of_the_leader(cluster):
+    stray = cluster.connect()
+    stray.executescript("BEGIN IMMEDIATE; ROLLBACK")
+    follower = min(cluster.members.keys() - {cluster.leader()})
+    for _ in range(2):  # a first handshake names the leader, but none does so during an election
+        stray._channel._client._inner._attempts._tracker.current = cluster.members[follower]
+        column(stray)
+    assert stray.execute(INSERT, ["stray"]).lastrowid == 2
+    leader = cluster.nodes[cluster.leader()]._inner.state_machine
+    assert leader._lock.is_held_by(stray._channel._name)
+    stray.commit()
+
+
+@pytest.mark.long
+def test_a_rollback_ends_the_wait_of_the_new_leader(cluster, monkeypatch):
+    old, new = cluster.connect(), cluster.connect()
+    old.execute(INSERT, ["old"])
+    cluster.stop_leader()
+    rival = begin_rival(cluster, new, monkeypatch)
+    monkeypatch.setattr("replog.sqlite.dbapi.channel._CLEANUP_SECONDS", AMPLE_SECONDS)
+    old.rollback()
+    rival.result()
+    assert column(new) == ["first", "rival"]
+
+
+A, B = bytes(16), bytes([1] * 16)
+SINGLE = protocol.RunStatements([statement_of(INSERT, [[1]])])
+COMMIT = protocol.RunStatements(SINGLE.statements, "1-0")
+
+
+def new_leader_after(*commands):
+    role = [1, False]
+    subject = handover.Handover(lambda: tuple(role))
+    subject.observe_role()
+    for connection, command in commands:
+        subject.on_applied(protocol.pack(connection, command), 1)
+    role[:] = 2, True
+    return subject
+
+
+@pytest.mark.parametrize(
+    ("commands", "waits"),
+    [
+        ([], False),
+        ([(A, protocol.Hello())], True),
+        ([(A, COMMIT)], True),
+        ([(A, protocol.Hello()), (A, SINGLE)], False),
+        ([(B, COMMIT)], False),
+    ],
+)
+def test_a_new_leader_waits_only_if_another_connection_may_have_had_the_lock(commands, waits, monkeypatch):
+    monkeypatch.setattr(handover, "RESUME_SECONDS", AMPLE_SECONDS)
+    assert new_leader_after(*commands).admits(B, resumes=False) is not waits
+    assert new_leader_after(*commands).passes(protocol.pack(B, SINGLE)) is not waits
+    monkeypatch.setattr(handover, "RESUME_SECONDS", 0)
+    assert new_leader_after(*commands).admits(B, resumes=False)
+
+
+def test_the_repetition_of_an_earlier_commit_does_not_end_the_wait(monkeypatch):
+    monkeypatch.setattr(handover, "RESUME_SECONDS", AMPLE_SECONDS)
+    subject = new_leader_after((A, protocol.Hello()), (B, COMMIT))
+    assert subject.passes(protocol.pack(B, COMMIT))
+    assert not subject.admits(B, resumes=False)
+    subject.on_applied(protocol.pack(A, COMMIT), 2)
+    assert subject.admits(B, resumes=False)
