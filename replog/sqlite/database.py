@@ -18,7 +18,7 @@ from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10, VERSION_11
 from replog.sqlite.budget import (
     BYTES_PER_STEP,
     CACHED_STATEMENTS,
@@ -32,7 +32,7 @@ from replog.sqlite.budget import (
 )
 from replog.sqlite.catalog import Recursion, SchemaInfo, opcodes
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
-from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ForeignKeys
+from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, REPLACES, ForeignKeys, OwnWrite
 from replog.sqlite.functions import (
     CANONICAL_PARTS,
     CANONICAL_TIME,
@@ -49,7 +49,7 @@ from replog.sqlite.functions import (
 )
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
-from replog.sqlite.rowids import TOO_LARGE, guard_rowids, unguard_rowids
+from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
 from replog.sqlite.rows import Rows, fetch
 from replog.sqlite.statements import (
     calls,
@@ -60,6 +60,7 @@ from replog.sqlite.statements import (
     split,
     target_table,
     write_verb,
+    written_table,
 )
 from replog.sqlite.virtual_tables import IndexSettings, index_tables, reload_schema
 from replog.types import Entry
@@ -79,6 +80,7 @@ _INTERNAL_PRAGMAS: Final = {"data_version", "page_size"}
 _PHYSICAL_TABLES: Final = {RECORD_TABLE, "dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_memstat"}
 _TRANSACTIONS: Final = "each command is one transaction; raise an exception to roll it back"
 _TOKENIZER: Final = "fts3_tokenizer(): it reads and sets memory addresses"
+_MAY_BE_ACTION: Final = "that a foreign key's action may cause: set foreign_keys = ON first"
 _ACTIONS: Final = {
     sqlite3.SQLITE_TRANSACTION: f"transaction control: {_TRANSACTIONS}",
     sqlite3.SQLITE_SAVEPOINT: f"transaction control: {_TRANSACTIONS}",
@@ -131,6 +133,12 @@ class _Statement(NamedTuple):
     """From cluster version 8 on: a write with `RETURNING`."""
     target: str = ""
     """From cluster version 10 on: its `target_table`."""
+    own_write: OwnWrite | None = None
+    """From cluster version 11 on, for a write."""
+
+    @property
+    def writes_sequences(self) -> bool:
+        return self.own_write is not None and self.own_write.table == "sqlite_sequence"
 
 
 _QUERY: Final = _Statement()
@@ -165,6 +173,7 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
             may_recurse=may_recurse(sql),
             returns_rows=returns_rows,
             target=target,
+            own_write=_own_write(sql, words, write) if cluster_version >= VERSION_11 else None,
         )
     return _Statement(
         change,
@@ -174,6 +183,14 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         may_recurse=may_recurse(sql),
         target=target,
     )
+
+
+def _own_write(sql: str, words: str, write: str) -> OwnWrite:
+    action = {"DELETE": sqlite3.SQLITE_DELETE, "UPDATE": sqlite3.SQLITE_UPDATE}.get(write, sqlite3.SQLITE_INSERT)
+    if action == sqlite3.SQLITE_INSERT and re.search(r"(?i)\bDO\s+UPDATE\b", words):
+        action = sqlite3.SQLITE_UPDATE
+    deletes_all = write == "DELETE" and not re.search(r"(?i)\b(?:WHERE|LIMIT|RETURNING)\b", words)
+    return OwnWrite(action, written_table(sql), deletes_all, bool(re.search(REPLACES, words, re.IGNORECASE)))
 
 
 class Database:
@@ -194,6 +211,8 @@ class Database:
         self._refusal = ""
         self._pragma: tuple[str, str] | None = None
         """The setting of foreign keys that the last statement has requested."""
+        self._is_in_action = False
+        """The authorizer's next read belongs to a foreign key's action, which must find no rows."""
         self._index_tables: set[str] = set()
         """Up to date while a trigger is created."""
         self._catalog: SchemaInfo | None = None
@@ -468,7 +487,7 @@ class Database:
 
     def _prepare(self, sql: str, statement: _Statement) -> None:
         self._sql, self._statement, self._refusal = sql, statement, ""
-        self._may_recurse = False
+        self._may_recurse = self._is_in_action = False
         if self._cluster_version >= VERSION_8 and self._mode == "command":
             catalog = self._catalog = self._catalog or self._internally(SchemaInfo)
             if self._limits_recursion and not statement.is_pragma:  # that takes effect when it is compiled
@@ -515,6 +534,8 @@ class Database:
                 self._check_definition()
             if self._settings.written and self._mode == "command" and self._failure is None:
                 self._internally(self._settings.after_statement)
+            if statement.writes_sequences and self._failure is None and self._internally(has_large_sequence):
+                self._abort(RefusedSQL(f"refused {TOO_LARGE}"))
         return rows
 
     def _check_definition(self) -> None:
@@ -578,6 +599,11 @@ class Database:
         if self._is_ignored(action, name, detail):
             return sqlite3.SQLITE_IGNORE
         reason = self._objection(action, name, detail, database) if self._mode else ""
+        if self._keys.is_off and self._mode == "command" and (own := self._statement.own_write):
+            if trigger is None and self._keys.is_action((action, name, detail), own):
+                self._is_in_action = True
+            elif self._keys.may_hide_action((action, name, detail), own):
+                reason = reason or f"a change of {own.table} {_MAY_BE_ACTION}"
         if self._mode == "command" and self._catalog is not None and self._catalog.hazards:
             reason = reason or self._objection_to_hazard(self._catalog.hazards, action, name, trigger)
         if not reason:
@@ -596,6 +622,9 @@ class Database:
             return True  # a bare REINDEX covers attached databases too
         if self._mode != "command" or self._cluster_version < VERSION_6:
             return not self._mode and action == sqlite3.SQLITE_INSERT and first == IGNORED_TABLE
+        if action == sqlite3.SQLITE_READ and self._is_in_action:
+            self._is_in_action = False
+            return True
         if action == sqlite3.SQLITE_PRAGMA and first in KEY_PRAGMAS and second in BOOLEANS:
             self._pragma = first, second
             return True
@@ -636,8 +665,9 @@ class Database:
 
     def _objection_in_command(self, action: int, first: str, second: str, database: str | None) -> str:
         statement = self._statement
-        if self._keys.is_off and statement.write and self._keys.may_be_action(action, first, second, statement.target):
-            return f"a change of {first} that a foreign key's action may cause: set foreign_keys = ON first"
+        refuses_actions = self._keys.is_off and statement.write and self._cluster_version < VERSION_11
+        if refuses_actions and self._keys.may_be_action(action, first, second, statement.target):
+            return f"a change of {first} {_MAY_BE_ACTION}"
         if action == sqlite3.SQLITE_CREATE_TRIGGER and self._statement.is_trigger and second in self._index_tables:
             return f"a trigger on {second}, which is part of a full-text index: it can crash SQLite"
         # `CREATE TRIGGER temp.name` shows its database only in the insert into the schema.
@@ -645,6 +675,7 @@ class Database:
             return "a temporary table, view or trigger: it would not survive a restart"
         # SQLite does these on behalf of ALTER TABLE and DROP TABLE.
         sets_rowid = first == "sqlite_sequence" and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE)
+        sets_rowid &= not statement.writes_sequences  # its result is checked instead
         is_guard = action == sqlite3.SQLITE_DROP_TEMP_TRIGGER
         if (sets_rowid or is_guard) and not has_keyword(self._sql, r"^[\s;]*(?:ALTER|DROP)\s+TABLE\b"):
             return f"a change of {first}: it keeps the rowids in range"

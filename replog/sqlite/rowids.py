@@ -51,6 +51,14 @@ def unguard_rowids(connection: sqlite3.Connection, table: str = "") -> None:
         connection.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
 
+def has_large_sequence(connection: sqlite3.Connection) -> bool:
+    """Whether an AUTOINCREMENT counter is beyond the limit. No trigger can guard the counters."""
+    if not connection.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall():
+        return False
+    large = "SELECT 1 FROM main.sqlite_sequence WHERE CAST(seq AS INTEGER) > ?1 OR rowid > ?1"
+    return bool(connection.execute(large, [ROWID_MAX]).fetchall())
+
+
 def rowid_of(connection: sqlite3.Connection, table: str) -> str | None:
     """A name for the table's rowid, or None if commands have none."""
     # This is a statement, because a view could hide the function `pragma_index_info`.

@@ -56,14 +56,35 @@ def target_table(sql: str) -> str:
 
     It is empty for any other statement. This is a rule of cluster version 10.
     """
-    match [*islice((found[1].lower() for found in _TOKENS.finditer(without_prefix(sql)) if found[1]), 7)]:
+    match [*islice(lazy_tokens(sql), 7)]:
         case ["drop", "table", "if", "exists", *rest] | ["update", "or", _, *rest]:
             pass
         case ["alter" | "drop", "table", *rest] | ["delete", "from", *rest] | ["update", *rest]:
             pass
         case _:
             return ""
-    name = "".join(rest[2:3] if rest[1:2] == ["."] else rest[:1])
+    return name_in(rest)
+
+
+def written_table(sql: str) -> str:
+    """The table of any write, in lower case. This is a rule of cluster version 11."""
+    words, previous = lazy_tokens(sql), ""
+    for word in words:
+        if word in ("into", "update", "delete") and previous not in (":", "@"):
+            rest = [*islice(words, 5)]
+            return name_in(rest[1:] if word == "delete" else rest[2:] if rest[:1] == ["or"] else rest)
+        previous = word
+    return ""
+
+
+def lazy_tokens(sql: str) -> Iterator[str]:
+    """The `tokens` from the first keyword on, for a caller that needs only the first few."""
+    return (found[1].lower() for found in _TOKENS.finditer(without_prefix(sql)) if found[1])
+
+
+def name_in(words: list[str]) -> str:
+    """The name with which these tokens begin, without its quotes and its schema."""
+    name = "".join(words[2:3] if words[1:2] == ["."] else words[:1])
     if name.startswith(("'", '"', "`")):
         return name[1:-1].replace(2 * name[0], name[0])
     return name[1:-1] if name.startswith("[") else name

@@ -57,7 +57,7 @@ def find_hazards(
     connection: sqlite3.Connection, schema: list[Definition], opcodes: Callable[[str], set[bytes]]
 ) -> dict[str, str]:
     """The cause for each virtual table that is unsafe to write, by its name in lower case."""
-    owners = {shadow: (each.name, suffix) for each in schema for shadow, suffix in _shadows(each)}
+    owners = {shadow: (each.name, suffix) for each in schema for shadow, suffix in shadows(each)}
     if not owners:
         return {}
     parents = {
@@ -90,7 +90,8 @@ def find_hazards(
     return hazards
 
 
-def _shadows(table: Definition) -> Iterator[tuple[str, str]]:
+def shadows(table: Definition) -> Iterator[tuple[str, str]]:
+    """The name and the suffix of each shadow table that a virtual table may have."""
     if table.kind == "virtual":
         words = tokens(table.sql)
         module, *arguments = [word.strip("'\"`[]") for word in words[words.index("using") + 1 :]]

@@ -47,6 +47,8 @@ class ConnectionSettings:
         self.switches = dict(SWITCHES)
         self.functions: set[str] = set()
         """The names that the program has defined, in lower case."""
+        self.requires_keys = False
+        """The program itself has turned foreign keys on. In SQLite they are off by default."""
         self._tuning = dict(TUNING)
 
     @property
@@ -63,6 +65,8 @@ class ConnectionSettings:
             if not value:
                 return SQLReply(columns=(name,), rows=[(int(self.switches[name]),)])
             self.switches[name] = BOOLEANS[value]
+            if name == "foreign_keys":
+                self.requires_keys = BOOLEANS[value]
             return SQLReply()
         if value.removeprefix("-").isdecimal() and isinstance(TUNING[name], int):
             self._tuning[name] = int(value)

@@ -23,6 +23,18 @@ SCRIPTS = {
     "parents dropped first": f"{FAMILY} BEGIN; DROP TABLE a; DROP TABLE b; DROP TABLE ab; COMMIT;",
     "last rowid": f"""{FAMILY} BEGIN; INSERT INTO a VALUES (7); INSERT INTO b VALUES (last_insert_rowid() + 1);
         UPDATE a SET id = LAST_INSERT_ROWID (); COMMIT; INSERT INTO ab VALUES (last_insert_rowid(), NULL);""",
+    "rows before the parent table": """CREATE TABLE c (p REFERENCES "P"); INSERT INTO c VALUES (1), (NULL);
+        CREATE TABLE [P] (id INTEGER PRIMARY KEY); INSERT INTO p VALUES (1);""",
+    "rows before the parent's index": """BEGIN; CREATE TABLE c (p REFERENCES p (name)); INSERT INTO c VALUES ('a');
+        CREATE TABLE p (name); INSERT INTO p VALUES ('a'); CREATE UNIQUE INDEX names ON p (name); COMMIT;""",
+    "a transaction for each table": """
+        DROP TABLE IF EXISTS c; CREATE TABLE c (p REFERENCES p ON DELETE CASCADE); BEGIN; INSERT INTO c VALUES (1); END;
+        BEGIN; INSERT INTO c VALUES (2); ROLLBACK;
+        DROP TABLE IF EXISTS p; CREATE TABLE p (id INTEGER PRIMARY KEY); BEGIN; INSERT INTO p VALUES (1); COMMIT;""",
+    "parents loaded again": f"""{FAMILY} INSERT INTO a VALUES (1); INSERT INTO ab VALUES (1, NULL); DELETE FROM a;
+        INSERT INTO a VALUES (1), (2); REPLACE INTO a VALUES (1);""",
+    "counters": """CREATE TABLE n (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO n VALUES (NULL);
+        UPDATE sqlite_sequence SET seq = 99 WHERE name = 'n'; INSERT INTO n VALUES (NULL); VACUUM;""",
     "rebuild in a transaction": REBUILD.format("BEGIN", "COMMIT"),
     "rebuild in single statements": REBUILD.format("", ""),
 }
@@ -39,6 +51,60 @@ def test_a_script_has_the_same_effect_as_in_sqlite(name, connect):
         for db in (local, connect()):
             db.executescript(f"PRAGMA foreign_keys = OFF; {SCRIPTS[name]}")
         assert contents(connect()) == contents(local)
+
+
+CYCLE = """
+    CREATE TABLE staff (id INTEGER PRIMARY KEY, shop REFERENCES shop); CREATE TABLE shop (id PRIMARY KEY, boss REFERENCES staff);
+    {}; INSERT INTO staff VALUES (1, 5); {}; INSERT INTO shop VALUES (5, 1);
+"""
+
+
+@pytest.mark.parametrize("control", [("", ""), ("BEGIN", "COMMIT")])
+def test_a_script_may_rely_on_the_default_of_sqlite_unless_keys_were_turned_on(control, connect):
+    script, db = CYCLE.format(*control), connect()
+    with closing(sqlite3.connect(":memory:")) as local:
+        for each in (local, db):
+            each.executescript(script)
+        assert contents(connect()) == contents(local)
+    db.executescript("DROP TABLE shop; DROP TABLE staff; PRAGMA foreign_keys = ON")
+    with pytest.raises(sqlite3.IntegrityError) as caught:
+        db.executescript(script)
+    assert caught.value.__notes__ == ["in line 3: INSERT INTO staff VALUES (1, 5);"]
+
+
+def shell_dump(db):
+    """What `sqlite3 .dump` prints. The virtual tables come last, as they do after `VACUUM`."""
+    lines = ["PRAGMA foreign_keys=OFF", "BEGIN TRANSACTION"]
+    tables = "SELECT name, sql, rootpage, quote(sql) FROM sqlite_master WHERE type = 'table' ORDER BY NOT rootpage"
+    for name, sql, is_stored, text in db.execute(tables).fetchall():
+        if not is_stored:
+            insert = "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES"
+            lines += ["PRAGMA writable_schema=ON", f"{insert}('table','{name}','{name}',0,{text})"]
+            continue
+        lines.append({"sqlite_sequence": f"DELETE FROM {name}", "sqlite_stat1": "ANALYZE sqlite_schema"}.get(name, sql))
+        values = " || ',' || ".join(f"quote({each[1]})" for each in db.execute(f"PRAGMA table_info({name})"))
+        lines += [f"INSERT INTO {name} VALUES({row})" for (row,) in db.execute(f"SELECT {values} FROM {name}")]
+    lines += [sql for (sql,) in db.execute("SELECT sql FROM sqlite_master WHERE type != 'table' AND sql NOT NULL")]
+    return ";\n".join([*lines, "PRAGMA writable_schema=OFF", "COMMIT;"])
+
+
+def test_a_dump_runs_as_a_script(connect):
+    with closing(sqlite3.connect(":memory:")) as local:
+        local.executescript("""
+            CREATE TABLE notes (id INTEGER PRIMARY KEY AUTOINCREMENT, text UNIQUE, size AS (length(text)));
+            CREATE VIRTUAL TABLE search USING fts5 (text, content=''); CREATE VIRTUAL TABLE old USING fts4 (text);
+            CREATE VIRTUAL TABLE boxes USING rtree (id, low, high);
+            CREATE TRIGGER indexed AFTER INSERT ON notes BEGIN
+                INSERT INTO search (rowid, text) VALUES (new.id, new.text); INSERT INTO old VALUES (new.text);
+                INSERT INTO boxes VALUES (new.id, 0, new.size);
+            END;
+            INSERT INTO notes (text) VALUES ('red fox'), ('red hen'); DELETE FROM notes WHERE id = 2; ANALYZE""")
+        (service := connect(isolation_level=None)).executescript(shell_dump(local))
+        for db in (local, service):
+            db.execute("INSERT INTO notes (text) VALUES ('red deer')")
+        for table in ("notes", "search('red')", "old WHERE old MATCH 'red'", "boxes WHERE high > 3"):
+            query = f"SELECT rowid, * FROM {table}"
+            assert service.execute(query).fetchall() == local.execute(query).fetchall() != []
 
 
 def test_an_error_has_its_statement_and_line(auto):
