@@ -189,10 +189,11 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
     def _begin(self, entries: list[Entry]) -> _PendingBatch:
         self.__submitted_bytes += sum([len(entry.payload) for entry in entries])
-        self._batch = _PendingBatch(
-            entries, self._submit(partial(self.__open_transaction.apply, entries, self._cluster_version))
-        )
+        self._batch = _PendingBatch(entries, self._replog_submit_batch(self.__open_transaction, entries))
         return self._batch
+
+    def _replog_submit_batch(self, transaction: OpenTransaction, entries: list[Entry]) -> Future[_Results]:
+        return self._submit(partial(transaction.apply, entries, self._cluster_version))
 
     def _execute(self, entry: Entry, db: Database) -> bytes:
         db._random = entry

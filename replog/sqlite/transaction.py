@@ -71,6 +71,8 @@ class OpenTransaction:
         self._aborted: dict[Entry, Exception] = {}
         """The commands of the last batch that have aborted, so that an undo does not repeat it."""
         self._is_undone = False
+        self._is_adopted = False
+        """The last batch has no savepoint before its changes."""
         self._verify_at = -math.inf
         self._batch_seconds = 0.0
         self.was_checkpoint_due = False
@@ -100,7 +102,7 @@ class OpenTransaction:
         """Run a batch of commands, which `undo` can take back. Raises `NoSpace`."""
         if not self._is_undone:
             self._aborted.clear()
-        self._is_undone = False
+        self._is_undone = self._is_adopted = False
         self.was_checkpoint_due, began = self.needs_checkpoint, time.monotonic()
         self._file.begin_batch(cluster_version)
         if self._batches and not self._batches[-1].succeeded:
@@ -127,10 +129,25 @@ class OpenTransaction:
         self._batch_seconds = time.monotonic() - began
         return results
 
+    def adopt(
+        self, entry: Entry, cluster_version: int, finish: Callable[[Database], bytes], budget: Budget
+    ) -> list[bytes | CommandError]:
+        """Like `apply`, for a command whose statements have already run, and need only `finish`."""
+        try:
+            result = self._file.command(finish, budget)
+        except (Aborted, sqlite3.Error, MemoryError):  # only an ordinary run may decide a failure
+            self.discard_changes()
+            return self.apply([entry], cluster_version)
+        self._file.begin_batch(cluster_version)
+        self._batches.append(_AppliedBatch(cluster_version, [(entry, crc32(result))]))
+        self._kept_bytes += _ENTRY_BYTES + len(entry.payload)
+        self._is_adopted, self._is_undone, self.was_checkpoint_due = True, False, False
+        return [result]
+
     def undo(self) -> None:
         self._batches[-1].succeeded.clear()
         self._is_undone = True
-        if self._file.may_be_large(self._batch_seconds):
+        if self._is_adopted or self._file.may_be_large(self._batch_seconds):
             self._redo(verifies=False)
         else:
             self._file.undo_batch()

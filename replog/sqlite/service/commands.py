@@ -81,11 +81,16 @@ def _write(db: Database, write: RunStatements, entry: Entry) -> SQLReply:
             changed = max(changed, 0) + rows.rowcount
     for table, value in write.sequences.items():
         _set_sequence(db, table, value)
-    if write.version or not entry.index % 64:  # rarely for single statements, which it would slow down
-        _discard(db, None, entry)
-    db._update_own("UPDATE _replog_sql_version SET version = ?", [version_after(entry.index, entry.payload)])
+    finish(db, entry, is_commit=bool(write.version))
     db._check_command()  # here, a violated deferred key is reported like other errors
     return SQLReply() if write.version else SQLReply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
+
+
+def finish(db: Database, entry: Entry, *, is_commit: bool) -> None:
+    """The only part of a write that depends on its entry's index and time. It may be repeated."""
+    if is_commit or not entry.index % 64:  # rarely for single statements, which it would slow down
+        _discard(db, None, entry)
+    db._update_own("UPDATE _replog_sql_version SET version = ?", [version_after(entry.index, entry.payload)])
 
 
 def _with_parts(db: Database, write: RunStatements) -> Iterator[Statement]:

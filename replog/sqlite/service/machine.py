@@ -20,6 +20,7 @@ from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor, wa
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, final
 
@@ -41,6 +42,7 @@ from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.space import is_full
 from replog.sqlite.statements import has_keyword
+from replog.sqlite.transaction import OpenTransaction
 from replog.statemachine import Checkpoint, Digest, MachineKind, _answer_each
 from replog.types import CommandError, Entry, Index, Term, Time
 
@@ -124,10 +126,12 @@ class _Job:
 class _DeferredWrite:
     payload: bytes
     job: _Job
+    is_long: bool
+    """Its statements have already run, so its dry run is only for the sake of reads."""
 
     @property
     def has_passed(self) -> bool:
-        return bool((work := self.job.work) and work.done() and work.exception() is None)
+        return bool((work := self.job.work) and work.done() and work.exception() is None and work.result())
 
     @property
     def has_failed(self) -> bool:
@@ -218,9 +222,14 @@ class SQLService(SQLiteStateMachine):
         deferred = self._deferred.get(connection := connection_of(payload))
         if deferred is None or deferred.payload != payload:
             self._drop_deferred(connection)
-            if self._gate.passes(payload):
+            assert self._speculation is not None
+            is_long = self._speculation.has_long_writes(connection) and protocol.is_write(payload)
+            is_cheap = self._gate.passes(payload)
+            if is_cheap and not is_long:
                 return True
-            deferred = _DeferredWrite(payload, _Job(None, is_speculation=True))
+            if is_long:  # a later checkpoint would end the rehearsal
+                self._wanted = self._changes
+            deferred = _DeferredWrite(payload, _Job(None, is_speculation=True, may_restart=True), is_cheap)
         deferred.job.polled_at, self._deferred[connection] = clock.monotonic(), deferred
         return deferred.has_passed
 
@@ -232,7 +241,7 @@ class SQLService(SQLiteStateMachine):
     def _is_deferred(self, connection: bytes) -> bool:
         """Not if the examination of another write has meanwhile shown it to be cheap."""
         deferred = self._deferred.get(connection)
-        if deferred and deferred.job.work is None and self._gate.passes(deferred.payload):
+        if deferred and not deferred.is_long and deferred.job.work is None and self._gate.passes(deferred.payload):
             self._drop_deferred(connection)
         return connection in self._deferred
 
@@ -244,7 +253,9 @@ class SQLService(SQLiteStateMachine):
         if not (deferred.has_failed or self._lock.acquire(connection, is_exclusive=True, wake=wake)):
             return None
         if job.work is None:
-            job.work = self._submit_query(self._dry_run, job, deferred.payload, self._cluster_version)
+            job.must_restart = False
+            work = job.work = self._submit_query(self._dry_run, deferred, self._cluster_version)
+            work.add_done_callback(job.deliver)
             self._jobs[connection, -id(job)] = job  # supervised even if no query waits for it
         return job
 
@@ -270,14 +281,17 @@ class SQLService(SQLiteStateMachine):
     def _apply_some(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> list[bytes | CommandError]:
-        if self._batch is None and all(map(protocol.is_hello, payloads)):  # waiting writers end no speculation
-            return self._on_applied(term, payloads, [commands.HELLO_RESULT] * len(payloads))
+        assert self._speculation is not None
         if self._batch is None:
+            if hellos := [commands.HELLO_RESULT for _ in takewhile(protocol.is_hello, payloads)]:
+                return self._on_applied(term, payloads, [*hellos])  # waiting writers end no speculation
+            if (rehearsal := self._speculation.rehearsal) and rehearsal.payload == payloads[0]:
+                payloads = payloads[:1]
             is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
             if not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
                 clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
                 return []
-            self._batch_began_at = clock.monotonic()
+            self._batch_began_at = clock.monotonic() - (self._speculation.seconds if rehearsal else 0)
         outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
         is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS
         self._on_applied(term, payloads, outcomes)
@@ -308,6 +322,19 @@ class SQLService(SQLiteStateMachine):
             return work()
 
         return super()._submit(work if self._keeps_speculation else without_speculation)
+
+    def _replog_submit_batch(
+        self, transaction: OpenTransaction, entries: list[Entry]
+    ) -> Future[list[bytes | CommandError]]:
+        speculation, version = self._speculation, self._cluster_version
+        assert speculation is not None
+
+        def apply() -> list[bytes | CommandError]:
+            if rehearsal := speculation.keep(entries, version):
+                return transaction.adopt(entries[0], version, partial(rehearsal.finish, entries[0]), rehearsal.budget)
+            return transaction.apply(entries, version)
+
+        return super()._submit(apply)
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         """Skipped during a long transaction, which could not finish if each digest restarted it."""
@@ -442,9 +469,18 @@ class SQLService(SQLiteStateMachine):
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
 
-    def _dry_run(self, job: _Job, payload: bytes, cluster_version: int) -> SQLReply:
-        while self._speculate(job, Speculation.dry_run, payload, cluster_version).status is Status.STALE:
-            pass  # once, to count its steps exactly
+    def _dry_run(self, deferred: _DeferredWrite, cluster_version: int) -> SQLReply | None:
+        """None if it must start over, after a checkpoint."""
+        job, run = deferred.job, partial(Speculation.dry_run, is_long=deferred.is_long)
+        try:
+            while self._speculate(job, run, deferred.payload, cluster_version).status is Status.STALE:
+                if job.must_restart:
+                    return None
+                if deferred.is_long:  # any other runs once more, to count its steps exactly
+                    break
+        except (sqlite3.Error, MemoryError):
+            if job.cancellation or not deferred.is_long:
+                raise
         return SQLReply()
 
     def _speculate(self, job: _Job, run: Callable[..., SQLReply], *arguments: object) -> SQLReply:
@@ -479,6 +515,8 @@ class SQLService(SQLiteStateMachine):
         for connection, deferred in [*self._deferred.items()]:
             if deferred.has_failed:
                 self._lock.release(connection)
+            elif deferred.job.must_restart and deferred.job.work is None and self._lock.is_held_by(connection):
+                self._try_deferred(connection)
             if now - deferred.job.polled_at > _ABANDONED_WRITE_SECONDS:
                 del self._deferred[connection]
         for key, job in [*self._jobs.items()]:

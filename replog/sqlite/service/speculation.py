@@ -1,6 +1,10 @@
 """The uncommitted steps of one transaction, in a savepoint of the state machine's connection.
 
 All other work on that connection ends the speculation first. The client then sends its steps again.
+
+The dry run of a deferred write is a *rehearsal*: it runs the very command that will be logged. If
+that command is the next work on the connection, the leader keeps the changes instead of running it
+again. So a long write takes its time before it is committed, while reads may still go around it.
 """
 
 from __future__ import annotations
@@ -10,14 +14,24 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import SpareMemory, heap_bytes
-from replog.sqlite.protocol import Speculate, SQLReply, SQLStep, Status, StepKind, connection_of, describe
+from replog.sqlite.protocol import (
+    Speculate,
+    SQLReply,
+    SQLStep,
+    Status,
+    StepKind,
+    connection_of,
+    describe,
+    encode,
+    is_commit,
+)
 from replog.sqlite.service import commands
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.reads import Spools, run_steps, select
@@ -28,6 +42,20 @@ _CHEAP_SECONDS: Final = 0.005
 _WRITE_SECONDS: Final = 1e9
 """A write runs for as long as its client waits."""
 _UNCHECKED_PAGES: Final = 256
+_LONG_WRITE_SECONDS: Final = 0.05
+"""Writes that take this much CPU time together are rehearsed before their commit."""
+
+
+class Rehearsal(NamedTuple):
+    """A write that has succeeded in the speculation."""
+
+    payload: bytes
+    result: bytes
+    budget: Budget
+
+    def finish(self, entry: Entry, db: Database) -> bytes:
+        commands.finish(db, entry, is_commit=is_commit(self.payload))
+        return self.result
 
 
 class Speculation:
@@ -50,7 +78,9 @@ class Speculation:
         self._db: Database | None = None
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
-        self._seconds = 0.0
+        self.seconds = self._write_seconds = 0.0
+        self.rehearsal: Rehearsal | None = None
+        """If the speculation has exactly its changes. Any thread may read it."""
         self._checked_pages = self._heap_bytes = 0
         self._counted: dict[str, int] = {}
         """The rows in the last version on which a write aborted. Its writes then run exactly."""
@@ -60,11 +90,30 @@ class Speculation:
     @property
     def is_costly(self) -> bool:
         """Whether running it again would take long. Any thread may read it."""
-        return self._db is self._file._database and self._seconds > _CHEAP_SECONDS
+        return self._db is self._file._database and self.seconds > _CHEAP_SECONDS
+
+    def has_long_writes(self, owner: bytes) -> bool:
+        """Whether the last speculation had them, even if it has ended. Any thread may call this."""
+        return self._write_seconds >= _LONG_WRITE_SECONDS and owner == self._owner
+
+    def keep(self, entries: list[Entry], cluster_version: int) -> Rehearsal | None:
+        """End the speculation, but keep its changes if it has rehearsed exactly this batch."""
+        rehearsal, db = self.rehearsal, self._file._database
+        is_intact = self._db is db and db._cluster_version == cluster_version
+        if not (rehearsal and is_intact and [each.payload for each in entries] == [rehearsal.payload]):
+            self.end()
+            return None
+        with as_local_failure(self._file.path):
+            self._file._run("RELEASE speculation")
+        self._db = self.rehearsal = None
+        return rehearsal
 
     def end(self, owner: bytes | None = None) -> None:
-        if self._db is self._file._database and owner in (None, self._owner):
-            if self._file.may_be_large(self._seconds):
+        if owner not in (None, self._owner):
+            return
+        self.rehearsal = None
+        if self._db is self._file._database:
+            if self._file.may_be_large(self.seconds):
                 self._redo()
             else:
                 with as_local_failure(self._file.path):
@@ -83,31 +132,36 @@ class Speculation:
             if file._database._cluster_version != cluster_version:  # no batch has run under it
                 file.begin_batch(cluster_version)
             file._control("SAVEPOINT speculation")
-            self._db, self._owner, self._seconds = file._database, owner, 0.0
+            self._db, self._owner, self.seconds, self._write_seconds = file._database, owner, 0.0, 0.0
             self._version = file.call("query", commands.version_of)
             self._checked_pages = file.count_pages()
             if self._version in self._counted:
                 self._db._catalog = None  # only an exact run measures the tables of a recursion
         elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
             return SQLReply(Status.STALE)
-        self._serial = request.serial
+        self._serial, self.rehearsal = request.serial, None
         try:
             return run_steps(request.steps, self._version, self._step)
         finally:
-            self._seconds += time.thread_time() - began
+            self.seconds += time.thread_time() - began
 
-    def dry_run(self, payload: bytes, cluster_version: int) -> SQLReply:
-        """Run a deferred write unless it is cheap. An ordinary error is left to the real run."""
+    def dry_run(self, payload: bytes, cluster_version: int, *, is_long: bool) -> SQLReply:
+        """Rehearse a deferred write unless it is cheap. An SQL error is left to the real run."""
         self.run(connection_of(payload), Speculate(0, [], None), cluster_version)
         began, entry = time.thread_time(), Entry(0, 0, EntryKind.COMMAND, payload, 0)
         try:
-            if not self._call(partial(self._gate.examine, payload), _WRITE_SECONDS, Budget()):
-                self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
+            if is_long or not self._call(partial(self._gate.examine, payload), _WRITE_SECONDS, Budget()):
+                budget = self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
+                result = None
                 with suppress(sqlite3.Error):
-                    self._call(partial(commands.apply, entry=entry), _WRITE_SECONDS, self._budget)
+                    result = self._call(partial(commands.apply, entry=entry), _WRITE_SECONDS, budget)
                 self._check_space()
+                # An exact run counts its steps as other nodes do only with empty caches.
+                if result not in (None, encode(SQLReply(Status.STALE))) and not budget.is_exact:
+                    self._file._database._reset()
+                    self.rehearsal = Rehearsal(payload, cast("bytes", result), budget)
         finally:
-            self._seconds += time.thread_time() - began
+            self.seconds += time.thread_time() - began
         return SQLReply()
 
     def retry_exactly(self) -> bool:
@@ -146,12 +200,14 @@ class Speculation:
         assert step.statement is not None
         self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
         self._file._control("SAVEPOINT step")
+        began = time.thread_time()
         try:
             rows = self._call(partial(commands.run, statement=step.statement), _WRITE_SECONDS, self._budget)
         except sqlite3.Error as error:
             self._roll_back("step")
             reply = SQLReply(error=describe(error))
         else:
+            self._write_seconds += time.thread_time() - began
             reply = self._spools.collect(rows, keeps=not step.digest)
             reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid
         self._file._control("RELEASE step")

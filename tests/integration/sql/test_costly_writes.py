@@ -13,7 +13,7 @@ from replog.sqlite import protocol, space
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
 from replog.sqlite.service import commands, cost, gate, lock, machine, speculation
-from tests.integration.sql.conftest import column
+from tests.integration.sql.conftest import AMPLE_SECONDS, column
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
 TAKES_HOURS = "INSERT INTO t (v) SELECT sum(length(hex(zeroblob(1e6 + a.v + b.v)))) FROM other a, other b"
@@ -24,6 +24,9 @@ TRIGGER = "(v); CREATE TRIGGER g AFTER INSERT ON u BEGIN {}; END"
 
 @pytest.fixture
 def statements_run(auto, monkeypatch):
+    """A statement with a dry run appears twice, as the leader is made to discard its rehearsal."""
+    monkeypatch.setattr(speculation.Speculation, "keep", lambda self, *_: self.end())
+    monkeypatch.setattr(speculation, "_LONG_WRITE_SECONDS", AMPLE_SECONDS)
     statements, run = [], commands.run
     monkeypatch.setattr(commands, "run", lambda db, statement: statements.append(statement) or run(db, statement))
     return statements
@@ -224,6 +227,7 @@ def test_a_single_statement_ends_at_its_timeout(auto, connect, has_started):
 
 def test_a_statement_ends_when_its_client_has_gone(auto, connect, has_started, monkeypatch):
     query = protocol.Speculate(100, [SQLStep(StepKind.WRITE, statement_of(TAKES_HOURS, [[]]))], None)
+    auto._channel._propose(protocol.Hello())
     assert auto._channel._query(query, "linearizable", 30).status is Status.RUNNING
     assert has_started.wait(60)
     monkeypatch.setattr(machine, "_ABANDONED_WRITE_SECONDS", 0, raising=False)

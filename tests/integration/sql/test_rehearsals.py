@@ -1,0 +1,121 @@
+"""The leader runs a long write before it logs it, so reads do not wait for the commit."""
+
+import sqlite3
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from replog.sqlite import SQLService, protocol
+from replog.sqlite.dbapi.channel import statement_of
+from replog.sqlite.service import commands, speculation
+from replog.sqlite.service.speculation import Speculation
+from replog.sqlite.transaction import OpenTransaction
+from replog.types import Entry, EntryKind
+from tests.integration.sql.conftest import AMPLE_SECONDS, column
+
+SCHEMA = [
+    "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v)",
+    "CREATE TABLE child (t REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
+    "CREATE VIRTUAL TABLE words USING fts5(v)",
+    "INSERT INTO t (v) VALUES (1)",
+]
+CONNECTION = bytes(16)
+
+
+@pytest.fixture
+def all_writes_are_long(monkeypatch):
+    monkeypatch.setattr(speculation, "_LONG_WRITE_SECONDS", 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("level", [None, "DEFERRED"])
+@pytest.mark.parametrize("uploaded", [0, 3])
+def test_reads_go_around_a_long_commit(level, uploaded, auto, connect, all_writes_are_long, monkeypatch):
+    auto.execute("INSERT INTO t (v) VALUES (1)")
+    writer, reader = connect(), connect(isolation_level=level)
+    writer.execute("UPDATE t SET v = v + 1")
+    for _ in range(uploaded):
+        writer.execute("INSERT INTO other VALUES (?)", [bytes(600_000)])
+    started, may_end, run = threading.Event(), threading.Event(), commands.run
+
+    def slowly(db, statement):
+        while statement.sql.startswith("UPDATE") and not may_end.wait(0.005):
+            started.set()
+            db.execute("SELECT 1")
+        return run(db, statement)
+
+    monkeypatch.setattr(commands, "run", slowly)
+    with ThreadPoolExecutor() as pool:
+        commit = pool.submit(writer.commit)
+        started.wait()
+        try:
+            assert pool.submit(column, reader).result(AMPLE_SECONDS / 4) == [1]
+        finally:
+            may_end.set()
+    commit.result()
+    assert (column(auto), column(auto, "SELECT count(*) FROM other")) == ([2], [uploaded])
+
+
+def test_the_leader_does_not_run_a_rehearsed_write_again(auto, monkeypatch):
+    runs, run = [], commands.run
+    monkeypatch.setattr(commands, "run", lambda db, statement: runs.append(statement) or run(db, statement))
+    auto.execute("CREATE INDEX i ON other (v)")
+    assert (len(runs), column(auto, "SELECT name FROM pragma_index_list('other')")) == (1, ["i"])
+
+
+def test_a_commit_decides_its_outcome_if_its_rehearsal_fails(auto, connect, all_writes_are_long, monkeypatch):
+    def fail(*_arguments, **_options):
+        raise MemoryError
+
+    monkeypatch.setattr(Speculation, "dry_run", fail)
+    with connect() as db:
+        db.execute("INSERT INTO t (v) VALUES (1)")
+    assert column(auto) == [1]
+
+
+def write(*statements):
+    return protocol.pack(CONNECTION, protocol.RunStatements([statement_of(each, [[]]) for each in statements]))
+
+
+@pytest.mark.parametrize("event", ["nothing", "another write", "undo", "redo", "a failure at the end"])
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["UPDATE t SET v = random()", "INSERT INTO t (v) VALUES (CURRENT_TIMESTAMP) RETURNING *"],
+        ["INSERT INTO words VALUES ('a b')", "INSERT INTO words SELECT v FROM t"],
+        ["INSERT INTO child VALUES (2)", "INSERT INTO t (v) VALUES (2)", "ALTER TABLE t ADD w"],
+        ["INSERT INTO t (v) VALUES (2)", "INSERT INTO child VALUES (9)"],
+    ],
+    ids=["random", "full-text", "schema", "violation"],
+)
+def test_a_rehearsed_write_has_the_effect_of_an_ordinary_one(statements, event, tmp_path, monkeypatch):
+    schema, rehearsed, later = write(*SCHEMA), write(*statements), write("INSERT INTO t (v) VALUES (3)")
+    log = [later, rehearsed] if event == "another write" else [rehearsed, later]
+    adopted, adopt = [], OpenTransaction.adopt
+    monkeypatch.setattr(OpenTransaction, "adopt", lambda *given: adopted.append(1) or adopt(*given))
+
+    def fail(*_arguments):
+        raise sqlite3.OperationalError
+
+    if event == "a failure at the end":
+        monkeypatch.setattr(speculation.Rehearsal, "finish", fail)
+
+    def outcome(directory, *, rehearses):
+        directory.mkdir()
+        with closing(SQLService()) as service:
+            service.open(str(directory))
+            service.apply_batch(1, 1, 0, [schema])
+            if rehearses:
+                service._submit(lambda: service._speculation.dry_run(rehearsed, 8, is_long=True)).result()
+            if event == "undo":  # as for a checkpoint while the batch is in flight
+                service._begin([Entry(2, 1, EntryKind.COMMAND, log[0], 7)])
+                service._digest_rows()
+            results = [service.apply_batch(index, 1, 7, [each]) for index, each in enumerate(log, 2)]
+            if event == "redo":
+                service._submit(service._replog_discard_changes).result()
+            return [repr(each) for (each,) in results], service._digest_rows()
+
+    assert outcome(tmp_path / "leader", rehearses=True) == outcome(tmp_path / "follower", rehearses=False)
+    assert len(adopted) == (event != "another write" and "(9)" not in statements[-1])
