@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, fields
 from datetime import timedelta
+from statistics import mode
 from typing import Any, Final
 
 from replog.client.old_status import completed
@@ -101,6 +102,8 @@ class ClusterReport:
     voters: tuple[str, ...] = ()
     voters_outgoing: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
+    intended_voters: int = 0
+    """The number of voters that the leader keeps when it replaces machines; 0 if it does not."""
     failures_tolerated: int | None = None
     """How many more voters may fail without loss of quorum; None unless the leader responds."""
     transfer_target: str | None = None
@@ -126,7 +129,9 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
             notes=tuple(f"{address}: no answer: {_cause(why, address)}" for address, why in silent.items()),
         )
     responses = {address: status for address, status in statuses.items() if not isinstance(status, str)}
-    addresses = {status["node_id"]: address for address, status in responses.items()}
+    # A test cluster has the id of the node that it was copied from, which takes precedence.
+    ranked = sorted(responses, key=lambda address: _origin(responses[address]) == _origin(best))
+    addresses = {responses[address]["node_id"]: address for address in ranked}
     by_node = {node: responses[addresses[node]] for node in sorted(addresses)}
     membership = best["membership"]
     witness = _witness(best, by_node)
@@ -145,6 +150,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         voters=tuple(membership["voters"]),
         voters_outgoing=tuple(membership["voters_outgoing"]),
         learners=tuple(sorted({*membership["learners"], *membership["learners_next"]})),
+        intended_voters=membership.get("intended_voters", 0),
         failures_tolerated=_failures_tolerated(best) if best["role"] == "leader" else None,
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,
@@ -163,7 +169,8 @@ def _witness(best: Status, by_node: _ByNode) -> Status | None:
 
     def is_credible(status: Status) -> bool:
         leader = _leader_of(status)
-        if leader is None or status["membership"]["epoch"] != best["membership"]["epoch"]:
+        is_related = _origin(status) in (None, _origin(best))
+        if leader is None or not is_related or status["membership"]["epoch"] != best["membership"]["epoch"]:
             return False
         # A follower names its leader until an election timeout, also after that one has died.
         return status["role"] == "leader" or not (leader in by_node or leader in status["silent_seconds"])
@@ -464,10 +471,14 @@ def newest(statuses: Iterable[Status | str]) -> Status | None:
     """The most authoritative status; None if no node responded.
 
     That is the one of the leader with the highest term, or else the one with the newest membership.
+    A restored cluster or a test cluster has epochs and terms of its own, and may answer at a former
+    member's address. So only the nodes of the most common origin are compared.
     """
     answering = [status for status in statuses if isinstance(status, dict)]
+    origins = [each for each in map(_origin, answering) if each is not None]
+    origin = mode(origins) if origins else None
     return max(
-        answering,
+        (status for status in answering if _origin(status) == origin),
         key=lambda status: (
             status["membership"]["epoch"],
             status["role"] == "leader",
@@ -476,6 +487,12 @@ def newest(statuses: Iterable[Status | str]) -> Status | None:
         ),
         default=None,
     )
+
+
+def _origin(status: Status) -> str | None:
+    """The backup or copy that the node's cluster began with, if any; None if the node is empty."""
+    membership = status["membership"]
+    return str(membership.get("origin", "")) if membership["members"] else None
 
 
 def members(statuses: Iterable[Status | str]) -> list[tuple[str, str]]:

@@ -71,6 +71,8 @@ def _headline(report: ClusterReport) -> Text:
         return styled("no node responds", "red")
     leads = styled(f"{report.leader} leads") if report.leader else styled("no leader", "red")
     voters = f"{len(report.voters)} voter{'s' if len(report.voters) != 1 else ''}"
+    if report.intended_voters not in (0, len(report.voters)):
+        voters += f" ({report.intended_voters} intended)"
     if report.joint:
         voters = f"joint: voters {' '.join(report.voters)} and {' '.join(report.voters_outgoing)}"
     learners = f", {len(report.learners)} learner{'s' if len(report.learners) != 1 else ''}" if report.learners else ""

@@ -488,3 +488,26 @@ def test_the_status_and_the_metric_count_the_voters_that_may_still_fail(voters, 
 
 def test_only_the_leader_knows_how_many_failures_are_tolerated() -> None:
     assert report_of(answers(status("n2"))).failures_tolerated is None
+
+
+@pytest.mark.parametrize("copied", ["n2", "n3"])
+def test_a_test_cluster_at_the_address_of_a_dead_member_does_not_take_over_the_report(copied):
+    own = Membership(voters=(copied,), members={copied: Member(address="10.0.0.3:7000")}, epoch=1, origin="copy-a-b")
+    copy = status(copied, role="leader", leader=copied, term=99, membership=own)
+
+    report = report_of({"10.0.0.3:7000": json.loads(copy.to_json()), **answers(LEADER, status("n2"))})
+
+    assert (report.leader, report.term, report.voters) == ("n1", 7, MEMBERSHIP.voters)
+    assert [row.role for row in report.nodes[:2]] == ["leader", "follower"]
+    assert not [note for note in report.notes if "not a member" in note]
+
+
+@pytest.mark.parametrize(("intended", "shown"), [(0, "3 voters\n"), (3, "3 voters\n"), (5, "3 voters (5 intended)\n")])
+def test_the_intended_size_is_shown_if_the_voters_differ_from_it(intended, shown):
+    report = report_of(answers(replace(LEADER, membership=replace(MEMBERSHIP, intended_voters=intended))))
+    console = Console(file=StringIO(), width=80)
+
+    print_status(console, report)
+
+    assert shown in console.file.getvalue()
+    assert report.as_json()["intended_voters"] == intended
