@@ -192,17 +192,17 @@ class Replacement:
         Going from an even number of voters to an odd one lowers the quorum, so it costs nothing
         even if the voter only restarts. It is urgent too: after one of four voters has stopped, a
         supervisor may stop the next. A promotion requires a connection, so a voter is demoted at
-        most once for each connection that it loses, or for each time that it is absent.
+        most once for each connection that it loses, or for each election timeout that it is silent.
 
         Going from an odd number to an even one keeps the quorum, and helps only through the
         demotion that follows. So it waits, unless the next failure would stop the cluster.
         """
-        voters = self._core.membership.voters
+        voters, silent_ticks = self._core.membership.voters, self._core.silent_ticks(voter)
         if len(voters) % 2 == 0:
-            return self.is_absent(voter) or not self._announcer.is_connected(voter)
+            return silent_ticks >= self._absent_ticks or not self._announcer.is_connected(voter)
         present = [each for each in voters if not self.is_absent(each)]
         ticks_min = self._dead_ticks if failures_tolerated(present, voters) else self._gone_ticks
-        return self._core.silent_ticks(voter) >= ticks_min
+        return silent_ticks >= ticks_min
 
     def _retire(self) -> Iterator[_Step]:
         """Read replicas stay, and so do nodes that an operator has added before their start."""
