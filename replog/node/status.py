@@ -312,16 +312,26 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
     refusal = replica.refusal()
     if refusal is not None:
         return str(refusal)
-    if replica.core.leader is None:
+    if replica.core.leader is None or replica.core.is_cut_off:  # a learner never forgets its leader
         refusals = [error for error in _peer_errors(replica, transport).values() if "refused" in error]
         is_explained = any("refused this node" in error or error.startswith("refused ") for error in refusals)
         missing = "" if is_explained else replica.admission.missing_commit()
-        causes = (replica.admission.routes.problem(), replica.admission.bootstrap_pending(), *refusals[:1], missing)
+        causes = (_copy_or_move(replica), replica.admission.bootstrap_pending(), *refusals[:1], missing)
         return "; ".join(filter(None, ("no leader is known", *causes)))
     forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
     if not forwards_reads and (refusal := owner.gate.refusal()) is not None:
         return str(refusal)
     return _lag(owner) or replica.rollout.unfinished()
+
+
+def _copy_or_move(replica: Replica) -> str:
+    """Why the members may not accept or dial this node, with the remedy; empty if they do.
+
+    A new address does not help a copied directory: without a leader, nobody can readmit it.
+    """
+    routes, repairs = replica.admission.routes, _repairs(replica, replica.core.membership)
+    copied = [each.text for each in repairs if each.kind == RepairKind.DIRECTORY_RESTORED.value]
+    return copied[-1] if copied and not routes.is_duplicate else routes.problem()
 
 
 def _lag(owner: Owner) -> str:
