@@ -25,7 +25,6 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
-from replog.net.scheduling import cancel_and_wait
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
@@ -35,7 +34,6 @@ from replog.node.endpoints import Endpoints
 from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
-from replog.node.joining.search import search_members
 from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
 from replog.node.operations import first_query, query
@@ -131,7 +129,6 @@ class Node(ObjectAccess):
         self._host: Host | None = None
         self._endpoints: Endpoints | None = None
         self._joiner = Joiner(self._group)
-        self._search: asyncio.Task[None] | None = None
         self._join_service: JoinService | None = None
         self._stop: asyncio.Task[None] | None = None
         self._start_is_over: asyncio.Event | None = None
@@ -203,8 +200,6 @@ class Node(ObjectAccess):
         await endpoints.start(owner)
         self._group.start()
         self._joiner.start()
-        search = search_members(self._group, self._joiner.profile)
-        self._search = asyncio.get_running_loop().create_task(search, name=f"replog-search-{self.config.node_id}")
         if self._shipper is not None:
             self._shipper.start()
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
@@ -225,7 +220,6 @@ class Node(ObjectAccess):
         if self._start_is_over is not None:
             await self._start_is_over.wait()
         try:
-            await cancel_and_wait(self._search)
             await self._joiner.stop()
             if self._group.objects is not None:
                 self._group.objects.stop()

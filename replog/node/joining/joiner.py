@@ -23,7 +23,7 @@ from replog.net.scheduling import cancel_and_wait
 from replog.node.group import Group
 from replog.node.joining import founding
 from replog.node.joining.profile import Profile, View
-from replog.node.joining.returning import return_when_removed
+from replog.node.joining.search import search_members
 from replog.node.joining.seeds import Seeds
 from replog.node.status import machine_name
 from replog.replica.log.entries import range_with_memberships
@@ -76,7 +76,7 @@ class Joiner:
         """The leader has reported that this node's membership is committed."""
         self._outcome = "asking the seeds"
         self._task: asyncio.Task[None] | None = None
-        self._return: asyncio.Task[None] | None = None
+        self._search: asyncio.Task[None] | None = None
         self._learner_since: float | None = None
         """When this node was first found to be ready but for its promotion."""
 
@@ -93,14 +93,13 @@ class Joiner:
         if self._record != NO_RECORD or (self._config.join and not self._is_done()):
             name = f"replog-join-{self._config.node_id}"
             self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
-        self._return = asyncio.get_running_loop().create_task(
-            return_when_removed(self._group, Seeds(self._group.config), self.profile),
-            name=f"replog-return-{self._config.node_id}",
+        self._search = asyncio.get_running_loop().create_task(
+            search_members(self._group, self.profile), name=f"replog-search-{self._config.node_id}"
         )
 
     async def stop(self) -> None:
         await cancel_and_wait(self._task)
-        await cancel_and_wait(self._return)
+        await cancel_and_wait(self._search)
 
     @property
     def waiting_for(self) -> str:
@@ -241,8 +240,10 @@ class Joiner:
         if witness is not None and not self._record.cluster_seen_at:
             self._obstacle = "it has seen a cluster"  # even if the write fails
             self._store(JoinRecord(cluster_seen_at=f"{witness.node_id} at {witness.address}"))
-        if witness is not None and witness.leader_address:
-            return await self._join(witness.leader_address)
+        if len(leaders := await self.seeds.leaders(self.profile(), view)) > 1:
+            return f"the seeds name different leaders, at {' and '.join(leaders)}; join must lead to one cluster"
+        if leaders:
+            return await self._join(leaders[0])
         if witness is not None and witness.term:
             reason = (
                 f"{witness.node_id} knows no leader; if a majority has lost its data, see `replog recover DATA_DIR`"

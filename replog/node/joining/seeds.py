@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import cached_property
+from statistics import multimode
 from typing import Final
 
 from replog.client.admin import AdminClient, Unreachable
@@ -79,6 +80,27 @@ class Seeds:
         except ReplogError as failure:
             error = str(failure)
         return error and f"{own.node_id} cannot reach {other.node_id} at its advertise_address: {error}"
+
+    async def leaders(self, own: Profile, view: View) -> list[str]:
+        """The address of the leader that most nodes in `view` name; several if there is a tie.
+
+        A test cluster that was made from a copy has the same `cluster_id`, and may have the address
+        of a seed that is gone. Terms cannot tell it from the real cluster. A node that is cut off
+        may still name a former leader, so rival leaders count only if they confirm their role.
+        """
+        by_node = {(each.node_id, each.incarnation): each.leader_address for each in view.profiles.values()}
+        named = [address for address in by_node.values() if address]
+        if len(rivals := sorted(set(named))) > 1:
+            roles = await asyncio.gather(*(self._leads(address, own) for address in rivals))
+            named = [address for address in named if roles[rivals.index(address)]]
+        return sorted(multimode(named))
+
+    async def _leads(self, address: str, own: Profile) -> bool:
+        try:
+            found, _ = await self.call(address, methods.DISCOVER, own)
+        except ReplogError:
+            return False
+        return found.leader_address == found.address
 
     def add(self, address: str) -> None:
         """Ask `address` too in the next round."""

@@ -170,7 +170,10 @@ class Routes:
         if not self.new_address():
             return ""
         condition = "the members follow it once the old address is silent; if not" if self._is_enabled else "if so"
-        return f"{node} seems to have moved from {recorded} to {self.own_address}: {condition}, run {update}"
+        return (
+            f"{node} seems to have moved from {recorded} to {self.own_address}: {condition}, run {update}, or "
+            f"`replog member add-learner {node} {quote(self.own_address)}` if it was removed meanwhile"
+        )
 
     def _recorded(self, node: NodeId) -> str | None:
         member = self._core.membership.members.get(node) or self._core.peers.get(node)

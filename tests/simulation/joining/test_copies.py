@@ -13,11 +13,15 @@ from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.replica.admission.admission import Admission
 from replog.replica.admission.processes import Processes
 from replog.replica.admission.routes import Routes
+from replog.storage import hard_state
+from replog.storage.new_cluster import make_new_cluster
+from replog.storage.opening import claim_copy
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import image_of, until, virtual
 from tests.simulation.joining.support import SeededCluster
+from tests.simulation.sequences.machines import file_number, files_of
 
 THREE = ("n1", "n2", "n3")
 MACHINES = {"n1": "n4", "n2": "n5", "n3": "n6"}
@@ -279,6 +283,50 @@ async def test_a_copy_with_writes_of_its_own_does_not_return_in_place_of_a_retir
         await cluster.start("n6")
         await asyncio.sleep(10)
         assert (await cluster.membership()).nodes == ("n1", "n2", "n7")
+
+
+@pytest.mark.parametrize("members", [("n1", "n2"), ("n1",)])
+@virtual
+async def test_a_test_cluster_at_the_address_of_a_seed_does_not_capture_a_joiner(members):
+    async with Production() as cluster:
+        (machine,) = cluster.copy("n3")
+        disk = cluster.disks[machine]
+        make_new_cluster(plan_lost_quorum_recovery("data", address=f"{machine}:7000", fs=disk), fs=disk)
+        await cluster.start(machine)
+        await cluster.restart(machine)  # its term is now the highest
+        await cluster.nodes[machine].propose(b"k=test", timeout=10)
+        cluster.options["n7"]["join"] = [f"{name}:7000" for name in (machine, *members)]
+
+        await cluster.start("n7")
+
+        if len(members) == 1:
+            await cluster.says("n7", "the seeds name different leaders")
+            await cluster.stays_empty("n7")
+            await cluster.stop(machine)
+        await cluster.formed(*THREE, "n7")
+
+
+@virtual
+async def test_a_cluster_whose_files_were_all_copied_names_the_command_that_confirms_it(monkeypatch):
+    monkeypatch.setattr(hard_state, "file_number", file_number)
+    async with Production() as cluster:
+        await cluster.stop(*THREE)
+        machines = cluster.copy(*THREE, join=["all:7000"])
+        for machine in machines:
+            cluster.disks[machine] = files_of(cluster.disks[machine])
+        await cluster.start(*machines)
+        await asyncio.sleep(10)
+        for machine in machines:
+            reason = cluster.nodes[machine].not_ready_reason()
+            assert "`replog moved data --yes`" in reason
+            assert "member update" not in reason
+
+        await cluster.stop(*machines)
+        for machine in machines:
+            claim_copy(cluster.disks[machine], "data")
+        await cluster.start(*machines)
+
+        assert await cluster.nodes["n4"].propose(b"k=moved", timeout=30) == b"ok"
 
 
 RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)"

@@ -8,7 +8,8 @@ from itertools import groupby, product
 import pytest
 
 from replog.cluster_version import VERSION_9
-from replog.node.joining import service
+from replog.errors import NodeStopped, Unavailable
+from replog.node.joining import search, service
 from replog.raft.events import MembershipChanged
 from replog.raft.rules import membership as rules
 from replog.raft.rules.membership import AddLearner, RemoveNode
@@ -214,8 +215,7 @@ def test_a_surplus_voter_is_demoted_so_that_the_next_machine_may_stop_first(lead
     run(next_machine_stops_a_second_later(leader_first=leader_first))
 
 
-@virtual
-async def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_stop():
+async def surplus_voter_stops():
     async with Fleet() as fleet:
         await fleet.start("n4")
         await fleet.settles()
@@ -223,7 +223,42 @@ async def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_stop():
         await fleet.stop(name := await fleet.follower())
         await asyncio.sleep(0.25)
 
-        assert (await fleet.membership()).learners == (name,)
+        assert (await fleet.membership()).learners == (name,), "it still votes"
+
+
+def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_stop():
+    run(surplus_voter_stops())
+
+
+def test_mutant_that_ignores_the_closed_connection_of_a_surplus_voter():
+    mutant = edit(Replacement._is_demotion_due, " or not self._announcer.is_connected(voter)", "")
+    with edited(mutant), pytest.raises(AssertionError, match="it still votes"):
+        run(surplus_voter_stops())
+
+
+async def surplus_voter_freezes():
+    async with Fleet(5) as fleet:
+        await fleet.start("n4")
+        await fleet.settles()
+
+        asyncio.get_running_loop().pause(name := await fleet.follower())  # its connections stay open
+        await asyncio.sleep(0.8)
+        learners = (await fleet.membership()).learners
+        fleet.kill(name)
+
+        assert learners == (name,), "it still votes"
+        await fleet.replace(await fleet.follower(), "n5", "n5", starts_first=False)
+        await fleet.settles()
+
+
+def test_a_surplus_voter_that_freezes_is_demoted_after_an_election_timeout():
+    run(surplus_voter_freezes())
+
+
+def test_mutant_that_waits_for_a_surplus_voter_with_an_open_connection():
+    mutant = edit(Replacement._is_demotion_due, "silent_ticks >= self._absent_ticks", "self.is_absent(voter)")
+    with edited(mutant), pytest.raises(AssertionError, match="it still votes"):
+        run(surplus_voter_freezes())
 
 
 @virtual
@@ -451,20 +486,99 @@ async def test_a_member_that_was_removed_during_a_partition_returns_when_that_en
         await fleet.becomes(fleet.names, seconds=60)
 
 
-@pytest.mark.parametrize("seconds", [0, DEAD])
 @virtual
-async def test_a_member_whose_address_was_reused_returns_at_another(seconds):
+async def test_a_removed_member_at_another_address_names_the_command_that_adds_it():
     async with Fleet() as fleet:
         await fleet.stop("n1")
         fleet.disks["n1"], fleet.disks["n4"] = fleet.disks["n4"], fleet.disks["n1"]
         await fleet.launch("n1", "m1")
-        await fleet.ready("n1")
-        await asyncio.sleep(seconds)
-
+        await fleet.settles()
         fleet.options["n4"]["node_id"] = "n1"
         await fleet.start("n4")
 
+        await until(lambda: "`replog member add-learner n1 n4:7000`" in fleet.nodes["n4"].not_ready_reason())
+        await fleet.change(AddLearner(node="n1", address="n4:7000"))
+
         await fleet.settles()
+
+
+async def images_of_replaced_machines_run_for_a_while():
+    async with Fleet(9) as fleet:
+        drill = dict(zip(THREE, ("n7", "n8", "n9"), strict=True))
+        for old, new in zip(THREE, ("n4", "n5", "n6"), strict=True):
+            await fleet.replace(old, new, new, starts_first=False)
+        await fleet.settles()
+        for old, machine in drill.items():
+            fleet.disks[machine] = fleet.disks[old]
+            fleet.options[machine]["node_id"] = old
+        await fleet.start(*drill.values())
+        await asyncio.sleep(3 * DEAD)
+        members = (await fleet.membership()).nodes
+
+        for machine in drill.values():
+            fleet.kill(machine)
+
+        assert members == ("n4", "n5", "n6"), "an image has joined"
+        await fleet.write()
+        await fleet.settles()
+
+
+def test_a_drill_with_images_of_replaced_machines_does_not_stop_their_successors():
+    run(images_of_replaced_machines_run_for_a_while())
+
+
+def test_mutant_that_lets_a_removed_member_return_at_another_address():
+    mutant = edit(search._may_return, "not replica.admission.routes.new_address()", "True")
+    with edited(mutant), pytest.raises(AssertionError, match="an image has joined"):
+        run(images_of_replaced_machines_run_for_a_while())
+
+
+@virtual
+async def test_a_learner_that_is_cut_off_says_so():
+    async with Fleet(auto_promote=False) as fleet:
+        await fleet.launch("n4")
+        await fleet.ready("n4")
+
+        fleet.cut("n4")
+        await asyncio.sleep(DEAD)
+
+        assert fleet.nodes["n4"].not_ready_reason().startswith("no leader is known")
+
+
+@virtual
+async def test_a_seed_that_still_names_a_former_leader_does_not_keep_a_joiner_out():
+    async with Fleet(6, auto_promote=False) as fleet:
+        for name in ("n4", "n5"):
+            await fleet.launch(name)
+            await fleet.ready(name)
+        await fleet.nodes[await fleet.leader()].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        fleet.network.part(["n4", "n5"], THREE)
+        await fleet.nodes["n1"].transfer_leadership("n2")
+
+        await fleet.launch("n6", join=["n3:7000", "n4:7000", "n5:7000"])
+
+        await fleet.ready("n6")
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+@virtual
+async def test_a_frozen_member_whose_id_was_reused_serves_nothing_when_it_resumes(is_leader):
+    async with Fleet() as fleet:
+        name = await (fleet.leader() if is_leader else fleet.follower())
+        frozen, loop = fleet.nodes.pop(name), asyncio.get_running_loop()
+        loop.pause(name)
+        await fleet.launch("n4", name)
+        await until(lambda: not fleet.nodes["n4"].not_ready_reason(), "n4 is ready", 120)
+        await fleet.write()
+
+        loop.resume(name)
+        fleet.nodes[name] = frozen
+        await asyncio.sleep(DEAD)
+
+        assert "removed from the membership" in frozen.not_ready_reason()
+        with pytest.raises((NodeStopped, Unavailable)):
+            await frozen.query(b"k0", consistency="stale", timeout=2)
 
 
 @virtual
