@@ -65,13 +65,17 @@ def _named_or_discovered(tls: Tls, addresses: Iterable[str]) -> CertificateFiles
 
 
 def in_directory(directory: str) -> CertificateFiles:
-    """Those in `directory`. Raises `ConfigError` when there are none."""
+    """The files in `directory`. Raises `ConfigError` if they are missing or inaccessible."""
     files = CertificateFiles.in_directory(directory)
-    if os.path.exists(files.certificate):
+    try:
+        os.stat(files.certificate)
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        allowed = "a directory with tls.crt, tls.key and ca.crt, as `replog cert client USER` makes it"
+    except OSError as error:
+        allowed = f"a directory that this user can read ({error.strerror}); check its owner and mode"
+    else:
         return files
-    raise ConfigError(
-        "certificates", directory, "a directory with tls.crt, tls.key and ca.crt, as `replog cert client USER` makes it"
-    )
+    raise ConfigError("certificates", directory, allowed)
 
 
 def of_local_cluster(directory: str, addresses: Iterable[str]) -> CertificateFiles | None:
