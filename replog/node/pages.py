@@ -9,6 +9,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 
@@ -18,6 +20,9 @@ from replog.node.services.roles import Roles
 
 Reason = Callable[[], str]
 """Returns the reason for a failed check; empty if it passes."""
+_METRICS_LINK: Final = b'<a href="metrics">metrics</a>'
+_METRICS_REFUSED: Final = b"<span>/metrics needs a client certificate</span>"
+"""Replaces the status page's link for a browser on this machine that has no certificate."""
 
 
 class MonitoringPages:
@@ -57,6 +62,9 @@ class MonitoringPages:
                 return self._health(request, self._alive())
             case "/readyz":
                 return self._health(request, self._alive() or self._ready())
+            case "/" if "/" in self._more and not self._roles.may_read_metrics(request):
+                page = self._more["/"]()
+                return replace(page, body=page.body.replace(_METRICS_LINK, _METRICS_REFUSED))
             case path if path in self._more:
                 return self._more[path]()
             case _:

@@ -144,6 +144,12 @@ class Roles:
             request.caller, NEEDS[STATUS_PAGE], is_here=is_here(request)
         )
 
+    def may_read_metrics(self, request: HttpRequest) -> bool:
+        """Whether the caller may see `/metrics`. The question is not audited."""
+        return request.caller.is_trusted or not self._reason(
+            request.caller, NEEDS["/metrics"], is_here=is_here(request)
+        )
+
     def page_refusal(self, request: HttpRequest) -> str:
         """As `refusal`, for a page."""
         # CSRF protection: any web page can make a browser send a POST, with the user's certificate

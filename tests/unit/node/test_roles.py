@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from replog.node.pages import MonitoringPages
 from replog.node.services.admin import AdminService
 from replog.node.services.reflection import REFLECTION
 from replog.node.services.roles import NEEDS, Roles, in_session, is_here
+from replog.node.status_page.view import PAGE
 from replog.rpc.methods import ADMIN_SERVICE
 from replog.security.callers import ANONYMOUS, TRUSTED, Principal
 from replog.security.identity import ClientRole, Subject
@@ -117,3 +119,18 @@ def test_why_a_node_is_not_ready_is_not_for_strangers(caller: str, said: bytes) 
     answer = asyncio.run(pages.answer(request))
 
     assert (answer.status, answer.body) == (503, said)
+
+
+@pytest.mark.parametrize(("caller", "has_metrics"), [("stranger", False), ("reader", True)])
+def test_every_link_of_the_status_page_opens_for_its_viewer(caller: str, has_metrics: bool) -> None:
+    more = {"/": lambda: PAGE, "/status": lambda: PAGE}
+    pages = MonitoringPages(CollectorRegistry(), alive=str, ready=str, more=more)
+
+    def get(path: str):
+        local = {"peer": "127.0.0.1:5000", "headers": {"host": "127.0.0.1:7000"}}
+        return asyncio.run(pages.answer(HttpRequest(method="GET", path=f"/{path}", caller=CALLERS[caller], **local)))
+
+    links = re.findall(r'<a href="(\w+)"', get("").body.decode())
+
+    assert {get(link).status for link in links} == {200}
+    assert ("metrics" in links) == has_metrics
