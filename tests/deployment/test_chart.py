@@ -86,6 +86,12 @@ def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
     assert not [name for kind, name in manifests if kind == "Secret"]
 
 
+def test_a_backup_can_go_to_a_mounted_folder(tmp_path):
+    manifests = render("--set=backup.to=/backups,extraVolumeMounts[0].name=nfs,extraVolumeMounts[0].mountPath=/backups")
+
+    assert configuration(manifests, "db-replog-0", tmp_path).node.backup_to == "/backups"
+
+
 def test_settings_restart_the_pods_and_scaling_does_not():
     def pod(*values):
         return render("--set=tls.existingSecretPrefix=nodes", *values)["StatefulSet", "db-replog"]["spec"]["template"]

@@ -20,7 +20,7 @@ replicas: 3
 maintenance: false
 
 # The configuration file, by section. For example:
-#   node: {snapshot_entries: 100000}
+#   node: {snapshot_entries: 100000, backup_recipients: [age1...]}
 #   etcd: {quota_bytes: 4GiB}
 config: {}
 
@@ -54,7 +54,7 @@ persistence:
   storageClass: ""
 
 backup:
-  # s3://BUCKET/PREFIX turns on continuous backup.
+  # s3://BUCKET/PREFIX, or a folder in extraVolumeMounts that all nodes share, turns on continuous backup.
   to: ""
   # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, ...
   existingSecret: ""
