@@ -1,8 +1,11 @@
-# A three-node cluster of the key-value store, with one volume per node. docs/deployment.md is the guide.
+# A three-node cluster with one volume per node. docs/deployment.md is the guide. Settings go in .env, where
+# REPLOG_APP selects what the nodes host: kv (the default), sql, or module:Class from the directory `app`.
 #
 #     docker compose up --build --detach                     (the older docker-compose works too)
 #     docker compose exec node1 replog kv put greeting hello
 #     docker compose exec node3 replog kv get greeting
+#     cluster/compose.sh upgrade                             (new code or settings, one node at a time)
+#     cluster/compose.sh page                                (the status page, for a browser on this machine)
 #     cluster/compose.sh scale 5                             (two more nodes; `scale 3` removes them)
 #     docker compose --profile monitoring up --detach        (Grafana on http://127.0.0.1:3000, Prometheus on port 9090)
 #     docker compose --profile patroni up --build --detach   (three PostgreSQL servers with failover by Patroni)
@@ -16,12 +19,7 @@
 #     docker compose run --rm -T certificates 'replog cert client me --role admin --out /tmp/me >&2; tar c -C /tmp me' | tar x
 #     replog status --endpoints 127.0.0.1:7001 --certificates me
 x-image: &image
-  image: replog-node
-  build:
-    context: .
-    dockerfile: cluster/Dockerfile
-    args:
-      BASE_IMAGE: ${REPLOG_BASE_IMAGE:-python:3.13-slim}
+  image: ${REPLOG_IMAGE:-replog-node} # built once, by the service `certificates`
   read_only: true
   tmpfs:
     - /tmp
@@ -35,6 +33,10 @@ x-node: &node
   depends_on:
     certificates:
       condition: service_completed_successfully
+  # Under `environment`, the names of the settings would erase the values in a user's own `env_file`.
+  env_file:
+    - cluster/compose-settings.env
+    - ${REPLOG_ENV_FILE:-cluster/compose-empty.env}
   restart: unless-stopped
   stop_grace_period: 15s
   healthcheck:
@@ -74,11 +76,9 @@ x-postgres: &postgres
   user: "10001:10001"
 
 x-environment: &environment
-  REPLOG_CLUSTER_ID: compose
+  REPLOG_CLUSTER_ID: ${REPLOG_CLUSTER_ID:-compose}
   REPLOG_CERTIFICATES: /certificates
   REPLOG_INITIAL_MEMBERS: node1=node1:7000,node2=node2:7000,node3=node3:7000
-  REPLOG_BACKUP_TO: # from .env, if it is set there
-  REPLOG_AUTO_REPLACE: # likewise
 
 x-joining: &joining
   <<: *environment
@@ -92,6 +92,11 @@ x-size: &size
 services:
   certificates:
     <<: *image
+    build:
+      context: .
+      dockerfile: cluster/Dockerfile
+      args:
+        BASE_IMAGE: ${REPLOG_BASE_IMAGE:-python:3.13-slim}
     user: "0:0"
     cap_add:
       - CHOWN
@@ -99,6 +104,20 @@ services:
     network_mode: none
     environment:
       REPLOG_DIR: /store
+      # The settings that this file decides for each node.
+      REFUSED_REPLOG_NODE_ID: ${REPLOG_NODE_ID:-}
+      REFUSED_REPLOG_DATA_DIR: ${REPLOG_DATA_DIR:-}
+      REFUSED_REPLOG_BIND_ADDRESS: ${REPLOG_BIND_ADDRESS:-}
+      REFUSED_REPLOG_PEER_BIND_ADDRESS: ${REPLOG_PEER_BIND_ADDRESS:-}
+      REFUSED_REPLOG_ADVERTISE_ADDRESS: ${REPLOG_ADVERTISE_ADDRESS:-}
+      REFUSED_REPLOG_INITIAL_MEMBERS: ${REPLOG_INITIAL_MEMBERS:-}
+      REFUSED_REPLOG_JOIN: ${REPLOG_JOIN:-}
+      REFUSED_REPLOG_EXPECTED_SIZE: ${REPLOG_EXPECTED_SIZE:-}
+      REFUSED_REPLOG_TLS_CERTIFICATE: ${REPLOG_TLS_CERTIFICATE:-}
+      REFUSED_REPLOG_TLS_KEY: ${REPLOG_TLS_KEY:-}
+      REFUSED_REPLOG_TLS_CA: ${REPLOG_TLS_CA:-}
+      REFUSED_REPLOG_TLS_AUTHORITY: ${REPLOG_TLS_AUTHORITY:-}
+      IGNORED_REPLOG_CERTIFICATES: ${REPLOG_CERTIFICATES:-} # not refused, because clients on the host use it
     volumes:
       - backups:/backups
       - authority:/store/certificates
@@ -108,12 +127,20 @@ services:
       - node4-certificates:/store/certificates/node4
       - node5-certificates:/store/certificates/node5
       - prometheus-certificates:/store/certificates/prometheus
+      - status-page-certificates:/store/certificates/status-page
       - postgres1-certificates:/store/certificates/postgres1
       - postgres2-certificates:/store/certificates/postgres2
       - postgres3-certificates:/store/certificates/postgres3
     entrypoint: ["sh", "-euc"]
     command:
       - |
+        [ -z "$$IGNORED_REPLOG_CERTIFICATES" ] ||
+          echo "REPLOG_CERTIFICATES applies only to clients on the host; the nodes use their own certificates" >&2
+        refused=$$(env | sed -n 's/^REFUSED_\(REPLOG_[A-Z_]*\)=..*/\1/p')
+        if [ -n "$$refused" ]; then
+          echo "docker-compose.yml decides these settings for each node; remove them from .env and the shell:" $$refused >&2
+          exit 1
+        fi
         cd /store/certificates
         if ls node*/tls.key.locked >/dev/null 2>&1; then
           echo "A restore or recovery is unfinished: repeat it, or abandon it with cluster/compose.sh unlock" >&2
@@ -124,12 +151,22 @@ services:
         for node in node1 node2 node3 node4 node5; do
           issue node $$node --host $$node
         done
-        issue client prometheus --role reader
+        for reader in prometheus status-page; do
+          issue client $$reader --role reader
+        done
+        # Another compose file can name the clients of its services, as NAME:ROLE:UID.
+        for client in $${CLIENTS:-}; do
+          role=$${client#*:}
+          issue client $${client%%:*} --role $${role%:*}
+        done
         for server in postgres1 postgres2 postgres3; do
           issue client $$server --role writer --host $$server --host localhost --host 127.0.0.1
         done
         replog cert renew
-        chown -R 10001:10001 node1 node2 node3 node4 node5 postgres1 postgres2 postgres3
+        chown -R 10001:10001 node1 node2 node3 node4 node5 postgres1 postgres2 postgres3 status-page
+        for client in $${CLIENTS:-}; do
+          chown -R $${client##*:} $${client%%:*}
+        done
         chown -R 65534:65534 prometheus
         chown 10001:10001 /backups
 
@@ -204,9 +241,26 @@ services:
   optional-volumes:
     <<: *image
     scale: 0
+    depends_on:
+      - certificates # which builds the image
     volumes:
       - node4:/node4
       - node5:/node5
+
+  # For `cluster/compose.sh page`.
+  status-page:
+    <<: *image
+    profiles: ["status-page"]
+    user: "10001:10001"
+    init: true
+    environment:
+      REPLOG_CERTIFICATES: /certificates
+      REPLOG_ENDPOINTS: node1:7000,node2:7000,node3:7000,node4:7000,node5:7000
+    entrypoint: ["python3", "/opt/replog/page_proxy.py", "${REPLOG_PAGE_PORT:-7080}"]
+    volumes:
+      - status-page-certificates:/certificates:ro
+    ports:
+      - "127.0.0.1:${REPLOG_PAGE_PORT:-7080}:7080"
 
   postgres1:
     <<: *postgres
@@ -292,6 +346,7 @@ volumes:
   node3-certificates:
   node4-certificates:
   node5-certificates:
+  status-page-certificates:
   prometheus-certificates:
   prometheus:
   postgres1:

@@ -34,6 +34,7 @@ nav:
   - Operations:
       - Production checklist: production.md
       - Deployment: deployment.md
+      - Your application under Compose: compose.md
       - Kubernetes: kubernetes.md
       - Operating a cluster: operations.md
       - Recovery: recovery.md

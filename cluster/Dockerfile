@@ -1,15 +1,21 @@
-# A node: of the key-value store, or with a state machine of yours (put its module into /opt/app, and run `serve module:Class`).
+# A node, with your code from the directory `app` and the packages in app/requirements.txt, if those exist.
 # Build from the root of the checkout:
 #
 #     docker build -f cluster/Dockerfile -t replog .
 #
 # BASE_IMAGE: any image with Python 3.11 or newer as `python3`, with its `venv` module.
-# Nothing gets in but the files whose hashes are in cluster/requirements/. Without a package index: put them into
+# replog's own dependencies must have the hashes in cluster/requirements/. Without a package index, put all wheels into
 # cluster/wheels/ (see there); then nothing is downloaded.
 ARG BASE_IMAGE=python:3.13-slim
 
-FROM ${BASE_IMAGE} AS build
+# Separates the application from its requirements and from replog, so that a change of its code installs nothing.
+FROM ${BASE_IMAGE} AS sources
 COPY . /build
+RUN mkdir -p /build/app /requirements && mv /build/app /app && chmod -R a+rX,go-w /app && cd /app \
+ && find . -type f \( -name '*.txt' -o -name '*.whl' \) -exec cp --parents -t /requirements {} +
+
+FROM ${BASE_IMAGE} AS build
+COPY --from=sources /build /build
 RUN export PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 \
  && cd /build/cluster \
  && if ls wheels/*.whl >/dev/null 2>&1; then index="--no-index --find-links wheels"; else index=""; fi \
@@ -20,7 +26,12 @@ RUN export PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 \
  && $pip $builder wheel --no-index --no-deps --no-build-isolation --wheel-dir /build/own /build \
  && $pip install --no-index --no-deps /build/own/*.whl \
  && rm -r /opt/builder \
+ && cp page_proxy.py /opt/replog/ \
  && cp /build/replog/server/healthcheck.py /opt/replog/ # run as a file, it does not import all of replog every few seconds
+COPY --from=sources /requirements /app
+RUN [ -e /app/requirements.txt ] || exit 0; export PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 \
+ && if ls /build/cluster/wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/build/cluster/wheels; fi \
+ && cd /app && /opt/replog/bin/pip install -r requirements.txt && /opt/replog/bin/pip check
 
 # Few instructions: on some machines each of them takes seconds.
 FROM ${BASE_IMAGE}
@@ -37,3 +48,4 @@ VOLUME /var/lib/replog
 EXPOSE 7000
 ENTRYPOINT ["replog"]
 CMD ["serve"]
+COPY --from=sources /app /opt/app

@@ -5,7 +5,12 @@ set -eu
 
 usage() {
     cat <<END
-usage: $0 scale 3|5                    run this many nodes
+usage: $0 upgrade [OPTION]...          deploy new code and settings, one node at a time
+           --no-build                  use the image as it is
+           --no-check                  deploy even if replog check rejects the application
+       $0 page                         open the status page for a browser on this machine
+       $0 keygen FILE                  write a new private backup key to FILE, and print its public key
+       $0 scale 3|5                    run this many nodes
        $0 recover                      stop all nodes, and show what each log has
        $0 recover NODE --yes           continue from NODE's log; this can lose writes
        $0 restore SOURCE [OPTION]...   replace all data; options as for replog backup restore
@@ -92,12 +97,17 @@ reset_all_but() { # NODE
     done
 }
 
+current_nodes() {
+    extra=$(compose ps --all --quiet node4 node5)
+    if [ -n "$extra" ]; then echo $five; else echo $three; fi
+}
+
 continue_from() { # NODE: the only one with data
     contact=$1
     start "$contact"
     wait_for_voter "$contact"
-    extra=$(compose ps --all --quiet node4 node5)
-    if [ -n "$extra" ]; then set -- $five; else set -- $three; fi
+    nodes=$(current_nodes)
+    set -- $nodes
     remedy="$contact has the data; add the others with: $0 scale $#"
     set_members "$@"
     remedy=
@@ -133,23 +143,143 @@ stop_for_recovery() {
     compose stop $five
 }
 
+# Private keys reach the container through a pipe, so its user needs no access to their files.
+restore_node1() { # ARGUMENT...
+    [ -z "$identities" ] || set -- "$@" --identity /dev/stdin
+    printf '%s' "$identities" | $program run --rm --no-deps -T node1 backup restore "$@"
+}
+
 restore() {
+    identities=
+    previous=
     for option; do
-        case ${option%%=*} in --data-dir | --node-id | --cluster-id | --initial-members)
-            fail "${option%%=*} is not allowed: the target is always this cluster; nothing was changed" ;;
+        shift
+        [ "$previous" != --identity ] || option=--identity=$option
+        previous=$option
+        case $option in
+        --data-dir* | --node-id* | --cluster-id* | --initial-members*)
+            fail "${option%%=*} is not allowed: the target is always this cluster; nothing was changed"
+            ;;
+        --identity) continue ;;
+        --identity=*)
+            if [ -e "${option#*=}" ]; then # otherwise it is a path in the container
+                identities=$(printf '%s\n' "$identities" && cat -- "${option#*=}")
+                continue
+            fi
+            ;;
         esac
+        set -- "$@" "$option"
     done
-    offline node1 backup restore "$@" --dry-run
+    [ "$previous" != --identity ] || fail "--identity needs a file; nothing was changed"
+    restore_node1 "$@" --dry-run
     for option; do
         case $option in --dry-run | --help | -h) exit ;; esac
     done
     lock
     reset_all_but none
-    offline node1 backup restore "$@" --initial-members node1=node1:7000
+    restore_node1 "$@" --initial-members node1=node1:7000
     continue_from node1
 }
 
+is_ready() { compose exec -T "$1" python3 /opt/replog/healthcheck.py >/dev/null 2>&1; } # NODE
+
+# An election or a busy machine can fail one probe of a healthy node.
+is_down() { # NODE
+    for _ in 1 2 3 4 5; do
+        if is_ready "$1"; then return 1; fi
+        sleep 1
+    done
+}
+
+restarts() { docker inspect --format '{{.RestartCount}}' "$(compose ps --all --quiet "$1")"; } # NODE
+
+wait_until_ready() { # NODE
+    echo "Waiting until $1 is ready. If that stalls, see: $program logs $1"
+    before=$(restarts "$1")
+    until is_ready "$1"; do
+        if [ "$(restarts "$1")" != "$before" ]; then
+            compose logs --tail 5 "$1" >&2
+            fail "$1 keeps stopping"
+        fi
+        sleep 1
+    done
+}
+
+# Compose drops the variables of .env that no file names, so a misspelled backup key would go unnoticed.
+warn_of_unknown_settings() {
+    for name in $(sed -n 's/^[^#=]*\(REPLOG_[A-Za-z0-9_]*\) *=.*/\1/p' .env 2>/dev/null); do
+        case $name in REPLOG_ENDPOINTS | REPLOG_USER | REPLOG_ETCD_USER) continue ;; esac
+        cat "$(dirname "$0")/compose-settings.env" ./*.y*ml app/*.y*ml 2>/dev/null | grep -qw "$name" ||
+            echo "$0: warning: $name in .env is not a setting, and has no effect" >&2
+    done
+}
+
+# Runs in the new image, beside the running node.
+check_application='[ ! -e $REPLOG_DATA_DIR/hard_state ] || replog check "${REPLOG_APP:-kv}" --data-dir $REPLOG_DATA_DIR'
+
+upgrade() {
+    builds=yes
+    checks=yes
+    for option; do
+        case $option in
+        --no-build) builds= ;;
+        --no-check) checks= ;;
+        *) usage >&2 && exit 2 ;;
+        esac
+    done
+    remedy="no node was changed"
+    existing=$(compose ps --all --quiet $five)
+    [ -n "$existing" ] || fail "the cluster has no containers; start it with: $program up --build --detach"
+    warn_of_unknown_settings
+    [ -z "$builds" ] || compose build certificates
+    compose run --rm -T certificates
+    offline node1 config check >/dev/null
+    [ -z "$checks" ] || offline --entrypoint sh node1 -c "$check_application"
+
+    # Nodes that are down come first and together: replacing them costs nothing, and a majority may need all of them.
+    nodes=$(current_nodes)
+    down=
+    for node in $nodes; do
+        if is_down "$node"; then down="$down $node"; fi
+    done
+    remedy="correct or revert the change, and repeat the command"
+    [ -z "$down" ] || compose up --detach --no-deps --no-build $down
+    for node in $down; do wait_until_ready "$node"; done
+    for node in $nodes; do
+        for other in $nodes; do
+            if [ "$other" != "$node" ] && is_down "$other"; then
+                remedy="repeat the command, which begins with $other"
+                fail "$other is not ready, so $node keeps running"
+            fi
+        done
+        compose up --detach --no-deps --no-build "$node" # Compose keeps a container that is up to date
+        wait_until_ready "$node"
+    done
+    remedy=
+}
+
+keygen() { # FILE, in the format of age-keygen
+    [ ! -e "$1" ] || fail "$1 exists, and backups may need the key in it; nothing was changed"
+    key=$(offline --entrypoint python3 certificates -c \
+        'from pyrage import x25519; key = x25519.Identity.generate(); print(f"# public key: {key.to_public()}\n{key}")')
+    (umask 077 && printf '%s\n' "$key" >"$1")
+    sync "$1"
+    printf '%s\n' "$key" | sed -n 's/^# public key: //p'
+}
+
 case "$*" in
+"keygen "?*)
+    keygen "$2"
+    exit
+    ;;
+upgrade | "upgrade "*)
+    shift
+    upgrade "$@"
+    ;;
+page)
+    trap - HUP INT TERM
+    exec $program --profile status-page run --rm --no-deps --service-ports status-page
+    ;;
 "scale "[35]) scale "$2" ;;
 recover)
     stop_for_recovery

@@ -77,6 +77,7 @@ STEPS = {
     },
     "exhaustive containers": {
         "compose-guide": ["containers/"],
+        "compose-application": ["containers/test_compose_application.py"],
         "memory-limits": ["containers/test_memory_limit.py", "containers/test_sql_memory.py"],
         "kubernetes-guide": ["deployment/"],
     },

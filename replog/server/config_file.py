@@ -55,6 +55,7 @@ from replog.system.permissions import writers_of_open
 from replog.validation import parsing
 
 PREFIX: Final = "REPLOG_"
+ONE_RECIPIENT: Final = PREFIX + "BACKUP_RECIPIENT"
 _NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER")
 """Variables of the commands that talk to a cluster."""
 
@@ -258,10 +259,14 @@ def effective_values(configuration: Configuration) -> dict[str, dict[str, object
     }
 
 
+def all_variables() -> list[str]:
+    """The variable of every setting, including the deprecated ones."""
+    return sorted(PREFIX + name.upper() for section in _SECTIONS.values() for name in _field_kinds(section))
+
+
 def known_variables(environment: Mapping[str, str]) -> list[str]:
     """Variables that configure a node."""
-    known = {PREFIX + name.upper() for section in _SECTIONS.values() for name in _field_kinds(section)}
-    return sorted(known & environment.keys())
+    return [name for name in all_variables() if name in environment]
 
 
 def unknown_variables(environment: Mapping[str, str]) -> list[str]:
@@ -272,9 +277,9 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
 
 def _respelled(environment: Mapping[str, str]) -> Mapping[str, str]:
     """Accept the spelling of `--backup-recipient`: ignoring it would leave backups unencrypted."""
-    found, singular = dict(environment), PREFIX + "BACKUP_RECIPIENT"
-    if found.get(singular) and not found.get(singular + "S"):
-        found[singular + "S"] = found.pop(singular)
+    found = dict(environment)
+    if found.get(ONE_RECIPIENT) and not found.get(ONE_RECIPIENT + "S"):
+        found[ONE_RECIPIENT + "S"] = found.pop(ONE_RECIPIENT)
     return found
 
 

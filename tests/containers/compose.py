@@ -30,7 +30,7 @@ class Compose:
 
     def __init__(self, directory: Path, settings: dict[str, str]) -> None:
         """`settings`: variables that the file knows."""
-        self.directory = directory
+        self.directory, self.settings = directory, settings
         self.name = f"replogtest{os.getpid()}{directory.name}"
         self._command = images.compose_command()
         ports = free_ports(8)
@@ -51,8 +51,18 @@ class Compose:
     def shell(self, script: str) -> str:
         script = script.replace("docker compose", " ".join(self._command))
         # Unlike a timeout of `run`, this also ends the script's children.
-        command = ("timeout", "600", "sh", "-euc", script)
-        return images.run(*command, seconds=660, directory=self.directory, environment=self._environment)
+        command = ("timeout", "900", "sh", "-euc", script)
+        return images.run(*command, seconds=960, directory=self.directory, environment=self._environment)
+
+    def background(self, *command: str) -> subprocess.Popen[str]:
+        return subprocess.Popen(
+            command,
+            cwd=self.directory,
+            env=self._environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
 
     def __call__(self, *arguments: str, seconds: float = 300) -> str:
         return images.run(

@@ -122,7 +122,7 @@ def test_scaling_rotating_and_moving_keep_the_history(project, load, tmp_path):
 
 
 def test_a_restore_undoes_only_the_later_writes(project, load):
-    follow(project, "Continuous backup")
+    follow(project, "Continuous backup", {"upgrade": "upgrade --no-build"})
     founded = check(project, load)
     started = project.container("node1")["StartedAt"]
     wait_for(lambda: project.shell("cluster/compose.sh restore /backups --dry-run"))

@@ -3,7 +3,9 @@
 import os
 import re
 import subprocess
+import sys
 
+import pyrage
 import pytest
 
 from tests import ROOT
@@ -12,6 +14,8 @@ FAKE_DOCKER = """#!/bin/sh
 echo "$*" >> calls
 case "$*" in
     *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
+    *pyrage*) for last; do :; done; "$PYTHON" -c "$last" ;;
+    */dev/stdin) cat >> piped ;;
     *" certificates "*) sh -euc "${8#*;}" ;;
     *"replog status") grep -q "up --detach" calls ;;
     *healthcheck*) echo '{"voters":["node1","node2","node3","node4","node5"]}' ;;
@@ -31,6 +35,7 @@ def run(tmp_path):
 
     def run(arguments, failing="nothing", signal=""):
         environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FAILING": failing, "SIGNAL": signal}
+        environment["PYTHON"] = sys.executable
         command = [ROOT / "cluster/compose.sh", *arguments.split()]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
         return done, (tmp_path / "calls").read_text()
@@ -107,3 +112,25 @@ def test_scaling_up_adds_no_node_that_has_data(run, tmp_path, with_data, is_memb
 
     assert (done.returncode == 0) == ("member set" in calls) == is_member
     assert "reset" not in calls
+
+
+@pytest.mark.parametrize("options", ["--identity a.key --identity=b.key", "--identity=a.key --identity b.key"])
+def test_private_keys_on_the_host_reach_the_restore_through_a_pipe(run, tmp_path, options):
+    (tmp_path / "a.key").write_text("FIRST")
+    (tmp_path / "b.key").write_text("SECOND\n")
+
+    done, calls = run(f"restore /backups {options} --identity /in/container --to-index 7")
+
+    assert done.returncode == 0
+    assert (tmp_path / "piped").read_text().split() == ["FIRST", "SECOND"] * 2
+    assert len(re.findall("/backups --identity=/in/container --to-index 7 .*--identity /dev/stdin", calls)) == 2
+
+
+def test_a_backup_key_is_private_and_never_overwritten(run, tmp_path):
+    first, _ = run("keygen backup.key")
+    key = (tmp_path / "backup.key").read_text()
+    second, _ = run("keygen backup.key")
+
+    assert first.stdout == f"{pyrage.x25519.Identity.from_str(key.splitlines()[-1]).to_public()}\n"
+    assert (tmp_path / "backup.key").stat().st_mode & 0o777 == 0o600
+    assert (second.returncode, second.stdout, (tmp_path / "backup.key").read_text()) == (1, "", key)

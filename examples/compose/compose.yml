@@ -1,0 +1,34 @@
+# Adds the web application to docker-compose.yml. docs/deployment.md is the guide.
+services:
+  certificates:
+    environment:
+      CLIENTS: web:writer:10002 # NAME:ROLE:UID of each client, separated by spaces
+    volumes:
+      - web-certificates:/store/certificates/web
+
+  web:
+    image: ${REPLOG_IMAGE:-replog-node} # the nodes' image has replog, this directory and its requirements
+    entrypoint: ["gunicorn", "web:app", "--bind", "0.0.0.0:8000", "--threads", "8"]
+    user: "10002:10002"
+    read_only: true
+    tmpfs:
+      - /tmp
+    cap_drop:
+      - ALL
+    security_opt:
+      - no-new-privileges:true
+    restart: unless-stopped
+    depends_on:
+      certificates:
+        condition: service_completed_successfully
+    environment:
+      HOME: /tmp
+      REPLOG_ENDPOINTS: node1:7000,node2:7000,node3:7000
+      REPLOG_CERTIFICATES: /certificates
+    volumes:
+      - web-certificates:/certificates:ro
+    ports:
+      - "127.0.0.1:${WEB_PORT:-8000}:8000"
+
+volumes:
+  web-certificates:

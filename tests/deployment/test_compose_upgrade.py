@@ -1,0 +1,82 @@
+"""`cluster/compose.sh upgrade` against a fake Compose, in which a file marks a node as down."""
+
+import os
+import subprocess
+
+import pytest
+
+from tests import ROOT
+
+FAKE_DOCKER = """#!/bin/sh
+for last; do :; done
+case "$*" in
+    *$FAILING*) exit 1 ;;
+    *"ps --all --quiet node4 node5") [ "$SIZE" = 3 ] || echo node4 ;;
+    *"ps --all"*) echo "$last" ;;
+    inspect*) [ ! -e "down-$last" ] || echo >> restarts; cat restarts 2>/dev/null | wc -l ;;
+    *healthcheck*) [ ! -e "down-$6" ] && ! rm "flaky-$6" ;;
+    *" up "*)
+        shift 7
+        echo "$*" >> replaced
+        for node; do rm -f "down-$node"; done
+        eval "$AFTER_UP"
+        ;;
+esac
+"""
+
+
+@pytest.fixture
+def upgrade(tmp_path):
+    """Returns the finished process, and the nodes of each `up`."""
+    for name, text in (("docker", FAKE_DOCKER), ("sleep", "#!/bin/sh\n")):
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o700)
+
+    def run(*options, **variables):
+        (tmp_path / "replaced").write_text("")
+        environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FAILING": "nothing", "SIZE": "3", **variables}
+        command = [ROOT / "cluster/compose.sh", "upgrade", *options]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
+        return done, (tmp_path / "replaced").read_text().splitlines()
+
+    return run
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_nodes_are_replaced_one_at_a_time_despite_a_failed_probe(upgrade, tmp_path, size):
+    for node in ("node1", "node2"):
+        (tmp_path / f"flaky-{node}").touch()
+
+    done, replaced = upgrade(SIZE=str(size))
+
+    assert (done.returncode, replaced) == (0, [f"node{number + 1}" for number in range(size)])
+
+
+@pytest.mark.parametrize("step", ["build certificates", "-T certificates", "config check", "replog check"])
+def test_no_node_is_replaced_after_a_failed_check(upgrade, step):
+    done, replaced = upgrade(FAILING=step)
+
+    assert (done.returncode, replaced) == (1, [])
+    assert "no node was changed" in done.stderr
+
+
+@pytest.mark.parametrize(("option", "step"), [("--no-build", "build certificates"), ("--no-check", "replog check")])
+def test_an_option_skips_its_step(upgrade, option, step):
+    assert upgrade(option, FAILING=step)[0].returncode == 0
+
+
+@pytest.mark.parametrize("broken", ["node1", "node3"])
+def test_no_second_node_is_stopped_and_a_repetition_begins_with_the_first(upgrade, broken):
+    done, replaced = upgrade(AFTER_UP=f"touch down-{broken}")
+
+    assert (done.returncode, replaced) == (1, ["node1"])
+    assert broken in done.stderr
+    done, replaced = upgrade()
+    assert (done.returncode, replaced[0]) == (0, broken)
+
+
+def test_a_majority_that_is_down_is_replaced_together(upgrade, tmp_path):
+    for node in ("node2", "node3"):
+        (tmp_path / f"down-{node}").touch()
+
+    assert upgrade()[1][0] == "node2 node3"
