@@ -214,8 +214,14 @@ warn_of_unknown_settings() {
     done
 }
 
-# Runs in the new image, beside the running node.
-check_application='[ ! -e $REPLOG_DATA_DIR/hard_state ] || replog check "${REPLOG_APP:-kv}" --data-dir $REPLOG_DATA_DIR'
+# Runs in the new image, beside the running node. The key-value store has no code of the user's to check.
+check_new_image() { # yes, or nothing to check only the settings
+    offline --entrypoint sh node1 -euc '
+        settings=$(replog config check --json)
+        app=$(printf %s "$settings" | python3 -c "import json, sys; print(json.load(sys.stdin)[\"process\"][\"app\"])")
+        [ -z "$1" ] || [ "$app" = kv ] || [ ! -e $REPLOG_DATA_DIR/hard_state ] ||
+            replog check "$app" --data-dir $REPLOG_DATA_DIR' check "$1"
+}
 
 upgrade() {
     builds=yes
@@ -232,9 +238,8 @@ upgrade() {
     [ -n "$existing" ] || fail "the cluster has no containers; start it with: $program up --build --detach"
     warn_of_unknown_settings
     [ -z "$builds" ] || compose build certificates
-    compose run --rm -T certificates
-    offline node1 config check >/dev/null
-    [ -z "$checks" ] || offline --entrypoint sh node1 -c "$check_application"
+    compose run --rm -T certificates >/dev/null
+    check_new_image "$checks"
 
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may need all of them.
     nodes=$(current_nodes)

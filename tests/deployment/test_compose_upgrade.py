@@ -52,7 +52,7 @@ def test_nodes_are_replaced_one_at_a_time_despite_a_failed_probe(upgrade, tmp_pa
     assert (done.returncode, replaced) == (0, [f"node{number + 1}" for number in range(size)])
 
 
-@pytest.mark.parametrize("step", ["build certificates", "-T certificates", "config check", "replog check"])
+@pytest.mark.parametrize("step", ["build certificates", "-T certificates", "replog check"])
 def test_no_node_is_replaced_after_a_failed_check(upgrade, step):
     done, replaced = upgrade(FAILING=step)
 
@@ -60,7 +60,7 @@ def test_no_node_is_replaced_after_a_failed_check(upgrade, step):
     assert "no node was changed" in done.stderr
 
 
-@pytest.mark.parametrize(("option", "step"), [("--no-build", "build certificates"), ("--no-check", "replog check")])
+@pytest.mark.parametrize(("option", "step"), [("--no-build", "build certificates"), ("--no-check", "check yes")])
 def test_an_option_skips_its_step(upgrade, option, step):
     assert upgrade(option, FAILING=step)[0].returncode == 0
 
