@@ -21,6 +21,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
@@ -250,6 +251,15 @@ def disk_space(fs: FileSystem, path: str) -> tuple[int, int] | None:
         return None
 
 
+def free_bytes(path: str) -> int:
+    """The bytes that can still be written at `path`.
+
+    A filesystem that reports no size, as some FUSE mounts do, counts as unlimited.
+    """
+    space = disk_space(OS_FILE_SYSTEM, path)
+    return space[0] if space is not None else sys.maxsize
+
+
 class OsFile:
     """A file of the operating system.
 
@@ -429,7 +439,7 @@ def _holder(fd: int, *, is_directory: bool) -> int | None:
     return platform.lock_holder(fd)
 
 
-_NO_DIRECTORY_LOCKS: Final = (errno.EBADF, errno.EINVAL, errno.EISDIR, errno.ENOTSUP, errno.EOPNOTSUPP)
+_NO_DIRECTORY_LOCKS: Final = (errno.EBADF, errno.EINVAL, errno.EISDIR, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS)
 """Errors of flock on a directory where only writable files can be locked (NFS).
 
 The fallback is a lock file in the directory.

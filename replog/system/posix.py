@@ -3,8 +3,8 @@
 macOS has no `fdatasync`, and its `fsync` does not flush the drive's volatile cache, so
 `F_FULLFSYNC` is used. Its `F_PREALLOCATE` reserves blocks without changing the file size.
 
-If a filesystem does not support a call (network shares, USB sticks), the next best one is used. Any
-other error is raised: a failed fsync is never retried.
+If a filesystem does not support a call (network shares, USB sticks), the next best one is used, and
+a hint is skipped. Any other error is raised: a failed fsync is never retried.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import signal
 import struct
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from replog.system import file_removal
@@ -139,7 +139,8 @@ def drop_cache(descriptor: int, length: int = 0) -> None:
     """Hint that the first `length` bytes (0: all) should leave the page cache. No-op on macOS."""
     advise: Callable[[int, int, int, int], None] | None = getattr(os, "posix_fadvise", None)
     if advise is not None:
-        advise(descriptor, 0, length, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined,unused-ignore]
+        with suppress(OSError):  # such as ENOSYS, or EPERM from a sandbox
+            advise(descriptor, 0, length, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined,unused-ignore]
 
 
 def file_number(descriptor: int) -> int:
@@ -176,10 +177,16 @@ def open_directory(path: str, *, follow: bool = True) -> int | None:
 
 
 def sync_directory(path: str) -> None:
-    """Make the directory's entries durable."""
+    """Make the directory's entries durable.
+
+    Shares such as SMB and VirtualBox's have no such call, and leave that to their server.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         _directory_sync(descriptor)
+    except OSError as error:
+        if error.errno not in _UNKNOWN_CALL:
+            raise
     finally:
         os.close(descriptor)
 

@@ -394,8 +394,7 @@ class Log:
             upto = offset - offset % _RELEASED_BYTES
             if upto > self._released_upto and isinstance(file, OsFile):
                 self._released_upto = upto
-                with suppress(OSError):  # only a hint
-                    platform.drop_cache(file.descriptor, upto)
+                platform.drop_cache(file.descriptor, upto)
 
     def _store(self, buffer: Bytes, ends: Sequence[int]) -> int:
         """Write framed entries, rolling over between them as needed.

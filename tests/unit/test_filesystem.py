@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.filesystem import FileSystem, LockHeld, OsFileSystem, join, raw_pwrite
+from replog import wal
+from replog.filesystem import FileSystem, LockHeld, OsFileSystem, free_bytes, join, raw_pwrite
+from replog.system import platform
 from replog.testing.disks.memory_files import MemoryFileSystem
 
 
@@ -109,3 +111,33 @@ def test_a_directory_below_a_file_is_not_made(tmp_path: Path) -> None:
 
 def test_paths_are_joined_with_one_stroke() -> None:
     assert [join("a", "b"), join("a/", "b"), join("/", "b"), join("", "b")] == ["a/b", "a/b", "/b", "b"]
+
+
+def failing(number: int):
+    def call(*_):
+        raise OSError(number, os.strerror(number))
+
+    return call
+
+
+@pytest.mark.parametrize("number", [errno.ENOSYS, errno.EINVAL, errno.EPERM])
+def test_a_log_opens_although_a_hint_is_refused(tmp_path: Path, monkeypatch, number: int) -> None:
+    wal.create(tmp_path / "log")
+    with wal.open(tmp_path / "log") as log:
+        log.append(b"kept")
+    monkeypatch.setattr(os, "posix_fadvise", failing(number), raising=False)
+    monkeypatch.setattr(os, "POSIX_FADV_DONTNEED", 4, raising=False)
+
+    with wal.open(tmp_path / "log") as log:
+        log.append(b"more")
+
+    with wal.Reader(tmp_path / "log") as reader:
+        assert len(list(reader)) == 2
+
+
+def test_a_filesystem_that_reports_no_size_is_not_full(tmp_path: Path, monkeypatch) -> None:
+    for report in (lambda _: (0, 0), failing(errno.ENOSYS)):
+        monkeypatch.setattr(platform, "disk_space", report)
+        assert free_bytes(str(tmp_path)) > 1 << 60
+    monkeypatch.setattr(platform, "disk_space", lambda _: (0, 4096))
+    assert free_bytes(str(tmp_path)) == 0

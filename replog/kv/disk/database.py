@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import re
-import shutil
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import islice
@@ -19,6 +18,7 @@ from time import sleep
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
+from replog import filesystem
 from replog.config import MIB
 from replog.errors import ConfigError, DiskFull, LocalFailure, StateCorrupt, Unavailable
 from replog.text.loggers import named_logger
@@ -167,10 +167,7 @@ class RocksDatabase:
     # -- space --
 
     def free_bytes(self) -> int:
-        try:
-            return shutil.disk_usage(self.path).free - _SPARE_BYTES
-        except OSError as error:
-            raise self._failed(error) from None
+        return filesystem.free_bytes(self.path) - _SPARE_BYTES
 
     def _number(self, name: str) -> int:
         db = self._db

@@ -19,6 +19,8 @@ from replog.kv.disk.database import RocksDatabase
 from replog.sqlite.files import DatabaseFile
 from tests.fault.space.machines import Table
 
+PLENTY = SimpleNamespace(f_frsize=1, f_blocks=2**40, f_bfree=2**40, f_bavail=2**40)
+
 
 def check(machine, directory, count):
     def write():
@@ -37,7 +39,7 @@ def check(machine, directory, count):
         with other.open("r+b") as file:
             file.truncate(other.stat().st_size - free_bytes)
         for _ in range(3):
-            with patch("shutil.disk_usage", return_value=SimpleNamespace(free=2**40)), pytest.raises(DiskFull):
+            with patch("os.statvfs", return_value=PLENTY), pytest.raises(DiskFull):
                 checkpoint()
             assert count(machine) == number
         other.unlink()

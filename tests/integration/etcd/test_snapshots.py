@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -18,6 +17,7 @@ from replog.kv.commands import TO_THE_END
 from replog.kv.etcd.services import maintenance
 from replog.kv.mirror.reading import HistoryLost, read_all
 from replog.rpc.etcd import api_pb2 as pb
+from replog.system import platform
 from tests.integration.etcd.etcd_caller import EtcdCaller
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
 from tests.sweeps import sweep
@@ -100,7 +100,7 @@ async def test_no_client_fills_the_disk_of_the_log_with_copies(
             pass
     monkeypatch.chdir(tmp_path)  # these nodes keep their logs in memory
     Path(etcd.api.node.config.directory).mkdir(parents=True)
-    monkeypatch.setattr(shutil, "disk_usage", lambda directory: SimpleNamespace(free=25_000_000))
+    monkeypatch.setattr(platform, "disk_space", lambda directory: (25_000_000, 1 << 30))
     with pytest.raises(grpc.RpcError, match="a snapshot copy and the log need"):
         await ask(b"", timeout=10).read()
 

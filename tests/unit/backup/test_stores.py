@@ -1,9 +1,10 @@
 """Locations, and the errors of an S3 store. `tests/fault/test_backup_s3.py` uses a real server."""
 
+import errno
 import ssl
 import sys
 import traceback
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from threading import Event, Thread
@@ -15,6 +16,7 @@ from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.config import MIB
 from replog.errors import BackupNotFound, BackupStoreFailed, ConfigError
+from replog.system import posix
 from tests.certificates import Authority
 from tests.s3_server import ACCESS_KEY, SECRET_KEY, use_credentials
 
@@ -229,3 +231,16 @@ def test_without_the_extra_the_error_says_how_to_install_it(server, monkeypatch)
     monkeypatch.setitem(sys.modules, "replog.backup.s3", None)
     with pytest.raises(BackupStoreFailed, match=r"pip install 'replog\[s3\]'"):
         Catalog(server.url)
+
+
+@pytest.mark.parametrize(("number", "is_tolerated"), [(errno.EINVAL, True), (errno.ENOTSUP, True), (errno.EIO, False)])
+def test_a_share_need_not_support_syncing_a_directory(tmp_path, monkeypatch, number, is_tolerated):
+    def sync(_):
+        raise OSError(number, "refused")
+
+    monkeypatch.setattr(posix, "_directory_sync", sync)
+
+    with nullcontext() if is_tolerated else pytest.raises(BackupStoreFailed):
+        open_store(parse_location("DEST", str(tmp_path))).upload("new/one.rbk").commit()
+
+    assert (tmp_path / "new/one.rbk").exists() == is_tolerated

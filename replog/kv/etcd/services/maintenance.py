@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-import shutil
 import tempfile
 from collections.abc import Generator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO, Any, Final, cast
 
+from replog import filesystem
 from replog.config import NodeConfig
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
@@ -237,7 +237,7 @@ def _directory_of(config: NodeConfig) -> str | None:
 
 def _check_free_space(directory: str, store_bytes: int, *, copies: int) -> None:
     """Raise `Refused` if the copy could leave the log, on the same disk, without free space."""
-    free_bytes, wanted_bytes = shutil.disk_usage(directory).free, (1 + 2 * copies) * store_bytes
+    free_bytes, wanted_bytes = filesystem.free_bytes(directory), (1 + 2 * copies) * store_bytes
     if free_bytes < wanted_bytes:
         raise Refused(
             streams.RESOURCE_EXHAUSTED,
