@@ -24,6 +24,7 @@ from cluster.bench.outages import failover
 from cluster.bench.pages import CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
 from cluster.bench.picture import picture
+from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
@@ -198,6 +199,7 @@ SECTIONS: Final = {
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
     "backup": Section(lambda run: backup(run.directory, keys=run.keys, seconds=6 * run.seconds), 50),
+    "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "audit": Section(
         lambda run: audit(run.directory, seconds=run.seconds, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds),

@@ -29,7 +29,7 @@ import msgspec
 from msgspec.structs import replace
 
 from replog.backup import encryption
-from replog.backup.interface import BackupStore, Upload
+from replog.backup.interface import ReadableStore, Upload
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest, Outline
 from replog.cluster_version import check_supported
@@ -107,7 +107,7 @@ class ArchiveWriter:
         self._upload.write(data)
 
 
-def stored_bytes(store: BackupStore, name: str, size_bytes: int) -> Iterator[bytes]:
+def stored_bytes(store: ReadableStore, name: str, size_bytes: int) -> Iterator[bytes]:
     """A file in pieces, of which the first is small."""
     offset = 0
     while wanted := min(size_bytes - offset, _READ_BYTES if offset else _READ_BYTES_FIRST):
@@ -123,7 +123,9 @@ class ArchiveReader:
     Raises `BackupCorrupt`, `BackupKeyMismatch`, `FormatUnknown` or `BackupStoreFailed`.
     """
 
-    def __init__(self, store: BackupStore, name: str, size_bytes: int, identities: Identities = NO_IDENTITIES) -> None:
+    def __init__(
+        self, store: ReadableStore, name: str, size_bytes: int, identities: Identities = NO_IDENTITIES
+    ) -> None:
         self.path = store.describe(name)
         stored = stored_bytes(store, name, size_bytes)
         start = next(stored, b"")

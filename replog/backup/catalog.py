@@ -20,6 +20,7 @@ from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, li
 from replog.backup.location import parse_location
 from replog.backup.manifest import EPOCH, Manifest, Outline, Source, datetime_of, format_time, unix_ms_of
 from replog.backup.point import RestorePoint
+from replog.backup.read_ahead import read_ahead
 from replog.backup.store import open_store
 from replog.backup.verify import Verification, verify_files
 from replog.errors import BackupCorrupt, BackupKeyMismatch, BackupNotFound, ConfigError, FormatUnknown
@@ -246,11 +247,12 @@ class Catalog:
         done, log = 0, backup._log
         if until is not None:  # a wrong clock may have dated an earlier file after it
             log = log[: 2 + max((at for at, part in enumerate(log) if part.unix_ms <= _unix_ms(until)), default=-1)]
-        for part in log:
-            if part.last_index <= done or (since is not None and datetime_of(part.unix_ms) < since):
+        log = [part for part in log if since is None or datetime_of(part.unix_ms) >= since]
+        for part, file in read_ahead(self._store, log):
+            if part.last_index <= done:
                 continue
             with unless_pruned(self._store, part, backup._snapshots):
-                for entry, unix_ms in _timed_entries(part.open(self._store, self._identities)):
+                for entry, unix_ms in _timed_entries(part.open(file, self._identities)):
                     if entry.index > done:
                         yield entry, datetime_of(unix_ms)
             done = part.last_index

@@ -24,11 +24,17 @@ class Upload(Protocol):
         """Discard the file, unless it was committed. Never raises."""
 
 
-class BackupStore(Protocol):
-    """A folder, or a prefix in a bucket."""
+class ReadableStore(Protocol):
+    """The part of a store that is needed to read a known file. Any thread may call it."""
 
     def describe(self, name: str = "") -> str:
         """The path or URL of `name`, for messages."""
+
+    def read(self, name: str, offset: int, length: int) -> bytes: ...
+
+
+class BackupStore(ReadableStore, Protocol):
+    """A folder, or a prefix in a bucket."""
 
     def locate(self, name: str) -> str:
         """As `describe`, with the options that are needed to open it."""
@@ -44,8 +50,6 @@ class BackupStore(Protocol):
 
     def size(self, name: str) -> int | None:
         """The size of a file; None if there is no such file."""
-
-    def read(self, name: str, offset: int, length: int) -> bytes: ...
 
     def upload(self, name: str, *, replace: bool = True, size_hint: int = 0) -> Upload:
         """Begin a file. Without `replace`, its commit fails if the name is taken by then.

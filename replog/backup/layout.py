@@ -23,7 +23,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from replog.backup.archive import SUFFIX, ArchiveReader
-from replog.backup.interface import BackupStore, join
+from replog.backup.interface import BackupStore, ReadableStore, join
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.backup.receipt import SUFFIX_PATTERN, Receipt, read_receipt
@@ -48,7 +48,7 @@ class BackupPart(NamedTuple):
     name: str
     size_bytes: int
 
-    def open(self, store: BackupStore, identities: Identities = NO_IDENTITIES) -> ArchiveReader:
+    def open(self, store: ReadableStore, identities: Identities = NO_IDENTITIES) -> ArchiveReader:
         reader = ArchiveReader(store, self.name, self.size_bytes, identities)
         self._check_name(reader.path, reader.manifest)
         return reader

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
@@ -12,6 +12,7 @@ from replog.backup.interface import BackupStore
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.layout import BackupPart
 from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
+from replog.backup.read_ahead import read_ahead
 from replog.errors import BackupCorrupt
 from replog.storage.outcomes import Mark, thinned
 from replog.types import EntryFrames, Index, SnapshotMeta, Term
@@ -44,6 +45,8 @@ class RestorePoint:
         self._identities = identities
         self._parts = parts
         self._has_fallback = _has_fallback
+        self._advance: Callable[[int], None] = lambda _: None
+        self._kept: dict[str, bytes] = {}
         with self._advising():
             base = parts[0].open(store, identities).manifest
         last = parts[-1].open(store, identities)
@@ -85,7 +88,24 @@ class RestorePoint:
 
     def _snapshot_blocks(self) -> Iterator[bytes]:
         with self._advising():
-            yield from self._parts[0].open(self._store, self._identities).snapshot()
+            for part, file in read_ahead(self._store, self._parts[:1], self._advance):
+                yield from part.open(file, self._identities).snapshot()
+
+    @contextmanager
+    def _reporting(self, progress: Callable[[float, int], None]) -> Iterator[None]:
+        """Report the share and the bytes of one pass over the snapshot and the entries."""
+        read_bytes, total_bytes = 0, sum(part.size_bytes for part in self._parts)
+
+        def advance(size_bytes: int) -> None:
+            nonlocal read_bytes
+            read_bytes += size_bytes
+            progress(min(1.0, read_bytes / total_bytes), read_bytes)
+
+        silent, self._advance = self._advance, advance
+        try:
+            yield
+        finally:
+            self._advance = silent
 
     @contextmanager
     def _advising(self) -> Iterator[None]:
@@ -101,8 +121,8 @@ class RestorePoint:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""
         done, mark = self.snapshot.index, self._base_mark
         self._outcomes = []
-        for part in self._parts[1:]:
-            reader = part.open(self._store, self._identities)
+        for part, file in read_ahead(self._store, self._parts[1:], self._advance, self._kept):
+            reader = part.open(file, self._identities)
             if part.base_index == done:
                 check_continues(reader.path, done, mark, reader.manifest.base_mark)
             joint = done

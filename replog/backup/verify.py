@@ -12,6 +12,7 @@ from replog.backup.keys import Identities
 from replog.backup.layout import BackupPart, unless_pruned
 from replog.backup.manifest import EntryMark
 from replog.backup.point import check_continues
+from replog.backup.read_ahead import read_ahead
 from replog.errors import BackupCorrupt, BackupKeyMismatch, FormatUnknown
 from replog.types import Index
 
@@ -33,10 +34,10 @@ def verify_files(
     defects: list[str] = []
     after_gaps: set[Index] = set()
     marks: dict[Index, EntryMark] = {}
-    for part in sorted({part.name: part for part in parts}.values()):
+    for part, file in read_ahead(store, sorted({part.name: part for part in parts}.values())):
         try:
             with unless_pruned(store, part, parts):
-                reader = part.open(store, identities)
+                reader = part.open(file, identities)
                 for _ in _read(reader, marks):
                     pass
                 if reader.manifest.follows_gap:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import sys
-import time
-from typing import Annotated, Final, Self
+from typing import Annotated
 
 import typer
 
@@ -23,10 +21,10 @@ from replog.cli.output import (
     JSON_OPTION,
     Form,
     Json,
+    ProgressLine,
     emit,
     emit_one,
     format_size,
-    print_progress,
     print_result,
     print_warning,
     progress,
@@ -43,9 +41,6 @@ from replog.errors import (
     TryLater,
 )
 from replog.restore.sources import is_snapshot_file
-
-_PROGRESS_SECONDS: Final = 5.0
-"""The interval of progress lines when standard error is not a terminal."""
 
 app = Commands(name="backup", help="Create, list, verify and restore backups.")
 SourceArgument = Annotated[
@@ -98,31 +93,11 @@ async def _create(where: Where, destination: str, timeout: float, recipients: li
     for address in addresses:
         try:
             async with AdminClient(address, timeout=timeout, tls=where.tls) as admin:
-                with _ProgressLine() as line:
+                with ProgressLine("written") as line:
                     return await admin.create_backup(destination, progress=line.show, recipients=recipients)
         except (TryLater, NodeStopped, PeerRefused) as error:
             errors.append(error)
     raise errors[0]
-
-
-class _ProgressLine:
-    def __init__(self) -> None:
-        self._text = ""
-        self._logged_at = time.monotonic()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self._text:
-            print_progress(self._text, is_last=True)
-
-    def show(self, done: float, size_bytes: int) -> None:
-        self._text = f"{done:4.0%}, {format_size(size_bytes)} written"
-        is_due = time.monotonic() - self._logged_at >= _PROGRESS_SECONDS and not sys.stderr.isatty()
-        print_progress(self._text, is_last=is_due)
-        if is_due:
-            self._logged_at = time.monotonic()
 
 
 @app.command(name="list")

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -15,7 +15,7 @@ from replog.backup import Catalog
 from replog.backup.manifest import format_time
 from replog.cli import values
 from replog.cli.groups import Commands
-from replog.cli.output import JSON_OPTION, Form, emit, print_result, print_warning, say
+from replog.cli.output import JSON_OPTION, Form, ProgressLine, emit, print_result, print_warning, say
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
@@ -27,6 +27,9 @@ from replog.storage.restore import check_target
 from replog.system import platform
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
+
+QUIET_SECONDS: Final = 1.0
+"""A faster pass over the backup shows no progress."""
 
 app = Commands()
 
@@ -81,15 +84,17 @@ def plan_of(source: str, point: PointOptions, keys: KeyOptions, *, skip_hash_che
     """`plan_restore`, with errors that name the options."""
     if point.to_index is not None and point.to_time is not None:
         raise typer.BadParameter("--to-index and --to-time are mutually exclusive")
-    return plan_restore(
-        source,
-        to_index=point.to_index,
-        to_time=_time("--to-time", point.to_time),
-        backup=point.backup,
-        skip_hash_check=skip_hash_check,
-        identities=keys.identity or (),
-        allow_unencrypted=keys.allow_unencrypted,
-    )
+    with ProgressLine("verified", quiet_seconds=QUIET_SECONDS) as line:
+        return plan_restore(
+            source,
+            to_index=point.to_index,
+            to_time=_time("--to-time", point.to_time),
+            backup=point.backup,
+            skip_hash_check=skip_hash_check,
+            identities=keys.identity or (),
+            allow_unencrypted=keys.allow_unencrypted,
+            progress=line.show,
+        )
 
 
 @app.command(short_help="Restore one node of a new cluster.")
@@ -161,8 +166,16 @@ def restore(
             )
         is_new = not os.path.exists(node.directory)
         replaces = check_target(cluster, node, OS_FILE_SYSTEM, force=True)
-        with keeping_owner(node.directory):
-            restore_node(plan, cluster, node, force=force or dry_run, keep_revisions=keep_revisions, dry_run=dry_run)
+        with keeping_owner(node.directory), ProgressLine("restored", quiet_seconds=QUIET_SECONDS) as line:
+            restore_node(
+                plan,
+                cluster,
+                node,
+                force=force or dry_run,
+                keep_revisions=keep_revisions,
+                dry_run=dry_run,
+                progress=line.show,
+            )
         members = ", ".join(f"{name}={address}" for name, address in sorted(cluster.initial_members.items()))
         lines.append(f"target: node {node.node_id} of cluster {cluster.cluster_id} ({members}) in {node.directory}")
         if replaces:

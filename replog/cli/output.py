@@ -17,12 +17,13 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Self
 
 import typer
 
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 WIDTH_WITHOUT_TERMINAL: Final = 120
 _PROGRESS_BYTES_MIN: Final = 32 << 20
+_PROGRESS_SECONDS: Final = 5.0
+"""The interval of progress lines when standard error is not a terminal."""
 
 Json = Mapping[str, object]
 
@@ -90,6 +93,36 @@ def print_progress(line: str, *, is_last: bool) -> None:
         sys.stderr.flush()
     elif is_last:
         say(line, stderr=True)
+
+
+class ProgressLine:
+    """Shows a line such as "40%, 2 MiB written" during a `with` block.
+
+    A job that ends within `quiet_seconds` shows nothing.
+    """
+
+    def __init__(self, verb: str, *, quiet_seconds: float = 0.0) -> None:
+        self._verb = verb
+        self._text = ""
+        self._logged_at = time.monotonic()
+        self._quiet_until = self._logged_at + quiet_seconds
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._text:
+            print_progress(self._text, is_last=True)
+
+    def show(self, done: float, size_bytes: int) -> None:
+        now = time.monotonic()
+        if now < self._quiet_until:
+            return
+        self._text = f"{done:4.0%}, {format_size(size_bytes)} {self._verb}"
+        is_due = now - self._logged_at >= _PROGRESS_SECONDS and not sys.stderr.isatty()
+        print_progress(self._text, is_last=is_due)
+        if is_due:
+            self._logged_at = now
 
 
 def write_data(*fields: bytes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -82,6 +83,7 @@ def plan_restore(
     skip_hash_check: bool = False,
     identities: IdentityArgument = (),
     allow_unencrypted: bool = False,
+    progress: Callable[[float, int], None] | None = None,
 ) -> RestorePlan:
     """Select a point in `source`, and read and verify everything that it needs. Changes nothing.
 
@@ -92,6 +94,7 @@ def plan_restore(
     - `backup`: the name of one backup, if the location has those of several clusters.
     - `skip_hash_check`: accept an etcd database that was copied from a data directory.
     - `identities`, `allow_unencrypted`: for an encrypted backup, as in `replog.backup.Catalog`.
+    - `progress`: receives the share of a backup that has been read, from 0 to 1, and its bytes.
 
     Raises a `BackupError`, `FormatUnknown` or `ConfigError`. Raises `ReplayDiverged` for a SQL
     backup without outcomes that would lose a transaction with this process's SQLite.
@@ -110,7 +113,8 @@ def plan_restore(
         identities=identities,
         allow_unencrypted=allow_unencrypted,
     )
-    last, commands, command_bytes_max = _verify(reader)
+    with reader.reporting(progress):
+        last, commands, command_bytes_max = _verify(reader)
     outcomes = tuple(reader.outcomes())
     warnings = commands.warnings(outcomes, has_state_digest=reader.has_state_digest)
     if commands.last_index and reader.sqlite_version and not outcomes:
@@ -165,6 +169,7 @@ def restore_node(
     keep_revisions: bool = False,
     dry_run: bool = False,
     filesystem: FileSystem = OS_FILE_SYSTEM,
+    progress: Callable[[float, int], None] | None = None,
 ) -> None:
     """Write the data directory of one stopped node of the new cluster. Atomic and durable.
 
@@ -175,6 +180,7 @@ def restore_node(
     - `keep_revisions`: do not advance revisions and fencing tokens, and keep the key history. This
       is safe only if the old cluster accepted no write after the point, as in a migration.
     - `dry_run`: only check the settings and the directory.
+    - `progress`: as for `plan_restore`. The source is read again.
 
     Raises `ConfigError`, `DirectoryLocked`, `StorageError` or the errors of `plan_restore`. The
     directory's data is then unchanged.
@@ -185,15 +191,16 @@ def restore_node(
         raise ConfigError("entry_bytes_max", cluster.entry_bytes_max, allowed)
     if not dry_run:
         reader = plan._reader
-        restore_directory(
-            cluster,
-            node,
-            plan._last,
-            reader.snapshot,
-            reader,
-            reader.entries(),
-            fs=filesystem,
-            force=force,
-            keep_revisions=keep_revisions,
-            outcomes=plan._outcomes,
-        )
+        with reader.reporting(progress):
+            restore_directory(
+                cluster,
+                node,
+                plan._last,
+                reader.snapshot,
+                reader,
+                reader.entries(),
+                fs=filesystem,
+                force=force,
+                keep_revisions=keep_revisions,
+                outcomes=plan._outcomes,
+            )

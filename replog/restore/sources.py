@@ -6,8 +6,8 @@ import hashlib
 import os
 import shutil
 import zlib
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from datetime import UTC, datetime
 from typing import BinaryIO, Final
 
@@ -35,6 +35,8 @@ _READ_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 512
 _SHA256_BYTES: Final = 32
 _SQLITE_HEADER_BYTES: Final = 100
+
+Progress = Callable[[float, int], None]
 
 
 class RestoreSource:
@@ -72,6 +74,10 @@ class RestoreSource:
     def outcomes(self) -> list[Mark]:
         """What the source records of the results of `entries`, which must have been read."""
         return []
+
+    def reporting(self, _progress: Progress | None) -> AbstractContextManager[None]:
+        """Report the progress of the reads in this block, if the source can be a slow store."""
+        return nullcontext()
 
     def _verify_body(self, body: BinaryIO) -> Time:
         try:
@@ -196,6 +202,9 @@ class _Backup(RestoreSource):
 
     def outcomes(self) -> list[Mark]:
         return self._point._outcomes
+
+    def reporting(self, progress: Progress | None) -> AbstractContextManager[None]:
+        return self._point._reporting(progress) if progress is not None else nullcontext()
 
 
 class _ExportedSnapshot(RestoreSource):
