@@ -19,7 +19,7 @@ from replog.objects.recipes.blocks import Blocks
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.lease import Lease, LeaseKeeper
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import LEAVE_SECONDS, RESPONSE_SECONDS, call_with_retries, in_background, shielded
+from replog.objects.recipes.retry import LEAVE_SECONDS, RESPONSE_SECONDS, call_with_retries, detached, in_background
 from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
@@ -391,12 +391,17 @@ class Working(Generic[_T]):
     async def _leave_for(self, user: object, kind: type[BaseException] | None) -> None:
         """`kind` is the type of the exception that the block raised."""
         claim = self._blocks.leave(user)
+        patience = claim.lease.remaining + LEAVE_SECONDS
         was_cancelled = claim.end()
         if kind is None:  # the work is done, and the cluster knows whether the claim still holds
             if was_cancelled:
                 with suppress(asyncio.CancelledError):
                     await asyncio.sleep(0)  # the block ended just before the cancellation reached it
-            await shielded(self._end(claim.job, kind))
+            ending = detached(self._end(claim.job, kind))
+            await asyncio.wait([ending], timeout=patience)
+            if not ending.done():  # it continues, and finishes the job unless that was redelivered
+                raise LeaseLost(claim.name)
+            ending.result()
             return
         await asyncio.wait([in_background(self._end(claim.job, kind))], timeout=LEAVE_SECONDS)
         if was_cancelled and issubclass(kind, asyncio.CancelledError):

@@ -1,6 +1,9 @@
 """A worker learns that it has lost its job before another worker gets it."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from dataclasses import replace
 
 import pytest
 
@@ -69,3 +72,37 @@ def test_a_thread_sees_the_loss_in_its_lease(tmp_path):
             work()
         with pytest.raises(RuntimeError, match="only inside"):
             working.lease.check()
+
+
+@pytest.mark.parametrize(("outage", "is_lost"), [(2, False), (300, True)])
+@virtual_time
+async def test_the_end_of_a_block_waits_for_the_cluster_only_while_the_claim_holds(outage, is_lost):
+    async with cluster(Queue[int]) as nodes:
+        node, loop = nodes.nodes["n1"], asyncio.get_running_loop()
+        await node.call(QUEUE.put, 1)
+        began = loop.time()
+
+        with pytest.raises(replog.LeaseLost, match="job 1") if is_lost else nullcontext():
+            async with node.job(QUEUE, ttl=10):
+                nodes.cut("n1")
+                loop.call_later(outage, nodes.heal)
+
+        assert loop.time() - began < 11
+        await asyncio.sleep(outage + 5)
+        assert await node.read(QUEUE.qsize) == int(is_lost)
+
+
+def test_a_thread_that_has_lost_its_job_leaves_the_block_without_a_quorum(tmp_path):
+    (_, one), (_, other) = alone_in(tmp_path / "n1"), alone_in(tmp_path / "n2")
+    members = replog.ClusterConfig(initial_members={"n1": one.bind_address, "n2": other.bind_address})
+    node = replog.blocking.Node(members, one, Queue[int]())
+    peer = replog.blocking.Node(members, replace(other, node_id="n2"), Queue[int]())
+
+    def work():
+        with (working := node.job(QUEUE, ttl=2)):
+            peer.stop()
+            assert working.lease.lost.wait(30)
+
+    with ThreadPoolExecutor(1) as thread, node, peer:
+        node.call(QUEUE.put, 1)
+        assert isinstance(thread.submit(work).exception(30), replog.LeaseLost)
