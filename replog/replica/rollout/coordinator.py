@@ -417,7 +417,10 @@ class Rollout:
         else:
             remedy = acceptance_remedy(self._node_id, self._directory)
         if absent:
-            remedy = f"Start {', '.join(absent)}, which may have them. If that does not help: {remedy}"
+            remedy = (
+                f"Start {', '.join(absent)}, which may have them; during a restart, just wait. The cluster then"
+                f" continues by itself. Only if that is impossible, or this error persists with all nodes up: {remedy}"
+            )
         return (
             f"no running node has the outcomes of the log {entries}, and the replay with code version {own.version}"
             f" {cause}. {remedy}"

@@ -73,7 +73,7 @@ async def test_the_advice_after_a_kill_in_a_transfer_is_to_start_that_node():
         await asyncio.sleep(2)
         cluster.kill(leader)
         await until(cluster.blocked, "the cluster is blocked")
-        assert f"Start {leader}, which may have them. If that does not help:" in cluster.blocked()[0]
+        assert f"Start {leader}, which may have them; during a restart, just wait." in cluster.blocked()[0]
         await cluster.deploy("fixed", leader)
         await cluster.check("fixed")
 
