@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from itertools import chain
 from time import perf_counter
@@ -12,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_11
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import may_vary, writing_special_method
@@ -24,9 +25,10 @@ from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.dry_run import DryRun
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.muting import muted_logging
-from replog.objects.rollback.undo import ShadowCopy
-from replog.objects.state import SMALL, TINY, Attributes, StateCodec
+from replog.objects.rollback.undo import Attempt, ShadowCopy
+from replog.objects.state import SMALL, TINY, Attributes, StateCodec, first_change
 from replog.system.interrupts import reraise_if_interrupt
+from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 from replog.text.loggers import named_logger
 
 CHECKED_CALLS: Final = 100
@@ -36,6 +38,7 @@ REPEATED_CALLS: Final = 10
 COMPARED_EVERY: Final = 16
 """The shadow copy is compared with the object once in this many catch-ups."""
 
+_ADVANCE: Final = "advance"
 _SLOW_ROLLBACK_SECONDS: Final = 0.01
 _READ_BUDGET: Final = 1_000
 """How many values an `Imprint` records for each query."""
@@ -89,15 +92,40 @@ class Hosted:
         self._catches_up = 0
         self._differed: set[str] = set()
         """The attributes, commands and messages that were already logged."""
+        self._prepared: dict[str, int] = {}
+        """By command, the last count for which `prepare_check` has done its work."""
         instance._replog = Binding(name, self.methods, by)
 
     def runner(
         self, method: ObjectMethod, call_type: type[msgspec.Struct], check: Callable[[bytes], None] | None = None
     ) -> Runner:
         """`check` replaces `note`, and must record the command itself."""
-        note = self.shadow.steps.append if self.shadow is not None else None
+        note = self._note_for(self.shadow, method.name) if self.shadow is not None else None
         encode_result = method.result_encoder(call_type, self._by.cluster_version)
         return Runner(self.instance, method.run, encode_result, check or note, self)
+
+    def _note_for(self, shadow: ShadowCopy, name: str) -> Callable[[bytes | int], None]:
+        return shadow.note_varying if name in self._suspects else shadow.steps.append
+
+    def prepare_check(self, method: ObjectMethod, count: int) -> None:
+        """Make the shadow copy exact before the `count`th call of `method`, if that is checked.
+
+        A refusal can then restore every value of an earlier call. Calls that raise are not counted,
+        and must stay cheap, so this happens once for each count.
+        """
+        if self.shadow is None or not self.shadow.may_differ or self._prepared.get(method.name) == count:
+            return
+        self._prepared[method.name] = count
+        if self._is_first_suspect(method, count) or not has_more_values(vars(self.instance), SMALL // count):
+            moment = [each for each in self.shadow.steps[-1:] if type(each) is Moment]  # the arguments have drawn
+            if self.shadow.catch_up():
+                self._compare(self.shadow)
+            self.shadow.reset()
+            self.shadow.steps += moment
+
+    def _is_first_suspect(self, method: ObjectMethod, count: int) -> bool:
+        """A pass over a large state is affordable for a command that is likely to fail."""
+        return count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self._suspects
 
     def check_call(self, method: ObjectMethod, payload: bytes, count: int) -> None:
         """Check and record the `count`th call of `method`, which has just run.
@@ -107,19 +135,19 @@ class Hosted:
         # The shrinking limit keeps all checks of one method together at about `SMALL` values. They
         # are counted first, because the order in which a survey finds errors differs between nodes.
         if self._by.cluster_version < VERSION_5 or not has_more_values(vars(self.instance), SMALL // count):
-            self._check_state()
+            self._check_state(payload)
         if self.shadow is not None:
             if count <= REPEATED_CALLS:
                 self._check_repeatable(self.shadow, method, payload, count)
-            self.shadow.steps.append(payload)
+            self._note_for(self.shadow, method.name)(payload)
 
-    def _check_state(self) -> None:
+    def _check_state(self, payload: bytes) -> None:
         """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
         try:
             self.state.check_small(self.instance)
         except TypeError:
             if self.shadow is not None and self.shadow.catch_up() and self.state.is_exact(self.shadow.instance):
-                self.shadow.undo_all()
+                self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo_all)
                 raise
 
     def _check_repeatable(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, count: int) -> None:
@@ -129,8 +157,7 @@ class Hosted:
         detected varies between nodes, so it must not affect their states.
         """
         is_tiny = partial(self.state.encode_small, values_max=TINY)
-        # One pass over a large state is affordable for a command that is likely to fail the check.
-        is_suspect = count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self._suspects
+        is_suspect = self._is_first_suspect(method, count)
         if is_suspect and not shadow.catch_up():
             return
         if not (is_suspect or (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance))):
@@ -138,12 +165,15 @@ class Hosted:
         reorderings = (False, True) if is_tiny(self.instance) else (False,)
         try:
             encode_result = method.result_encoder(type(self._decode(payload)), self._by.cluster_version)
-            runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
-            found = next(filter(None, (self._difference(state) for state, _ in runs)), "")
+            # The values of an earlier call must not count against this one.
+            first = shadow.rerun(payload, encode_result, reorder_sets=False)[0] if shadow.may_differ else None
+            with self._distant_clocks(method):
+                runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
+            found = next(filter(None, (self._difference(state, first) for state, _ in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before
             runs, found = [], f"it has raised {type(error).__name__}: {error}"
         if found:
-            shadow.undo_all()
+            self._roll_back(shadow, partial(self._run, payload=payload), shadow.undo_all)
             raise NotRepeatable(f"{method.name} does not do the same on every node: run again, {found}. {ADVICE}")
         one, other = runs[0][1], runs[-1][1]
         if one != other and method.name not in self._differed:
@@ -156,21 +186,34 @@ class Hosted:
                 ADVICE,
             )
 
+    def _distant_clocks(self, method: ObjectMethod) -> AbstractContextManager[None]:
+        """With these, every node finds `int(time.time())`, not only one on which a second ends."""
+        if self._by.cluster_version < VERSION_11 or method.name not in self._suspects:
+            return nullcontext()
+        names = {method.scope.get("__name__", ""), *(cls.__module__ for cls in self._classes)}
+        return shifted_clocks(lambda: DISTANT_SECONDS, [sys.modules[each] for each in names & sys.modules.keys()])
+
     @cached_property
     def _suspects(self) -> set[str]:
-        """The commands whose code refers to a clock or to randomness."""
+        """The commands whose code refers to a clock or to randomness, and `advance` if its does."""
         cls = type(self.instance)
-        return {
-            each.name for function, each in self.methods.items() if each.kind == "command" and may_vary(function, cls)
-        }
+        functions = {each.name: function for function, each in self.methods.items() if each.kind == "command"}
+        return {name for name, each in {**functions, _ADVANCE: cls.advance}.items() if may_vary(each, cls)}
 
-    def _difference(self, state: Attributes) -> str:
-        """How `state`, left by a rerun, differs from the object's; empty if it does not."""
-        changed = self.state.first_change(self.instance, state)
+    @cached_property
+    def _classes(self) -> set[type]:
+        """The classes of the object, of its state and of its arguments."""
+        codecs = chain(self.state.codecs.values(), *(method.codecs for method in self.methods.values()))
+        return {type(self.instance)}.union(*(each.model.classes for each in codecs))
+
+    def _difference(self, state: Attributes, first: Attributes | None = None) -> str:
+        """How the `state` of a rerun differs from `first`, by default the object's; or empty."""
+        first = vars(self.instance) if first is None else first
+        changed = first_change(first, state)
         if changed is None:
             return ""
-        now = vars(self.instance)[changed]
-        return f"{type(self.instance).__name__}.{changed} became {now!r:.100}, and then {state[changed]!r:.100}"
+        name = f"{type(self.instance).__name__}.{changed}"
+        return f"{name} became {first[changed]!r:.100}, and then {state[changed]!r:.100}"
 
     def catch_up(self) -> None:
         """Bring the shadow copy up to date, and occasionally compare it with the object.
@@ -181,26 +224,30 @@ class Hosted:
             return
         is_due = self._catches_up % COMPARED_EVERY == 0
         self._catches_up += 1
-        if not is_due:
-            return
-        now, again = (self.state.encode_small(each) for each in (self.instance, self.shadow.instance))
+        if is_due:
+            self._compare(self.shadow)
+
+    def _compare(self, shadow: ShadowCopy) -> None:
+        """If a small state differs from `shadow`, which has caught up, log that and copy it."""
+        now, again = (self.state.encode_small(each) for each in (self.instance, shadow.instance))
         if now == again or now is None or again is None:
             return
-        state = vars(self.shadow.instance)
-        changed = self.state.first_change(self.instance, state)
+        state = vars(shadow.instance)
+        changed = first_change(vars(self.instance), state)
         if changed is not None:
             if changed not in self._differed:
                 self._differed.add(changed)
                 logger.error(
                     "%s.%s became %.100r, and %.100r when the same commands ran again, so the nodes have different"
                     " states. A command has used randomness, a clock or external state, or the object was changed"
-                    " outside a command",
+                    " outside a command. %s",
                     self.name,
                     changed,
                     vars(self.instance)[changed],
                     state.get(changed),
+                    REPLACEMENTS,
                 )
-            self.shadow.reset()
+            shadow.reset()
 
     def _run(self, instance: Replicated, payload: bytes) -> object:
         try:
@@ -253,19 +300,21 @@ class Hosted:
             if is_refused or not imprint.matches():
                 with suppress(Exception):  # such as a RecursionError; the undo matters more
                     result = Copier().one(result)  # it may be part of what is restored
-                is_undone = self._undo_read(imprint, before[1] if before is not None and is_refused else None)
+                encoded = before[1] if before is not None and is_refused else None
+                is_undone = self._undo_read(imprint, encoded, lambda each: function(each, *arguments))
                 self._report_read(f"{name} {what}", is_refused=is_refused, is_undone=is_undone)
         return result
 
     def _contents(self) -> tuple[int, Attributes | None]:
         return len(vars(self.instance)), self.state.encode_small(self.instance)
 
-    def _undo_read(self, imprint: Imprint, encoded: Attributes | None) -> bool:
+    def _undo_read(self, imprint: Imprint, encoded: Attributes | None, attempt: Attempt) -> bool:
         """Undo all of a change or none, since half of one could corrupt the object."""
         if imprint.restore() and (encoded is None or encoded == self.state.encode_small(self.instance)):
             return True
-        if self.shadow is not None and self.shadow.catch_up():
-            self.shadow.undo_all()
+        shadow = self.shadow
+        if shadow is not None and (encoded is None or not shadow.may_differ) and shadow.catch_up():
+            self._roll_back(shadow, attempt, shadow.undo_all)
             return True
         if encoded is not None:
             self.replace(encoded)()
@@ -283,8 +332,8 @@ class Hosted:
             self._differed.add(message)
             logger.error("%s", message)
 
-    def undo(self, method: ObjectMethod | None, payload: bytes, error: BaseException) -> None:
-        """Roll back the call `payload`, which raised `error`. For `advance`, `method` is None."""
+    def undo(self, method: ObjectMethod | None, payload: bytes, error: BaseException, time: int = 0) -> None:
+        """Roll back the call `payload`, which raised; without a `method`, `advance(time)`."""
         if self.shadow is None or (method is not None and not method.undo):
             return
         try:
@@ -293,29 +342,35 @@ class Hosted:
             elif not self.shadow.catch_up():
                 pass  # the previous state is unknown
             elif method is None:
-                self.shadow.undo()
+                self._roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
             elif obstacle := self._obstacle(self.shadow, method, payload, error):
                 began = perf_counter()
-                self._undo_fully(self.shadow, payload)
+                self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo)
                 self._report_rollback(method, obstacle, perf_counter() - began)
         except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
 
-    def _undo_fully(self, shadow: ShadowCopy, payload: bytes) -> None:
-        # A command that iterates over a set may fail elsewhere on the copy, which proves nothing.
-        has_sets = any(codec.model.has_sets for codec in self.state.codecs.values())
-        if self._by.cluster_version >= VERSION_10 and self._suspects and not has_sets:
-            after, difference = shadow.after_failure(payload), ""
+    def _roll_back(self, shadow: ShadowCopy, attempt: Attempt, copy_back: Callable[[], None]) -> None:
+        """Undo `attempt`, with `copy_back` unless that would replace acknowledged values."""
+        if self._by.cluster_version >= VERSION_10 and shadow.may_differ:
+            after, difference = shadow.after_failure(attempt), ""
             with suppress(TypeError, ValueError, OverflowError, RecursionError):  # the command has left a mess
                 difference = self._difference(after) if after.keys() == vars(self.instance).keys() else ""
-            if difference:
+            # A loop over a set may fail elsewhere on the copy, which proves nothing.
+            has_sets = any(codec.model.has_sets for codec in self.state.codecs.values())
+            if difference and not (has_sets and shadow.may_read_set_order(attempt)):
                 shadow.undo_change(after)
                 if ADVICE not in self._differed:
                     self._differed.add(ADVICE)
-                    logger.error("commands do not do the same on every node: run again, %s. %s", difference, ADVICE)
+                    logger.error(
+                        "commands do not do the same on every node: run again, %s. They are not refused, because each"
+                        " node would find this at another call. %s",
+                        difference,
+                        ADVICE,
+                    )
                 return
-        shadow.undo()
+        copy_back()
 
     def _obstacle(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, error: BaseException) -> str:
         """Why the failed call needs a full rollback; empty if the object has its previous state."""
@@ -327,8 +382,7 @@ class Hosted:
 
     @cached_property
     def _writing_special_method(self) -> str:
-        codecs = chain(self.state.codecs.values(), *(method.codecs for method in self.methods.values()))
-        return writing_special_method({type(self.instance)}.union(*(each.model.classes for each in codecs)))
+        return writing_special_method(self._classes)
 
     def _report_rollback(self, method: ObjectMethod, obstacle: str, seconds: float) -> None:
         if seconds >= _SLOW_ROLLBACK_SECONDS and (subject := f"{method.name}: {obstacle}") not in self._differed:
@@ -359,10 +413,10 @@ class Hosted:
             if len(vars(self.instance)) != self.attributes_count:
                 self.check_attributes()
         except BaseException as error:
-            self.undo(None, b"", error)
+            self.undo(None, b"", error, time)
             raise
         if self.shadow is not None:
-            self.shadow.steps.append(time)
+            self._note_for(self.shadow, _ADVANCE)(time)
 
     def replace(self, state: Attributes, moment: Moment | None = None) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `SnapshotCorrupt`.

@@ -401,8 +401,13 @@ class ObjectMachine(VersionedStateMachine):
         if self._checked.get(method.name) == _REFUSED:
             return hosted.runner(method, arguments)._replace(function=partial(_refuse, method.name))
         if method.undo and self._checked.get(method.name, 0) < CHECKED_CALLS:
-            return hosted.runner(method, arguments, partial(self._check_call, hosted, method))
+            runner = hosted.runner(method, arguments, partial(self._check_call, hosted, method))
+            return runner._replace(function=partial(self._run_checked, hosted, method))
         return hosted.runner(method, arguments)
+
+    def _run_checked(self, hosted: Hosted, method: ObjectMethod, *arguments: Any) -> Any:
+        hosted.prepare_check(method, self._checked.get(method.name, 0) + 1)
+        return method.run(*arguments)
 
     def _check_call(self, hosted: Hosted, method: ObjectMethod, payload: bytes) -> None:
         """Raise `TypeError` if a call has violated the rules for commands."""

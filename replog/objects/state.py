@@ -160,13 +160,6 @@ class StateCodec:
             raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True
 
-    def first_change(self, instance: Replicated, other: Mapping[str, Any]) -> str | None:
-        """The name of the first attribute that differs in `other`, or None."""
-        for name, value in vars(instance).items():
-            if name not in other or comparable(value) != comparable(other[name]):
-                return name
-        return None
-
     def is_exact(self, instance: Replicated) -> bool:
         """Whether the state is small enough to check, and round-trips through a snapshot."""
         try:
@@ -187,6 +180,14 @@ class StateCodec:
             f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
             " class body"
         )
+
+
+def first_change(one: Mapping[str, Any], other: Mapping[str, Any]) -> str | None:
+    """The name of the first attribute of `one` that differs in `other`, or None."""
+    for name, value in one.items():
+        if name not in other or comparable(value) != comparable(other[name]):
+            return name
+    return None
 
 
 def _matches(again: bytes, encoded: msgspec.Raw, is_equivalent: Callable[[bytes, bytes], bool]) -> bool:

@@ -8,6 +8,8 @@ failed command is run on a second copy, and only the places that it changes ther
 from __future__ import annotations
 
 from collections import deque
+from itertools import takewhile
+from operator import eq
 from typing import Any
 
 from replog.objects.encoding import records
@@ -45,7 +47,11 @@ def _mapping(live: dict[Any, Any], before: dict[Any, Any], after: dict[Any, Any]
 
 
 def _sequence(live: Any, before: Any, after: Any) -> Any:
-    items = [*map(without_change, live, before, after), *Copier().each(list(before)[len(after) :])]
+    """The common end is aligned first, because an insertion or a removal has moved it."""
+    now, old, new = list(live), list(before), list(after)
+    moved = sum(takewhile(bool, map(eq, reversed(old), reversed(new))))
+    old, new = old[: len(old) - moved], new[: len(new) - moved]
+    items = [*map(without_change, now, old, new), *Copier().each(old[len(new) :]), *now[len(new) :]]
     live.clear()
     live.extend(items)
     return live

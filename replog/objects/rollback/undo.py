@@ -13,7 +13,7 @@ change anything. If all commands of an object opt out, it has no shadow copy.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NoReturn
 
 from replog.objects.calls import encode
 from replog.objects.moments import Moment, at, current, source_of
@@ -29,6 +29,8 @@ logger = named_logger("replog")
 
 Step = bytes | int | Moment
 """An encoded command, a time that `advance` was called with, or the moment of the next of these."""
+Attempt = Callable[[Replicated], object]
+"""Runs the command, query or `advance` that is being rolled back, on the given object."""
 
 
 class ShadowCopy:
@@ -39,6 +41,8 @@ class ShadowCopy:
         self.steps: list[Step] = []
         self.moment: Moment | None = None
         """The time and seed of the last step that asked for them, which may still be running."""
+        self.may_differ = False
+        """A step that refers to a clock or to randomness has run since both states were equal."""
         self._original = original
         self._run = run
         self.instance = type(original).__new__(type(original))
@@ -47,7 +51,13 @@ class ShadowCopy:
     def reset(self, attributes: dict[str, Any] | None = None) -> None:
         """Restart from the original's state. `attributes` is a copy of it, if there is one."""
         self.steps.clear()
+        self.may_differ = False
         set_state(self.instance, _copy_state(self._original) if attributes is None else attributes)
+
+    def note_varying(self, step: Step) -> None:
+        """Record a step whose replay may store other values."""
+        self.steps.append(step)
+        self.may_differ = True
 
     def catch_up(self) -> bool:
         """Replay the pending steps.
@@ -84,19 +94,27 @@ class ShadowCopy:
 
         Exceptions propagate. `reorder_sets` simulates another node.
         """
-        copy = type(self._original).__new__(type(self._original))
-        set_state(copy, _copy_state(self.instance, _SetReorderer if reorder_sets else Copier))
+        copy = self._copy(_SetReorderer() if reorder_sets else Copier())
         with muted_logging, at(self.moment):
             result = encode_result(self._run(copy, step))
         return vars(copy), result
 
-    def after_failure(self, step: bytes) -> dict[str, Any]:
-        """The state that the failing command `step` leaves in a copy of the shadow copy."""
+    def _copy(self, copier: Copier) -> Replicated:
         copy = type(self._original).__new__(type(self._original))
-        set_state(copy, _copy_state(self.instance))
+        set_state(copy, _copy_state(self.instance, copier))
+        return copy
+
+    def may_read_set_order(self, attempt: Attempt) -> bool:
+        """Whether `attempt` uses a set of the state in a way that can reveal its order."""
+        self.after_failure(attempt, hider := _OrderHider())
+        return hider.was_asked
+
+    def after_failure(self, attempt: Attempt, copier: Copier | None = None) -> dict[str, Any]:
+        """The state that `attempt` leaves in a copy of the shadow copy."""
+        copy = self._copy(copier or Copier())
         with muted_logging, at(self.moment):
             try:
-                self._run(copy, step)
+                attempt(copy)
             except BaseException as error:  # noqa: BLE001 - it is expected to raise
                 reraise_if_interrupt(error)
         return vars(copy)
@@ -119,10 +137,12 @@ class ShadowCopy:
         except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
             state = _copy_state(self.instance)
         set_state(self._original, state)
+        self.may_differ = False
 
     def undo_all(self) -> None:
         """Give the original a copy of the whole state."""
         set_state(self._original, _copy_state(self.instance))
+        self.may_differ = False
 
     def undo_before_version_4(self) -> None:
         """Copy back the attributes whose encoding differs. This misses types and aliases."""
@@ -136,9 +156,9 @@ class ShadowCopy:
                 now[name] = DeepCopier().one(value)
 
 
-def _copy_state(instance: Replicated, copier: type[Copier] = Copier) -> dict[str, Any]:
+def _copy_state(instance: Replicated, copier: Copier | None = None) -> dict[str, Any]:
     try:
-        return copier().attributes(instance)
+        return (copier or Copier()).attributes(instance)
     except RecursionError:
         return DeepCopier().attributes(instance)
 
@@ -163,3 +183,35 @@ class _SetReorderer(Copier):
         for other in others:
             found.remove(other)  # `found -= others` would make the table smaller
         return found
+
+
+class _OrderHider(Copier):
+    """Replaces each set with an `_Unordered`."""
+
+    was_asked = False
+    """Code has tried to use one of them for more than it offers."""
+
+    def one(self, value: Any) -> Any:
+        return _Unordered(super().one(value), self) if type(value) is set else super().one(value)
+
+
+class _Unordered:
+    """Offers only those operations of a set that cannot reveal its order."""
+
+    def __init__(self, members: set[Any], hider: _OrderHider) -> None:
+        self._members, self._hider = members, hider
+        self.add, self.discard, self.remove = members.add, members.discard, members.remove
+        self.update, self.clear = members.update, members.clear
+
+    def __contains__(self, member: object) -> bool:
+        return member in self._members
+
+    def __len__(self) -> int:
+        return len(self._members)
+
+    def _refuse(self, *_: object) -> NoReturn:
+        self._hider.was_asked = True
+        raise TypeError
+
+    __getattr__ = __iter__ = __or__ = __ror__ = __and__ = __rand__ = __sub__ = __rsub__ = __xor__ = __rxor__ = _refuse
+    __lt__ = __le__ = __gt__ = __ge__ = __eq__ = __hash__ = __reduce_ex__ = _refuse

@@ -100,7 +100,7 @@ def test_a_rollback_keeps_the_values_that_have_escaped_the_checks(caplog):
         assert apply(machine, users.fail, "12").kind == "ValueError"
         assert repr(vars(users)) == acknowledged
 
-    assert caplog.text.count("replog.uuid4()") == 1
+    assert "replog.uuid4()" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,176 @@
+"""No rollback changes a value that a caller has seen, even if a second run gives another one."""
+
+from __future__ import annotations
+
+import random
+import time
+import uuid
+from dataclasses import dataclass, field
+from datetime import date
+from time import time as seconds
+
+import pytest
+
+import replog
+from replog.cluster_version import VERSION_10, VERSION_11
+from replog.objects.hosted import REPEATED_CALLS
+from replog.system.shifted_clocks import shifted_clocks
+from tests.unit.objects.samples import alone, apply, encoded
+
+
+@dataclass
+class Stamp:
+    at: int = field(default_factory=lambda: int(time.time()))
+
+
+CLOCKS = {
+    "default": lambda: Stamp().at,
+    "imported": lambda: int(seconds()) // 3600,
+    "date": lambda: date.today().toordinal(),  # noqa: DTZ011
+}
+
+
+class Stamps(replog.Replicated):
+    def __init__(self, size: int = 0) -> None:
+        self.stamps: list[int] = [0] * size
+
+    @replog.command
+    def add(self, clock: str) -> None:
+        self.stamps.append(CLOCKS[clock]() if clock else Stamp().at)
+
+
+def hosted(instance, version=VERSION_11):
+    machine = alone(instance)
+    machine.set_cluster_version(version)
+    return instance, machine
+
+
+def test_a_later_check_leaves_an_earlier_timestamp_alone():
+    stamps, machine = hosted(Stamps(), VERSION_10)
+    apply(machine, stamps.add, "")
+    acknowledged = list(stamps.stamps)
+
+    with shifted_clocks(lambda: 5):
+        apply(machine, stamps.add, "")
+
+    assert stamps.stamps[: len(acknowledged)] == acknowledged
+
+
+@pytest.mark.parametrize("size", [0, 2_000])
+@pytest.mark.parametrize("clock", CLOCKS)
+def test_a_coarse_clock_is_refused_from_the_first_call_on(clock, size):
+    stamps, machine = hosted(Stamps(size))
+    real = time.time, seconds
+
+    assert ["replog.now()" in apply(machine, stamps.add, clock).message for _ in range(12)] == [True] * 12
+    assert stamps.stamps == [0] * size
+    assert (time.time, seconds) == real
+
+
+def test_a_log_of_version_10_replays_with_its_coarse_clock():
+    stamps, machine = hosted(Stamps(), VERSION_10)
+
+    assert apply(machine, stamps.add, "date") is None
+
+
+class Tickets(replog.Replicated):
+    def __init__(self, size: int) -> None:
+        self.ids: list[str] = []
+        self.tags: set[int] = set(range(0, 640, 16))
+        self.counts: dict[int, int] = dict.fromkeys(range(size), 0)
+        self.ticks: int = 0
+
+    @replog.command
+    def issue(self, is_random: bool) -> None:
+        time.monotonic()
+        self.ids.append(uuid.uuid4().hex if is_random else "")
+
+    @replog.command
+    def fail(self) -> None:
+        if 1 not in self.tags:
+            self.tags.add(1)
+        self.ids.pop(0)
+        raise ValueError
+
+    @replog.command
+    def gamble(self) -> None:
+        self.counts[random.randrange(len(self.counts))] += random.getrandbits(60)
+
+    @replog.command
+    def spoil(self) -> None:
+        self.ticks = "no int"
+
+    @replog.command
+    def sweep(self) -> None:
+        for tag in set(self.tags):
+            self.counts[tag // 16] += 1
+            if tag % 48 == 32:
+                raise ValueError
+
+    @replog.query
+    def peek(self) -> None:
+        self.counts[-1] = 0
+
+    def advance(self, time: int) -> None:
+        self.ticks += 1
+        raise ValueError
+
+
+def with_random_ids(size, *, is_random=True):
+    tickets, machine = hosted(Tickets(size))
+    for number in range(REPEATED_CALLS + 3):
+        assert apply(machine, tickets.issue, is_random and number >= REPEATED_CALLS) is None
+    return tickets, machine
+
+
+def state_of(tickets):
+    return {name: value.copy() if name != "ticks" else value for name, value in vars(tickets).items()}
+
+
+@pytest.mark.parametrize(
+    ("how", "size"),
+    [("spoil", 50), *((how, size) for how in ("fail", "gamble", "peek", "advance") for size in (50, 11_000))],
+)
+def test_each_kind_of_rollback_keeps_the_values_that_have_escaped_the_checks(how, size):
+    tickets, machine = with_random_ids(size)
+    acknowledged = state_of(tickets)
+
+    if how == "advance":
+        with pytest.raises(ValueError, match=r"^$"):
+            machine.advance(1)
+    elif how == "peek" and size > 50:
+        machine.query(encoded(tickets.peek))
+    elif how == "peek":
+        with pytest.raises(TypeError, match="must not change"):
+            machine.query(encoded(tickets.peek))
+    else:
+        assert apply(machine, getattr(tickets, how)).kind
+
+    assert vars(tickets) == acknowledged
+
+
+@pytest.mark.parametrize("has_raised", [False, True])
+def test_a_command_is_not_refused_for_the_values_of_another(has_raised):
+    class Counted(Tickets):
+        @replog.command
+        def count(self, step: int) -> None:
+            self.ticks += 1 // step
+
+    tickets, machine = hosted(Counted(5))
+    for number in range(REPEATED_CALLS + 1):
+        if has_raised:
+            apply(machine, tickets.count, 0)
+        apply(machine, tickets.issue, number == REPEATED_CALLS)
+
+    assert apply(machine, tickets.count, 1) is None
+
+
+def test_a_loop_over_a_set_is_rolled_back_wherever_it_fails():
+    tickets, machine = with_random_ids(11_000, is_random=False)
+    apply(machine, tickets.sweep)
+    apply(machine, tickets.issue, False)
+    tickets.tags = set(range(624, -1, -16))  # equal, but in another order than in the shadow copy
+    before = state_of(tickets)
+
+    assert apply(machine, tickets.sweep).kind == "ValueError"
+    assert vars(tickets) == before
