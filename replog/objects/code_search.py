@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import dis
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from datetime import datetime
+from itertools import pairwise
 from random import Random
-from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from replog.objects.encoding import records
+from replog.objects.replicated import Replicated
 from replog.text.source import nested_code
 
 _STORES: Final = frozenset({"STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"})
 _WRITERS: Final = frozenset(
     {"append", "appendleft", "extend", "insert", "add", "update", "setdefault", "sort", "reverse", "rotate", "clear"}
     | {"pop", "popleft", "popitem", "remove", "discard", "move_to_end", "heappush", "heappop", "setattr", "__setattr__"}
+    | {"extendleft", "subtract", "difference_update", "intersection_update", "symmetric_difference_update", "shuffle"}
+    | {"heapify", "heapreplace", "heappushpop", "insort", "insort_left", "insort_right", "delattr", "__setitem__"}
+)
+_FORMATTING: Final = ("__repr__", "__str__", "__format__")
+_COPY_HOOKS: Final = frozenset(
+    {"__copy__", "__deepcopy__", "__getstate__", "__setstate__", "__reduce__", "__reduce_ex__", "__getnewargs__"}
 )
 _NOT_IMPLICIT: Final = frozenset(
     {"__new__", "__init__", "__post_init__", "__attrs_post_init__", "__init_subclass__", "__call__", "__setstate__"}
@@ -56,11 +64,11 @@ def may_vary(function: object, cls: type) -> bool:
         seen[id(each)] = each
         if _is_source(each):
             return True
-        if isinstance(each, type) and _is_application(each.__module__):
+        if isinstance(each, type) and is_application(each.__module__):
             pending += _own_members(each).values()
             pending += [it.factory for it in records.defaults_of(each).values()] if records.is_record(each) else []
         for inner in _functions(each):
-            if _is_application(inner.__globals__.get("__name__", "")):
+            if is_application(inner.__globals__.get("__name__", "")):
                 pending += _named_values(inner, members)
     return False
 
@@ -86,41 +94,105 @@ def _is_source(value: Any) -> bool:
     return module in _RANDOM_MODULES or (module in _SOURCE_MODULES and value.__name__ in _SOURCES)
 
 
-def _is_application(module: str) -> bool:
+def is_application(module: str) -> bool:
+    """Whether `module` is neither in the standard library nor in one that replog supports."""
     package = module.partition(".")[0]
     return package not in _LIBRARIES and package not in sys.stdlib_module_names
 
 
-def writing_special_method(classes: Iterable[type]) -> str:
-    """The name of a special method, such as `__len__`, that seems to change something; or empty."""
-    for cls in classes:
-        members = _own_members(cls)
-        for name in members.keys() - _NOT_IMPLICIT:
-            if name.startswith("__") and name.endswith("__") and _writes(name, members, set()):
-                return f"{cls.__name__}.{name}"
-    return ""
+class SpecialMethods:
+    """Judges the methods that operators, formatting and libraries call, unseen by a dry run.
+
+    Such a method is trusted only if no code that it names can change anything. That code includes
+    the members of all record classes, and the functions of its own package.
+    """
+
+    def __init__(self, classes: Collection[type], defaultdicts: frozenset[str], *, has_nested: bool) -> None:
+        """`classes` are those of an object, of its state and of its arguments.
+
+        `defaultdicts` names the attributes to which a subscript may add a key. With `has_nested`,
+        any subscript may.
+        """
+        self._defaultdicts, self._has_nested = defaultdicts, has_nested
+        self._record_members = [_own_members(cls) for cls in classes if not issubclass(cls, Replicated)]
+        self._writers: dict[type, str] = {}
+        self.writer = next(filter(None, map(self.writer_in, classes)), "")
+        """The name of a special method, such as `__len__`, that may change the state; or empty."""
+        self.has_plain_copies = not any(map(_has_copy_hook, classes))
+        """Whether copying a part of the state runs no application code."""
+        self.has_plain_dumps = not any(self._may_write(it, cls) for cls in classes for it in _serializers(cls))
+        """Whether pydantic's serializers leave the state as it is."""
+
+    def writer_in(self, cls: type) -> str:
+        if cls not in self._writers:
+            members = _own_members(cls)
+            names = (name for name in members.keys() - _NOT_IMPLICIT if name.startswith("__") and name.endswith("__"))
+            found = (name for name in names if self._may_write(members[name], cls, is_formatting=name in _FORMATTING))
+            self._writers[cls] = next((f"{cls.__name__}.{name}" for name in found), "")
+        return self._writers[cls]
+
+    def _may_write(self, member: object, cls: type, *, is_formatting: bool = False) -> bool:
+        codes = list(_reachable_code(member, [_own_members(cls), *self._record_members]))
+        if any(map(_formatting_writes if is_formatting else _writes, codes)):
+            return True
+        names = {name for code in codes for name in code.co_names}
+        # A helper class can hold a `defaultdict` under any name.
+        is_helper = bool(self._defaultdicts) and not (records.is_record(cls) or issubclass(cls, Replicated))
+        meets_defaultdict = self._has_nested or is_helper or not names.isdisjoint(self._defaultdicts)
+        steps = (each for code in codes for each in dis.get_instructions(code))
+        return meets_defaultdict and any(each.opname == "BINARY_SUBSCR" or each.argrepr == "[]" for each in steps)
 
 
-def _writes(name: str, members: dict[str, Any], seen: set[str]) -> bool:
-    seen.add(name)
-    for function in _functions(members[name]):
-        if function.__code__.co_filename.startswith("<") or not _is_application(
-            function.__globals__.get("__name__", "")
-        ):
+def _has_copy_hook(cls: type) -> bool:
+    """Dataclasses and attrs generate some of these methods for a class with slots."""
+    hooks = (it for name, each in _own_members(cls).items() if name in _COPY_HOOKS for it in _functions(each))
+    return any(is_application(each.__globals__.get("__name__", "")) for each in hooks)
+
+
+def _serializers(cls: Any) -> Iterator[object]:
+    if records.is_model(cls):
+        found = cls.__pydantic_decorators__
+        names = (*found.computed_fields, *found.field_serializers, *found.model_serializers)
+        yield from map(_own_members(cls).get, names)
+
+
+def _reachable_code(member: object, scopes: list[dict[str, Any]]) -> Iterator[CodeType]:
+    """The application's code in `member`, and in what it names in `scopes` or in its package."""
+    pending = list(_functions(member))
+    seen: set[FunctionType] = set()
+    while pending:
+        function = pending.pop()
+        module = function.__globals__.get("__name__", "")
+        if function in seen or function.__code__.co_filename.startswith("<") or not is_application(module):
             continue  # such as the `__repr__` of a dataclass
+        seen.add(function)
         for code in nested_code(function.__code__):
-            steps = {each.opname for each in dis.get_instructions(code)}
-            is_writing = not (_WRITERS.isdisjoint(code.co_names) and _STORES.isdisjoint(steps))
-            # Formatting often collects its parts in a local list or dict.
-            if "STORE_ATTR" in steps if name in ("__repr__", "__str__", "__format__") else is_writing:
-                return True
-            if any(_writes(each, members, seen) for each in code.co_names if each in members and each not in seen):
-                return True
-    return False
+            yield code
+            pending += (it for scope in scopes for name in code.co_names for it in _functions(scope.get(name)))
+        named = (it for value in _named_values(function, {}) for it in _functions(value))
+        pending += (it for it in named if (it.__module__ or "").partition(".")[0] == module.partition(".")[0])
+
+
+def _writes(code: CodeType) -> bool:
+    steps = {each.opname for each in dis.get_instructions(code)}
+    return not (_WRITERS.isdisjoint(code.co_names) and _STORES.isdisjoint(steps))
+
+
+def _formatting_writes(code: CodeType) -> bool:
+    """Formatting often collects its parts in a local list or dict, which does not count."""
+    steps = list(dis.get_instructions(code))
+    kinds = {each.opname for each in steps}
+    own = {*code.co_varnames[code.co_argcount + code.co_kwonlyargcount :], *code.co_cellvars}
+    for before, step in pairwise(steps):
+        is_local = before.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) and before.argval in own
+        if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_GLOBAL") and step.argval in _WRITERS and not is_local:
+            return True
+    has_dict = not kinds.isdisjoint({"BUILD_MAP", "BUILD_CONST_KEY_MAP"})
+    return "STORE_ATTR" in kinds or not (has_dict or _STORES.isdisjoint(kinds))
 
 
 def _own_members(cls: type) -> dict[str, Any]:
-    bases = [base for base in reversed(cls.__mro__) if _is_application(base.__module__)]
+    bases = [base for base in reversed(cls.__mro__) if is_application(base.__module__)]
     return {name: value for base in bases for name, value in vars(base).items()}
 
 

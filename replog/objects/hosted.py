@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
@@ -16,13 +16,13 @@ import msgspec
 from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_11
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
-from replog.objects.code_search import may_vary, writing_special_method
+from replog.objects.code_search import SpecialMethods, may_vary
 from replog.objects.encoding import tags
 from replog.objects.encoding.survey import has_more_values
 from replog.objects.moments import REPLACEMENTS, Moment, at
 from replog.objects.replicated import Applying, Binding, Replicated, set_state
 from replog.objects.rollback.copying import Copier
-from replog.objects.rollback.dry_run import DryRun
+from replog.objects.rollback.dry_run import DryRun, close_generators
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.muting import muted_logging
 from replog.objects.rollback.undo import Attempt, ShadowCopy
@@ -85,6 +85,7 @@ class Hosted:
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
         self.shadow = ShadowCopy(instance, self._run) if needs_shadow else None
         self._dry_run = DryRun()
+        self._judged: dict[tuple[frozenset[str], bool], SpecialMethods] = {}
         self.attributes_count = len(vars(instance))
         self._reads = Counter[str]()
         self._is_built_in = cls.__module__.startswith("replog.objects.recipes.")
@@ -337,6 +338,7 @@ class Hosted:
         if self.shadow is None or (method is not None and not method.undo):
             return
         try:
+            close_generators(error)
             if self._by.cluster_version < VERSION_4:
                 self.shadow.undo_before_version_4()
             elif not self.shadow.catch_up():
@@ -374,15 +376,20 @@ class Hosted:
 
     def _obstacle(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, error: BaseException) -> str:
         """Why the failed call needs a full rollback; empty if the object has its previous state."""
-        if self._writing_special_method:
-            return f"{self._writing_special_method} may change the state"
+        special = self._special_methods()
+        if special.writer:
+            return f"{special.writer} may change the state"
         with muted_logging, at(shadow.moment):
             arguments = msgspec.structs.astuple(self._decode(payload))
-            return self._dry_run.obstacle(method.run, arguments, error, shadow.instance, self.instance)
+            return self._dry_run.obstacle(method.run, arguments, error, shadow.instance, self.instance, special)
 
-    @cached_property
-    def _writing_special_method(self) -> str:
-        return writing_special_method(self._classes)
+    def _special_methods(self) -> SpecialMethods:
+        """A command may store the first `defaultdict` at any time."""
+        names = frozenset(name for name, value in vars(self.instance).items() if type(value) is defaultdict)
+        key = names, bool(self.state.nesting_defaultdicts())
+        if key not in self._judged:
+            self._judged[key] = SpecialMethods(self._classes, names, has_nested=key[1])
+        return self._judged[key]
 
     def _report_rollback(self, method: ObjectMethod, obstacle: str, seconds: float) -> None:
         if seconds >= _SLOW_ROLLBACK_SECONDS and (subject := f"{method.name}: {obstacle}") not in self._differed:

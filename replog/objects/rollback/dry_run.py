@@ -10,41 +10,50 @@ Any mutable value is taken for a part of the state unless the run knows where it
 that is given no part of the state cannot change it, so it runs as it is: a regular expression, or
 the constructor of a pydantic model. Python code that is given a part is instrumented in turn.
 
-Operators, iteration and formatting are not intercepted. So the special methods that they call must
-not change the state; `replog.objects.code_search.writing_special_method` looks for ones that do.
+The special methods that operators, iteration, formatting and copying call are not intercepted. So
+they must not change the state; `replog.objects.code_search.SpecialMethods` looks for ones that may.
 """
 
 from __future__ import annotations
 
+import copy
+import json
 import logging
+import operator
 import re
 import sys
 from abc import ABCMeta
 from bisect import bisect_left, bisect_right
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from enum import Enum
-from functools import partial
+from functools import partial, reduce
+from heapq import heappop
 from itertools import chain, islice
 from math import fsum
-from operator import getitem
-from traceback import walk_tb
+from operator import attrgetter, getitem, itemgetter
+from traceback import walk_stack, walk_tb
 from types import (
     BuiltinFunctionType,
     CodeType,
+    FrameType,
     FunctionType,
+    GeneratorType,
     GetSetDescriptorType,
     MemberDescriptorType,
     MethodDescriptorType,
     MethodType,
     MethodWrapperType,
     ModuleType,
+    TracebackType,
     WrapperDescriptorType,
 )
 from typing import Any, Final, NoReturn
 
 import msgspec
 
+from replog.objects.code_search import SpecialMethods, is_application
 from replog.objects.encoding import records
 from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.rollback.copying import IMMUTABLE
@@ -78,8 +87,14 @@ _READING_FUNCTIONS: Final = _COPYING_FUNCTIONS | frozenset(
 )
 _READING_METHODS: Final = frozenset(
     {"get", "keys", "values", "items", "count", "index", "copy", "join", "format", "__contains__", "__len__"}
+    | {"decode", "hex", "startswith", "endswith"}
     | {"issubset", "issuperset", "isdisjoint", "union", "intersection", "difference", "symmetric_difference"}
 )
+_LOOKUP_IN_TEMPLATE: Final = re.compile(r"\{[^{}:!]*[.\[]")
+"""As in `"{0.total}".format(order)`."""
+_REPLACE_IN_TUPLE: Final = records.Default._replace.__code__
+"""All `NamedTuple` classes share this code."""
+_MODEL_DUMPS: Final = ("BaseModel.model_dump", "BaseModel.model_dump_json")
 _REMOVING_METHODS: Final = frozenset({"pop", "popleft", "popitem", "remove", "discard"})
 _NEED_THEIR_CALLER: Final = frozenset(map(id, (locals, globals, vars, dir, eval, exec)))
 _OUTPUT: Final = frozenset(
@@ -107,8 +122,38 @@ _IN_PLACE: Final = tuple(
 )
 
 
-class _Stopped(BaseException):
-    """The next operation could change the state."""
+class _Stopped(GeneratorExit):
+    """The next operation could change the state.
+
+    Python reports any other exception that the `finally` of an abandoned generator raises.
+    """
+
+
+def close_generators(error: BaseException) -> None:
+    """End the generators that the traceback of `error` keeps alive.
+
+    Their `finally` would otherwise run after the rollback, whenever the exception is dropped.
+    """
+    for frame in _frames_of(error):
+        if is_application(frame.f_globals.get("__name__", "")):
+            for value in list(frame.f_locals.values()):
+                if type(value) is GeneratorType:
+                    with suppress(Exception):  # the command has failed already
+                        value.close()
+
+
+def _frames_of(error: BaseException) -> Iterator[FrameType]:
+    """The frames that `error` has ended, and those of the exceptions that they were handling."""
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    yield from frames[1:]  # the first one has caught it
+    seen: set[int] = set()
+    earlier = error.__context__
+    while earlier is not None and id(earlier) not in seen:
+        seen.add(id(earlier))
+        inner, earlier = [frame for frame, _ in walk_tb(earlier.__traceback__)], earlier.__context__
+        # The program may have been handling an unrelated exception when it started the node.
+        if inner and any(frame in frames[1:] for frame, _ in walk_stack(inner[0])):
+            yield from inner
 
 
 class DryRun:
@@ -125,6 +170,7 @@ class DryRun:
         self._defaults: list[tuple[dict[Any, Any], Any]] = []
         """The keys that a `defaultdict` of the state has added when they were read."""
         self._obstacle = ""
+        self._special = SpecialMethods((), frozenset(), has_nested=False)
 
     def obstacle(
         self,
@@ -133,18 +179,20 @@ class DryRun:
         error: BaseException,
         shadow: object,
         live: object,
+        special: SpecialMethods,
     ) -> str:
         """Why `live` needs a rollback after `function` has raised `error`; empty if it does not.
 
         `shadow` has the previous state, and keeps it.
         """
-        self._obstacle, is_repeated = "", False
+        self._obstacle, self._special, is_repeated = "", special, False
         try:
             try:
                 self._adopt(arguments)
                 self._call_instrumented(function, (shadow, *arguments), {})
             except BaseException as again:  # noqa: BLE001 - a command may raise anything
                 reraise_if_interrupt(again)
+                close_generators(again)
                 is_repeated = self._is_same_failure(error, again)
             if self._obstacle or not is_repeated:
                 return self._obstacle or "it was not the command that raised, or it did not raise alike when repeated"
@@ -181,11 +229,12 @@ class DryRun:
     def _stop(self, what: str) -> NoReturn:
         """The cause is recorded, because the command may catch the exception."""
         if not self._obstacle:
-            frame = sys._getframe()
-            while frame.f_back is not None and id(frame.f_code) not in self._own_code:
-                frame = frame.f_back
-            is_found = id(frame.f_code) in self._own_code
-            self._obstacle = f"{frame.f_code.co_filename}, line {frame.f_lineno}, {what}" if is_found else f"it {what}"
+            places = (
+                f"{frame.f_code.co_filename}, line {line},"
+                for frame, line in walk_stack(sys._getframe())
+                if id(frame.f_code) in self._own_code and is_application(frame.f_globals.get("__name__", ""))
+            )
+            self._obstacle = f"{next(places, 'it')} {what}"
         raise _Stopped
 
     # -- what is outside the state ----------------------------------------------------------------
@@ -254,9 +303,34 @@ class DryRun:
         is_clean = self._are_harmless(value) and (type(value) is not dict or self._are_harmless(value.values()))
         return self._note(value, _CLEAN if is_clean else _MIXED)
 
-    def opaque_use(self, value: object) -> object:
-        if not self._is_harmless(value):
-            self._stop("uses a part of the state in a `with` statement or a class pattern")
+    def managed(self, manager: Any) -> object:
+        """`manager` is the subject of a `with` statement."""
+        return manager if self._is_harmless(manager) else _Managed(self, manager)
+
+    def raised(self, error: BaseException | None) -> None:
+        """`contextlib` assigns to the traceback of an exception, which is no part of the state."""
+        self._note(error, _MIXED)
+
+    def matched(self, subject: object, *reads: tuple[Any, ...]) -> object:
+        """Each of `reads` has a pattern's class, the number of its positions, and its keywords."""
+        for cls, count, *keywords in reads if not self._is_harmless(subject) else ():
+            if not _are_plain_fields(cls, (*getattr(cls, "__match_args__", ())[:count], *keywords)):
+                self._stop(f"matches an attribute of {cls.__name__} that is not a field")
+        return subject
+
+    def operate(self, name: str, left: Any, right: Any) -> Any:
+        if name == "mod":
+            self.formatted(right)
+        result = getattr(operator, name)(left, right)
+        are_builtin = all(type(each) in _CONTAINERS or type(each) in _VALUES for each in (left, right))
+        return self.created(result) if are_builtin and type(result) in (list, set, dict, Counter) else result
+
+    def formatted(self, value: Any) -> Any:
+        """`value` is the right side of `%`, whose items a template such as `%(name)s` reads."""
+        cls = type(value)
+        has_own_lookup = type(_class_attribute(cls.__mro__, "__getitem__")) is FunctionType
+        if (cls is defaultdict or has_own_lookup) and not self._is_harmless(value):
+            self._stop(f"formats a {cls.__name__} with `%`")
         return value
 
     def check_update(self, value: Any) -> Any:
@@ -323,6 +397,8 @@ class DryRun:
                 self._defaults.append((owner, key))
             owner[key] = default
             return default
+        if cls is list and type(key) is slice:
+            return self.created(owner[key])
         if cls in _CONTAINERS or records.is_named_tuple(cls):
             return self._found(owner, getitem, key)
         if type(method := _class_attribute(cls.__mro__, "__getitem__")) is not FunctionType:
@@ -347,6 +423,8 @@ class DryRun:
             function, args = function.__func__, (function.__self__, *args)
         cls, key = type(function), id(function)
         if key in _OUTPUT:
+            if args and type(args[-1]) is defaultdict:
+                self.formatted(args[-1])
             return None  # the first run has written it
         if key in _NEED_THEIR_CALLER and not (function is vars and args):
             self._stop(f"calls `{function.__name__}`")
@@ -364,14 +442,40 @@ class DryRun:
         if key in _READING_FUNCTIONS:
             result = function(*args, **self._with_guarded_key(kwargs))
             return self.created(result) if key in _COPYING_FUNCTIONS else result
+        if args and (result := self._copy_or_dump(function, args, kwargs)) is not _ABSENT:
+            return result
         if cls is FunctionType:
             return self._call_instrumented(function, args, kwargs)
         if is_builtin and holder is not None and type(holder) is not ModuleType:
             return self._call_method(function, holder, args, kwargs)
         return self._call_other(function, args, kwargs)
 
-    def _with_guarded_key(self, kwargs: dict[str, Any]) -> dict[str, Any]:
-        return {**kwargs, "key": partial(self.call, kwargs["key"])} if callable(kwargs.get("key")) else kwargs
+    def _copy_or_dump(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a library function that only reads `args[0]`; `_ABSENT` for any other function."""
+        value, special = args[0], self._special
+        is_pydantic = type(function) is FunctionType and function.__module__ == "pydantic.main"
+        name = function.__qualname__ if is_pydantic else ""
+        if function is copy.deepcopy and special.has_plain_copies and len(args) == 1 and not kwargs:
+            self._adopt([result := function(value)])
+            return result
+        if function is copy.copy or name == "BaseModel.model_copy":
+            is_reading = special.has_plain_copies
+        elif function is msgspec.structs.replace:
+            is_reading = records.post_init(type(value)) is None
+        elif function is json.dumps:
+            is_reading = kwargs.get("cls") is None
+            kwargs = self._with_guarded_key(kwargs, "default")
+        elif name in _MODEL_DUMPS:
+            is_reading = special.has_plain_dumps and self._are_harmless(kwargs.values())
+        else:
+            is_reading = type(function) is FunctionType and function.__code__ is _REPLACE_IN_TUPLE
+        if not is_reading:
+            return _ABSENT
+        result = function(*args, **kwargs)
+        return result if result is value else self._note(result, _MIXED)
+
+    def _with_guarded_key(self, kwargs: dict[str, Any], name: str = "key") -> dict[str, Any]:
+        return {**kwargs, name: partial(self.call, kwargs[name])} if callable(kwargs.get(name)) else kwargs
 
     def _call_instrumented(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if function.__code__ not in self._instrumented:
@@ -392,9 +496,13 @@ class DryRun:
     def _call_method(self, method: Any, owner: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a method that is written in C."""
         name, cls = method.__name__, type(owner)
+        if cls is GeneratorType and id(owner.gi_code) in self._own_code:
+            return method(*args, **kwargs)
+        if name == "format" and cls is str and _LOOKUP_IN_TEMPLATE.search(owner):
+            self._stop("reads an attribute or an item in the template of `format`; use an f-string")
         if cls not in _CONTAINERS and cls not in _VALUES and not (name == "__init__" and id(owner) in self._kinds):
             self._stop(f"calls {cls.__name__}.{name} with a part of the state")
-        if name == "get" and args and args[0] in owner:
+        if name in ("get", "setdefault") and args and args[0] in owner:
             return self._found(owner, getitem, args[0])
         if name in _READING_METHODS:
             return self.created(method()) if name == "copy" else method(*args, **kwargs)
@@ -408,6 +516,10 @@ class DryRun:
             return function(args[0] and partial(self.call, args[0]), *args[1:], **kwargs)
         if function is iter and len(args) == 1:
             return iter(*args)
+        if function is heappop and len(args) == 1 and type(args[0]) is list and not args[0]:
+            return heappop([])
+        if type(function) in (attrgetter, itemgetter) and len(args) == 1:
+            return self._get_with(function, args[0])
         if (function is getattr or function is hasattr) and len(args) > 1:
             try:
                 found = self.get_attribute(args[0], args[1])
@@ -421,8 +533,18 @@ class DryRun:
             self._stop(f"passes a part of the state to {getattr(function, '__qualname__', type(function).__name__)}")
         return made
 
+    def _get_with(self, getter: Any, owner: object) -> Any:
+        keys = getter.__reduce__()[1]
+        if type(getter) is itemgetter:
+            found = [self.get_item(owner, key) for key in keys]
+        else:
+            found = [reduce(self.get_attribute, path.split("."), owner) for path in keys]
+        return found[0] if len(found) == 1 else tuple(found)
+
     def _construct(self, cls: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object:
         """None for a class whose constructor cannot be instrumented."""
+        if writer := self._special.writer_in(cls):
+            self._stop(f"passes a part of the state to {cls.__name__}, and {writer} may change it")
         init, has_hook = cls.__init__, records.post_init(cls) is not None
         is_plain = type(cls) in (type, ABCMeta) and type(cls.__new__) is BuiltinFunctionType
         is_generated = type(init) is FunctionType and init.__code__.co_filename == "<string>"
@@ -431,6 +553,12 @@ class DryRun:
                 return None
             made = self._note(cls.__new__(cls, *args), _MIXED)
             self._call_instrumented(init, (made, *args), kwargs)
+            return made
+        if has_hook and is_plain and is_generated and cls.__dictoffset__ and _has_plain_fields(cls):
+            made = self._note(object.__new__(cls), _MIXED)
+            vars(made)["__post_init__"] = partial(self.call, cls.__post_init__, made)  # `__init__` has no source
+            init(made, *args, **kwargs)
+            del vars(made)["__post_init__"]
             return made
         only_stores = (
             (is_plain and (issubclass(cls, BaseException) or (is_generated and _has_plain_fields(cls))))
@@ -454,6 +582,33 @@ def _has_plain_fields(cls: type) -> bool:
     kinds = {type(_class_attribute(cls.__mro__, name)) for name in records.field_names(cls)}
     has_setter = any(hasattr(each, "__set__") for each in kinds - _PLAIN_DESCRIPTORS)
     return not has_setter and (records.is_frozen(cls) or type(cls.__setattr__) is WrapperDescriptorType)
+
+
+def _are_plain_fields(cls: Any, names: tuple[str, ...]) -> bool:
+    """Whether reading `names` from any instance of `cls` runs no application code."""
+    if not names:
+        return True
+    fields = cls._fields if records.is_named_tuple(cls) else records.field_names(cls)
+    kinds = {type(_class_attribute(cls.__mro__, name)) for name in names} - _PLAIN_DESCRIPTORS
+    has_getter = any(hasattr(each, "__get__") for each in kinds)
+    is_plain = set(names) <= set(fields) and not has_getter and type(cls.__getattribute__) is WrapperDescriptorType
+    return is_plain and all(_are_plain_fields(each, names) for each in type.__subclasses__(cls))
+
+
+class _Managed:
+    """Stands in for a context manager that may refer to the state."""
+
+    def __init__(self, guard: DryRun, manager: Any) -> None:
+        self._guard, self._manager = guard, manager
+
+    def __enter__(self) -> Any:
+        return self._guard.call(type(self._manager).__enter__, self._manager)
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> Any:
+        self._guard.raised(error)
+        return self._guard.call(type(self._manager).__exit__, self._manager, kind, error, trace)
 
 
 class _View(tuple[DryRun, Any]):

@@ -8,7 +8,10 @@ the source             becomes
 ``a.b += x``           ``guard.updated_view(a).b += guard.merged(x)``
 ``name += x``          ``guard.check_update(name)``, and then the statement
 ``[x]``, ``{x: y}``    ``guard.created([x])``, likewise for sets and comprehensions
-``with x``             ``with guard.opaque_use(x)``, likewise for a class pattern's subject
+``a + b``              ``guard.operate("add", a, b)``, likewise for ``- * % | & ^``
+``with x``             ``with guard.managed(x)``
+``match x``            ``match guard.matched(x, ...)``, with what its class patterns read
+``def f(**named)``     begins with ``guard.created(named)``
 =====================  ===================================
 
 The whole module is compiled, and never run. That preserves scopes and the mangling of private
@@ -20,6 +23,7 @@ from __future__ import annotations
 import ast
 import linecache
 from collections import Counter
+from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -28,6 +32,16 @@ from replog.text.source import nested_code, parse_source, without_warnings
 
 _GUARD: Final = "<the guard of a dry run>"
 """A constant that stands for the guard, so that the function needs no new variable."""
+_OPERATORS: Final = {
+    ast.Add: "add",
+    ast.Sub: "sub",
+    ast.Mult: "mul",
+    ast.Mod: "mod",
+    ast.BitOr: "or_",
+    ast.BitAnd: "and_",
+    ast.BitXor: "xor",
+}
+"""Those that can create a container or format a string, by their names in `operator`."""
 
 
 def instrumented_code(function: FunctionType, guard: object) -> CodeType | None:
@@ -90,19 +104,34 @@ class _Instrumenter(ast.NodeTransformer):
             case ast.Attribute() | ast.Subscript():
                 node.value = _guarded("view", node.value)
             case ast.AugAssign(ast.Name(name)):
-                node.value = _guarded("merged", node.value)
+                node.value = _merged(node)
                 check = _guarded("check_update", ast.copy_location(ast.Name(name, ast.Load()), node))
                 return [ast.copy_location(ast.Expr(check), node), node]
             case ast.AugAssign(ast.Attribute(ast.Call(args=[owner])) | ast.Subscript(ast.Call(args=[owner])) as target):
-                target.value, node.value = _guarded("updated_view", owner), _guarded("merged", node.value)
+                target.value, node.value = _guarded("updated_view", owner), _merged(node)
             case ast.List(ctx=ast.Load()) | ast.Dict() | ast.Set() | ast.ListComp() | ast.DictComp() | ast.SetComp():
                 return _guarded("created", node)
             case ast.withitem():
-                node.context_expr = _guarded("opaque_use", node.context_expr)
-            case ast.Match() if any(_reads_attributes(each.pattern) for each in node.cases):
-                node.subject = _guarded("opaque_use", node.subject)
+                node.context_expr = _guarded("managed", node.context_expr)
+            case ast.Match():
+                reads = [read for each in node.cases for read in _attribute_reads(each.pattern)]
+                node.subject = _guarded("matched", node.subject, *reads)
+            case ast.BinOp(left, operator, right) if type(operator) in _OPERATORS:
+                symbol = ast.copy_location(ast.Constant(_OPERATORS[type(operator)]), node)
+                return _guarded("operate", symbol, left, right)
+            case ast.FunctionDef(args=ast.arguments(kwarg=ast.arg(name) as named)):
+                note = _guarded("created", ast.copy_location(ast.Name(name, ast.Load()), named))
+                node.body.insert(0, ast.copy_location(ast.Expr(note), named))
         return node
 
 
-def _reads_attributes(pattern: ast.pattern) -> bool:
-    return any(isinstance(each, ast.MatchClass) and (each.patterns or each.kwd_attrs) for each in ast.walk(pattern))
+def _merged(node: ast.AugAssign) -> ast.Call:
+    return _guarded("formatted" if isinstance(node.op, ast.Mod) else "merged", node.value)
+
+
+def _attribute_reads(pattern: ast.pattern) -> Iterator[ast.expr]:
+    """For each class pattern: its class, the number of its positions, and its keywords."""
+    for each in ast.walk(pattern):
+        if isinstance(each, ast.MatchClass) and (each.patterns or each.kwd_attrs):
+            counted = [ast.Constant(len(each.patterns)), *map(ast.Constant, each.kwd_attrs)]
+            yield ast.Tuple([each.cls, *counted], ast.Load())

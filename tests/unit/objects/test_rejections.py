@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import heapq
 import importlib
+import json
 import logging
 import re
 import threading
@@ -18,7 +19,7 @@ from enum import Enum
 from functools import partial, wraps
 from ipaddress import IPv4Address
 from itertools import count
-from operator import setitem
+from operator import attrgetter, itemgetter, setitem
 from pathlib import PurePosixPath
 from typing import NamedTuple
 from uuid import UUID
@@ -70,6 +71,11 @@ class Order:
 class Model(pydantic.BaseModel):
     notes: list[int]
 
+    @pydantic.computed_field
+    @property
+    def size(self) -> int:
+        return len(self.notes)
+
 
 class Struct(msgspec.Struct):
     notes: list[int]
@@ -90,6 +96,24 @@ class Claiming:
 
     def __post_init__(self):
         self.order.total = -1
+
+
+@dataclass
+class Checked:
+    lines: list[int]
+    total: int = 0
+
+    def __post_init__(self):
+        if self.total < 0:
+            raise ValueError("negative")
+
+
+class Draining:
+    def __init__(self, inner):
+        self.inner = inner
+
+    def __bool__(self):
+        return self.inner.pop() is None
 
 
 class Refused(Exception):
@@ -164,6 +188,26 @@ class Shop(replog.Replicated):
         self.numbers.append(5)
         yield
 
+    @contextmanager
+    def translating(self):
+        try:
+            yield self.stock
+        except KeyError as error:
+            raise Refused(self.orders[0]) from error
+
+    @contextmanager
+    def finishing(self):
+        try:
+            yield
+        finally:
+            self.numbers.append(5)
+
+    def counted_lines(self):
+        try:
+            yield from self.lines()
+        finally:
+            self.numbers.append(5)
+
 
 def _sum_lines(s, n):
     needed, total, found = Counter(), 0, []
@@ -233,6 +277,41 @@ def _pattern(s, n):
             pass
 
 
+def _guarded(s, n):
+    with s.translating() as stock:
+        if n == 2:
+            stock[n]
+        if n == 1:
+            raise ValueError
+
+
+def _finishing(s, n):
+    with s.finishing():
+        s.stock[n]
+
+
+def _matches(s, n):
+    match s.orders[n], s.pair:
+        case Order(total=1), Pair([int(_)]):
+            raise ValueError
+
+
+def _leave_a_loop(s, n):
+    for _ in s.counted_lines():
+        raise ValueError
+
+
+def _keep_a_generator(s, n):
+    lines = s.counted_lines()
+    next(lines)
+    raise ValueError
+
+
+def _format_in_place(s, n):
+    text = "%(missing)s"
+    text %= s.credit
+
+
 def _loop_target(s, n):
     for s.orders[0].total in [n + 5]:
         pass
@@ -266,6 +345,18 @@ READS = {
     "locals": _sum_lines,
     "new record": _prepare_order,
     "caught": _catch,
+    "replace": lambda s, n: dataclasses.replace(Checked(s.numbers), total=s.orders[n].total - 1),
+    "replace others": lambda s, n: (s.pair._replace(notes=[]), msgspec.structs.replace(s.struct, notes=[n])),
+    "evolve": lambda s, n: attrs.evolve(s.defined, notes=[n]),
+    "copies": lambda s, n: (copy.copy(s.numbers).pop(), copy.deepcopy(s.orders[n]).lines.pop(), s.numbers[:].pop()),
+    "dumps": lambda s, n: (json.dumps(s.stock, indent=n), s.model.model_dump(), s.model.model_dump_json()),
+    "model copy": lambda s, n: s.model.model_copy(update={"notes": s.numbers}),
+    "context manager": _guarded,
+    "class pattern": _matches,
+    "getters": lambda s, n: (max(s.orders.values(), key=attrgetter("total", "status.name")), itemgetter(n)(s.orders)),
+    "random": lambda s, n: (replog.random().sample(s.numbers, 2), replog.random().choice(s.numbers)),
+    "operators": lambda s, n: ((s.numbers + [n]).pop(), (s.seen - {n}).add(9), "%s" % s.stock, "{0}".format(s.stock)),  # noqa: RUF005, UP030, UP031, UP032
+    "existing key": lambda s, n: s.stock.setdefault(0, n),
 }
 WRITES = {
     "field": lambda s, n: setattr(s.orders[n], "total", 9),
@@ -309,6 +400,21 @@ WRITES = {
     "pattern": _pattern,
     "loop target": _loop_target,
     "slice": _delete,
+    "percent": lambda s, n: "%(missing)s" % s.credit,  # noqa: UP031
+    "percent in place": _format_in_place,
+    "format an item": lambda s, n: "{0[missing]}".format(s.credit),  # noqa: UP030, UP032
+    "format a property": lambda s, n: "{order.touched}".format(order=s.orders[n]),  # noqa: UP032
+    "log a default": lambda s, n: log.error("%(missing)s", s.credit),
+    "writing getter": lambda s, n: attrgetter("touched")(s.orders[n]),
+    "writing dump": lambda s, n: json.dumps(s.orders[n], default=lambda each: each.touched),
+    "part of a copy": lambda s, n: copy.copy(s.orders[n]).lines.append(n),
+    "part of a model copy": lambda s, n: s.model.model_copy().notes.append(n),
+    "part of a sum": lambda s, n: ([s.numbers] * 2)[0].append(n),
+    "replace and claim": lambda s, n: dataclasses.replace(Claiming(Order()), order=s.orders[n]),
+    "special method of a helper": lambda s, n: not Draining(s.numbers),
+    "end of a with": _finishing,
+    "generator in a loop": _leave_a_loop,
+    "generator in a variable": _keep_a_generator,
 }
 WRITES = {f"write: {name}": each for name, each in WRITES.items()}
 
@@ -332,6 +438,7 @@ def states(machine):
     return [exact(copy.deepcopy(vars(instance))) for instance in (each.instance, each.shadow.instance)]
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("name", [*READS, *WRITES])
 def test_the_state_is_unchanged_and_only_a_change_needs_a_rollback(name, rollbacks):
     shop, machine = hosted(Shop())
@@ -385,6 +492,65 @@ def test_a_special_method_that_changes_the_state_is_rolled_back():
     cache, machine = hosted(Cache())
     assert apply(machine, cache.require, 2).kind == "KeyError"
     assert cache.keys == [1]
+
+
+def _note(tags):
+    tags.append("seen")
+    return True
+
+
+@dataclass
+class Tagged:
+    tags: list[str]
+
+    def label(self):
+        self.tags.append("labelled")
+        return "label"
+
+
+SPECIAL_METHODS = {
+    "__contains__": lambda s, key: s.credit[key] > 0,
+    "__len__": lambda s: len(s.item.label()),
+    "__bool__": lambda s: _note(s.item.tags),
+    "__str__": lambda s: s.item.label(),
+    "__deepcopy__": lambda s, _: s.item,
+}
+USES = {
+    "__contains__": lambda s: 5 in s,
+    "__len__": len,
+    "__bool__": bool,
+    "__str__": str,
+    "__deepcopy__": lambda s: copy.deepcopy(s).tags.clear(),
+}
+
+
+@pytest.mark.parametrize("name", SPECIAL_METHODS)
+def test_a_change_that_a_special_method_makes_indirectly_is_rolled_back(name):
+    class Accounts(replog.Replicated):
+        def __init__(self) -> None:
+            self.credit: defaultdict[int, int] = defaultdict(int)
+            self.item: Tagged = Tagged(["new"])
+
+        @replog.command
+        def fail(self) -> None:
+            USES[name](self)
+            raise ValueError
+
+    setattr(Accounts, name, SPECIAL_METHODS[name])
+    accounts, machine = hosted(Accounts())
+    before = states(machine)
+
+    assert apply(machine, accounts.fail).kind == "ValueError"
+    assert states(machine) == before
+
+
+def test_a_change_inside_a_library_is_blamed_on_the_line_that_called_it(monkeypatch, caplog):
+    monkeypatch.setattr("replog.objects.hosted._SLOW_ROLLBACK_SECONDS", 0)
+    shop, machine = hosted(Shop())
+
+    apply(machine, shop.run, [("write: counter", 0)])
+
+    assert f"{__file__}, line {WRITES['write: counter'].__code__.co_firstlineno}," in caplog.text
 
 
 @dataclass
@@ -467,3 +633,15 @@ def test_other_threads_log_during_a_repeated_run(caplog):
         thread.join()
 
     assert caplog.messages == ["elsewhere"]
+
+
+def test_a_generator_of_the_program_survives_a_rejection():
+    shop, machine = hosted(Shop())
+    numbers = (each for each in range(3))
+
+    try:
+        _ = 1 / next(numbers)
+    except ZeroDivisionError:
+        assert apply(machine, shop.require, 9).kind == "LookupError"
+
+    assert next(numbers) == 1
