@@ -19,13 +19,34 @@ from pathlib import Path
 from typing import Final
 
 from cluster.bench.processes import cpu_seconds, rss_bytes
+from replog.cluster_version import NEWEST_VERSION
 from replog.kv import KeyValueClient
 from replog.server.local import LocalCluster
-from replog.sqlite import dbapi
+from replog.sqlite import SQLService, dbapi, protocol
+from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.transfer import import_file
 
 _TABLE: Final = "CREATE TABLE t (id INTEGER PRIMARY KEY, value BLOB)"
 _INSERT: Final = "INSERT INTO t (value) VALUES (?)"
+_COSTLY_SCHEMA: Final = (
+    *(f"CREATE TABLE t{number} (id INTEGER PRIMARY KEY, name TEXT NOT NULL, value)" for number in range(99)),
+    "CREATE TABLE events (id INTEGER PRIMARY KEY, at, day)",
+    """WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r LIMIT 50000)
+    INSERT INTO events (at) SELECT datetime(1600000000 + 601 * n, 'unixepoch') FROM r""",
+)
+_COSTLY: Final = (
+    "UPDATE events SET day = substr(at, 1, 10)",
+    "UPDATE events SET day = CURRENT_TIMESTAMP",
+    "UPDATE events SET day = date(at)",
+    "UPDATE events SET day = date(at, '+1 month')",
+    "UPDATE events SET day = strftime('%Y-%m', at)",
+    "UPDATE events SET day = unixepoch(at)",
+    "UPDATE events SET day = datetime(at, '+1 hour')",
+    "ALTER TABLE tN ADD COLUMN a",
+    "ALTER TABLE tN RENAME COLUMN a TO b",
+    "ALTER TABLE tN DROP COLUMN b",
+    "ALTER TABLE tN RENAME TO uN",
+)
 _VALUE: Final = bytes(100)
 _IN_FLIGHT: Final = (1, 64)
 
@@ -71,6 +92,34 @@ def _local(directory: Path, seconds: float) -> str:
     with closing(sqlite3.connect(directory / "local.db", isolation_level=None, check_same_thread=False)) as db:
         db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {_TABLE}")
         return _Meter().row("Local `sqlite3` inserts", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
+
+
+def _executions(directory: Path, runs: int) -> Iterator[str]:
+    """The least CPU time of each statement in a state machine and in `sqlite3`, which alternate."""
+    directory.mkdir()
+    with closing(SQLService()) as service, closing(sqlite3.connect(directory / "local.db")) as local:
+        service.open(str(directory))
+        service.set_cluster_version(NEWEST_VERSION)
+        local.executescript("PRAGMA journal_mode = WAL; PRAGMA cache_size = -32768; BEGIN")
+
+        def apply(sql: str) -> None:
+            command = protocol.pack(bytes(16), protocol.RunStatements([statement_of(sql, [[]])]))
+            (result,) = service.apply_batch(1, 1, 0, [command])
+            assert isinstance(result, bytes), result
+
+        def both(sql: str) -> Iterator[float]:
+            for execute in (local.execute, apply):
+                began = time.process_time()
+                execute(sql)
+                yield time.process_time() - began
+
+        for sql in _COSTLY_SCHEMA:
+            local.execute(sql)
+            apply(sql)
+        for sql in _COSTLY:
+            samples = [[*both(sql.replace(" tN", f" t{run}").replace(" uN", f" u{run}"))] for run in range(runs)]
+            plain, own = map(min, zip(*samples, strict=True))
+            yield f"| `{sql}` | {plain * 1e3:.1f} | {own * 1e3:.1f} | {own / plain:.1f} |"
 
 
 async def _puts(cluster: LocalCluster, seconds: float) -> AsyncIterator[str]:
@@ -132,6 +181,8 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
             lines += [row async for row in _puts(cluster, seconds)]
         async with _cluster(directory / "sql", "sql") as cluster:
             await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
+        lines += ["", "| Statement | `sqlite3` CPU, ms | Node CPU, ms | Ratio |", "|---|--:|--:|--:|"]
+        await asyncio.to_thread(lines.extend, _executions(directory / "executions", min(1 + int(3 * seconds), 99)))
     if import_mib:
         lines += ["", "| Import | Time | Peak memory added to a node |", "|---|--:|--:|"]
         async with _cluster(directory / "import", "sql") as cluster:

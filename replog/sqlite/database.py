@@ -31,11 +31,10 @@ from replog.sqlite.budget import (
     parameter_steps,
 )
 from replog.sqlite.catalog import Recursion, SchemaInfo, opcodes
+from replog.sqlite.dates import replace_date_function
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, REPLACES, ForeignKeys, OwnWrite
 from replog.sqlite.functions import (
-    CANONICAL_PARTS,
-    CANONICAL_TIME,
     CLOCK_KEYWORDS,
     DATE_FUNCTIONS,
     OF_CONNECTION,
@@ -43,7 +42,6 @@ from replog.sqlite.functions import (
     USE_SET_CLOCK,
     VOLATILE,
     RandomStream,
-    are_plain_modifiers,
     at_time,
     reads_clock,
 )
@@ -95,6 +93,7 @@ _CREATES: Final = {
 } | {sqlite3.SQLITE_CREATE_VTABLE}
 _VIOLATION_COLUMNS: Final = ("table", "rowid", "parent", "fkid")
 _PRAGMA: Final = r"^[\s;]*PRAGMA\b"
+_ADDS_COLUMN: Final = r"(?is)(?!.*(?:\b(?:_rowid_|rowid|oid)\b|RENAME|DROP)).*\bADD\b"
 _DEFERRED: Final = r"\bINITIALLY\s+DEFERRED\b"
 _KEYWORDS: Final = (
     # These two would abort the transaction that holds all commands since the last checkpoint.
@@ -135,6 +134,13 @@ class _Statement(NamedTuple):
     """From cluster version 10 on: its `target_table`."""
     own_write: OwnWrite | None = None
     """From cluster version 11 on, for a write."""
+
+    adds_column: bool = False
+    """From cluster version 11 on: an `ADD COLUMN` that cannot hide a name of the rowid."""
+
+    @property
+    def outdates_guards(self) -> bool:
+        return self.change in ("ALTER", "VIRTUAL") and not self.adds_column
 
     @property
     def writes_sequences(self) -> bool:
@@ -182,6 +188,7 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         is_pragma=bool(re.match(_PRAGMA, words, re.IGNORECASE)),
         may_recurse=may_recurse(sql),
         target=target,
+        adds_column=change == "ALTER" and cluster_version >= VERSION_11 and bool(re.match(_ADDS_COLUMN, sql)),
     )
 
 
@@ -228,6 +235,8 @@ class Database:
         """While a statement is examined, the authorizer adds the columns that it reads."""
         self._is_schema = False
         self._now: datetime | None = None
+        self._clock_values: dict[str, str] = {}
+        """`CURRENT_TIMESTAMP` and the like at `_now`, since SQLite asks again for each row."""
         self._random: RandomStream | Entry | bytes | None = None
         """A seed, until it is first used."""
         self._probe = Probe(connection)
@@ -245,9 +254,10 @@ class Database:
         """It still has the built-in functions."""
         connection.set_authorizer(self._authorize)
         for name in (*VOLATILE, *OF_CONNECTION):
-            connection.create_function(name, -1, partial(self._volatile, name))
+            replacement = self._clock_keyword if name in CLOCK_KEYWORDS else self._volatile
+            connection.create_function(name, -1, partial(replacement, name))
         for name in DATE_FUNCTIONS:
-            connection.create_function(name, -1, self._date_function(name), deterministic=True)
+            replace_date_function(connection, name, self._plain, self._date)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Rows:
         """Run one statement, and return all of its rows.
@@ -418,6 +428,7 @@ class Database:
         """Set `CURRENT_TIMESTAMP` and `'now'` to a time from the command, until it ends."""
         self._require_version_6("set_clock")
         self._now = _EPOCH + timedelta(0, unix_seconds)
+        self._clock_values.clear()
 
     def set_seed(self, seed: bytes) -> None:
         """Restart `random()` and `randomblob()` from `seed`, for the rest of this call.
@@ -500,7 +511,7 @@ class Database:
             self._index_tables = self._internally(index_tables)
         elif statement.change:
             self._probe.note_table(sql)
-        if statement.change in ("ALTER", "VIRTUAL"):  # the triggers must be those that a restart would create
+        if statement.outdates_guards:  # the triggers must be those that a restart would create
             self._internally(partial(unguard_rowids, table=statement.target))
 
     def _run_statement(self, run: Any, sql: str, parameters: object, statement: _Statement) -> Rows:
@@ -527,7 +538,8 @@ class Database:
             cursor.close()  # a statement left active by a failed fetch would block savepoints, commits and DROP
             if statement.change and self._failure is None:
                 self._internally(self._keys.find_actions)
-                self._internally(self._guard_rowids)
+                if statement.change != "ALTER" or statement.outdates_guards:
+                    self._internally(self._guard_rowids)
             if statement.is_definition and self._failure is None:
                 if not statement.change and self._cluster_version >= VERSION_10:  # it may be about a trigger
                     self._internally(self._keys.find_actions)
@@ -577,7 +589,7 @@ class Database:
         raise self._failure from error
 
     def _guard_rowids(self, connection: sqlite3.Connection) -> None:
-        guard_rowids(connection, all_sequences=self._cluster_version >= VERSION_6)
+        guard_rowids(connection, self._cluster_version)
 
     def _internally(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
         """Run statements that the authorizer would refuse the application."""
@@ -688,6 +700,11 @@ class Database:
         is_drop = self._statement.change == "DROP" and trigger is None
         return f"a write while {hazards[name]}" if action in _WRITES and name in hazards and not is_drop else ""
 
+    def _clock_keyword(self, name: str, *arguments: object) -> Any:
+        if self._now is None or arguments:
+            return self._volatile(name, *arguments)
+        return self._clock_values.get(name) or self._clock_values.setdefault(name, self._volatile(name))
+
     def _volatile(self, name: str, *arguments: object) -> Any:
         if name in OF_CONNECTION:
             self._refuse(f"{name}(): it changes at a restart; use RETURNING or rowcount")
@@ -711,23 +728,6 @@ class Database:
         if 2 * size > self._memory_bytes:  # SQLite copies it
             raise MemoryError
         return size
-
-    def _date_function(self, name: str) -> Callable[..., Any]:
-        """`_date`, with shortcuts for the arguments that a bulk update has in each row."""
-        part, is_canonical, first = CANONICAL_PARTS.get(name), CANONICAL_TIME.fullmatch, int(name == "strftime")
-        execute, calls = self._plain.cursor().execute, [f'SELECT "{name}"({",".join("?" * n)})' for n in range(8)]
-
-        def function(*given: Any) -> Any:
-            if first < len(given) < len(calls) and name != "timediff":
-                value = given[first]
-                if part and len(given) == 1 and type(value) is str and is_canonical(value):
-                    return value[part]
-                is_fixed = value[:1].isdigit() if type(value) is str else type(value) is not bytes
-                if is_fixed and are_plain_modifiers(given[first + 1 :]):
-                    return execute(calls[len(given)], given).fetchone()[0]
-            return self._date(name, *given)
-
-        return function
 
     def _date(self, name: str, *given: object) -> Any:
         arguments = at_time(self._now, name, given) if self._now else given

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
-from replog.cluster_version import VERSION_5
+from replog.cluster_version import VERSION_5, VERSION_11
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
@@ -27,6 +27,7 @@ from replog.sqlite.digest import count_rows, digest
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import heap_bytes
+from replog.sqlite.rowids import unguard_rowids
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
@@ -148,7 +149,7 @@ class DatabaseFile:
             self._run(f"PRAGMA {setting}")
         self._truncate_wal()
         self._database._probe.attach()
-        self._database._guard_rowids(connection)
+        self._is_guarded = False  # the triggers depend on the cluster version, which the first batch has
         self._run("BEGIN IMMEDIATE")
         self.pages = PageUsage.of(connection)
         self._database._set_tick()
@@ -269,9 +270,12 @@ class DatabaseFile:
         with as_local_failure(self.path):
             if self._has_batch:
                 self._run("RELEASE batch")
-            if database._cluster_version != cluster_version:
+            if database._cluster_version != cluster_version or not self._is_guarded:
+                if (database._cluster_version >= VERSION_11) != (cluster_version >= VERSION_11):
+                    database._internally(unguard_rowids)
                 database._cluster_version, database._catalog = cluster_version, None
                 database._internally(database._guard_rowids)
+                self._is_guarded = True
             self._run("SAVEPOINT batch")
             database._internally(partial(database._settings.begin_batch, reloads=cluster_version >= VERSION_5))
         self._has_batch, database._is_schema_changed = True, False

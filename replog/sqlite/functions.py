@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Sequence
 from datetime import datetime
-from functools import lru_cache
 from hashlib import sha256, shake_256
 from typing import Final
 
@@ -25,11 +23,6 @@ CLOCK_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "curren
 USE_SET_CLOCK: Final = "use UTC, and call Database.set_clock with a time from the command"
 _LOCAL_TIMES: Final = {"now", "localtime", "utc"}
 _PRECISE_NOW: Final = ("subsec", "subsecond")
-CANONICAL_TIME: Final = re.compile(
-    r"[12][0-9]{3}-(?:0[1-9]|1[0-2])-(?:0[1-9]|1[0-9]|2[0-8]) (?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.0+)?"
-)
-"""Every version of SQLite leaves such a time as it is. They differ on days such as February 30."""
-CANONICAL_PARTS: Final = {"date": slice(10), "time": slice(11, 19), "datetime": slice(19)}
 
 
 def declare_functions(connection: sqlite3.Connection) -> None:
@@ -43,16 +36,6 @@ def reads_clock(name: str, arguments: Sequence[object]) -> bool:
     words = [*map(_word, values)]
     times = words[: 2 if name == "timediff" else 1]  # as a modifier, `subsec` is harmless
     return not words or not _LOCAL_TIMES.isdisjoint(words) or any(word in _PRECISE_NOW for word in times)
-
-
-def are_plain_modifiers(modifiers: tuple[object, ...]) -> bool:
-    """Whether none of them needs the clock or the time zone."""
-    return all(type(each) is str and len(each) < 64 and _is_plain(each) for each in modifiers)
-
-
-@lru_cache(maxsize=256)
-def _is_plain(modifier: str) -> bool:
-    return _word(modifier) not in _LOCAL_TIMES
 
 
 def at_time(now: datetime, name: str, arguments: Sequence[object]) -> list[object]:

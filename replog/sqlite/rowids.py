@@ -9,6 +9,8 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
+from replog.cluster_version import VERSION_6, VERSION_11
+
 ROWID_MAX: Final = 2**63 - 2**40
 """The largest rowid that a command may choose. The rest is left for SQLite to count up."""
 TOO_LARGE: Final = f"a rowid above {ROWID_MAX}: SQLite would run out of them; use another column"
@@ -24,20 +26,29 @@ _UNGUARDED: Final = r"""
 """
 
 
-def guard_rowids(connection: sqlite3.Connection, *, all_sequences: bool) -> None:
+def guard_rowids(connection: sqlite3.Connection, cluster_version: int) -> None:
     """Add the triggers to each ordinary table that lacks them.
 
-    With `all_sequences`, a table with AUTOINCREMENT counts as ordinary whatever its name.
+    From cluster version 6 on, a table with AUTOINCREMENT counts as ordinary whatever its name.
+    From version 11 on, only an update that may set the rowid has a trigger, which would make any
+    other several times slower.
     """
-    for (table,) in connection.execute(_UNGUARDED, [all_sequences]).fetchall():
+    for (table,) in connection.execute(_UNGUARDED, [cluster_version >= VERSION_6]).fetchall():
         rowid = rowid_of(connection, table)
         if rowid is None:
             continue
-        for event, is_changed in (("INSERT", "1"), ("UPDATE", f"new.{rowid} != old.{rowid}")):
+        of = f" OF {', '.join(_rowid_aliases(connection, table))}" if cluster_version >= VERSION_11 else ""
+        for event, columns, is_changed in (("INSERT", "", "1"), ("UPDATE", of, f"new.{rowid} != old.{rowid}")):
             connection.execute(
-                f"CREATE TEMP TRIGGER {quoted(f'_replog_{event}_{table}')} BEFORE {event} ON main.{quoted(table)}"
-                f" WHEN new.{rowid} > {ROWID_MAX} AND {is_changed} BEGIN SELECT RAISE(ABORT, '{TOO_LARGE}'); END"
+                f"CREATE TEMP TRIGGER {quoted(f'_replog_{event}_{table}')} BEFORE {event}{columns}"
+                f" ON main.{quoted(table)} WHEN new.{rowid} > {ROWID_MAX} AND {is_changed}"
+                f" BEGIN SELECT RAISE(ABORT, '{TOO_LARGE}'); END"
             )
+
+
+def _rowid_aliases(connection: sqlite3.Connection, table: str) -> list[str]:
+    described = connection.execute(f"PRAGMA main.table_info({quoted(table)})").fetchall()
+    return [*_NAMES, *(quoted(name) for _, name, *_, is_key in described if is_key)]
 
 
 def unguard_rowids(connection: sqlite3.Connection, table: str = "") -> None:

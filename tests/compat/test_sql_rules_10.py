@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from replog.cluster_version import VERSION_9, VERSION_10
+from replog.cluster_version import VERSION_9, VERSION_10, VERSION_11
 from replog.sqlite import Database, SQLService, protocol
 from replog.sqlite.protocol import RunStatements, Statement
 
@@ -47,7 +47,7 @@ def test_a_child_table_can_be_changed_while_keys_are_off(statements, is_allowed,
     assert succeeds(service, version, *FAMILY, *statements) == (is_allowed and version == VERSION_10)
 
 
-@pytest.mark.parametrize("version", [VERSION_9, VERSION_10])
+@pytest.mark.parametrize("version", [VERSION_9, VERSION_10, VERSION_11])
 def test_altered_tables_keep_the_limit_on_rowids(version, service):
     changes = ["ALTER TABLE [C] RENAME TO d", "CREATE TABLE c (x)", "ALTER TABLE d ADD rowid", "ALTER TABLE d ADD y"]
     assert succeeds(service, version, *FAMILY, *changes)
@@ -56,10 +56,36 @@ def test_altered_tables_keep_the_limit_on_rowids(version, service):
 
 
 def test_the_shortcuts_of_date_functions_give_the_results_of_sqlite():
-    days = ["2024-02-28", "2023-02-30", "1000-01-01", "2999-12-01", "2024-13-01"]
+    days = ["2024-02-28", "2023-02-30", "1000-01-01", "2999-12-01", "2024-13-01", "2023-01-31", "2023-04-31"]
     times = ["", " 23:59:59", " 00:00:00.000000", " 23:59:59.9999", " 24:00:00", " 10:00:00+02:00", " 10:00:00\n"]
-    values = [*map("".join, itertools.product(days, times)), None, 2460000.5, 17, b"2024-01-01", "", "٣"]
+    times += [
+        "T13:14:15",
+        " 23:59:59.998999",
+        " 07:08:09.5",
+        " 07:08:09.",
+        " 07:08:09.5Z",
+        " 07:08",
+        " 07",
+        "x07:08:09",
+    ]
+    times += [" 07:08:0", " 07:08:09Z", " 07:08:09+02", " 00:08:09"]
+    values = [
+        *map("".join, itertools.product(days, times)),
+        None,
+        2460000.5,
+        17,
+        b"2024-01-01",
+        "",
+        "٣",
+        86_399,
+        -1,
+        2**34 - 1,
+    ]
     calls = ["date(?)", "time(?)", "datetime(?)", "datetime(?, '+1 hour')", "julianday(?)", "strftime('%j', ?, 1)"]
+    moves = ["", ", '+1 month'", ", '-9000 years'", ", '+8000 years'", ", 'start of year', 'weekday 3'", ", '1.5 days'"]
+    formats = [f"strftime('{text}', " for text in ("%Y-%m %W", "%M", "%f", "%s", "%J")]
+    starts = [*formats, "date(", "time(", "datetime(", "julianday(", "unixepoch("]
+    calls += [f"{start}?{unit}{move})" for start in starts for unit in ("", ", 'unixepoch'") for move in moves]
     with (
         closing(sqlite3.connect(":memory:")) as plain,
         closing(sqlite3.connect(":memory:")) as replaced,

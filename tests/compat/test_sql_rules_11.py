@@ -86,3 +86,15 @@ def test_a_counter_can_be_set_within_the_limit_on_rowids(tmp_path):
                 run(machine, f"python:with suppress(Exception): db.execute({f'UPDATE sqlite_sequence SET {change}'!r})")
         run(machine, "INSERT INTO n VALUES (NULL)")
         assert rows(machine, "SELECT id FROM n") == "[(42,)]"
+
+
+@pytest.mark.parametrize("first_version", [VERSION_10, VERSION_11])
+def test_only_an_update_of_the_rowid_has_a_trigger(first_version, tmp_path):
+    with opened(tmp_path, first_version) as machine:
+        run(machine, "CREATE TABLE n (id INTEGER PRIMARY KEY, v); INSERT INTO n VALUES (1, 1)")
+        machine.set_cluster_version(VERSION_11)
+        run(machine, "ALTER TABLE n RENAME id TO Number; ALTER TABLE n ADD w")
+        for column in ("NUMBER", "rowid", "oid", "_rowid_"):
+            with pytest.raises(RefusedSQL, match="rowid above"):
+                run(machine, f"UPDATE n SET v = 2, {column} = {LAST}")
+        assert "Program" not in repr(machine._submit(lambda: machine._file._run("EXPLAIN UPDATE t SET x = 1")).result())
