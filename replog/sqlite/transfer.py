@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.sqlite import unsupported
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
 from replog.sqlite.protocol import OWN_TABLES, ExportFile, Statement
@@ -61,7 +62,9 @@ def import_file(connection: Connection, path: Path) -> int:
                 connection.execute(sql)
         finally:
             connection.rollback()
-        return max(0, connection._open().write(plan.statements(), sequences=plan.sequences).rowcount)
+        reply = connection._open().write(plan.statements(), sequences=plan.sequences)
+        unsupported.report(source.execute(unsupported.SCHEMA_QUERY))
+        return max(0, reply.rowcount)
 
 
 @contextmanager

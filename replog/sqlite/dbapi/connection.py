@@ -6,7 +6,7 @@ import os
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -15,6 +15,7 @@ from replog.blocking.access import BlockingAccess
 from replog.blocking.client import ReplogClient
 from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
+from replog.sqlite import unsupported
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.emulation import LAST_ROWID, legacy_rename, renames_table, with_last_rowid
@@ -114,6 +115,9 @@ class Connection:
         """None after `executemany`, whose reply does not have it."""
         self._ends_at_release = False
         """A savepoint has begun the transaction."""
+        self._definitions: list[str] = []
+        """The schema changes that have not been checked for objects that will fail."""
+        self._is_in_script = False
 
     @property
     def isolation_level(self) -> str | None:
@@ -183,11 +187,14 @@ class Connection:
         if self._transaction is not None:
             self._transaction.commit()
             self._transaction = None
+            self._report_schema(is_complete=len(self._definitions) > 1)
 
     def rollback(self) -> None:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
         self._open().delete_spools()
         transaction, self._transaction = self._transaction, None
+        if not self._is_in_script:
+            self._definitions = []
         if transaction is not None:
             transaction.unlock()
 
@@ -210,6 +217,28 @@ class Connection:
     @property
     def _keys_off(self) -> bool:
         return self._settings.keys_off
+
+    @contextmanager
+    def _running_script(self) -> Iterator[None]:
+        """The schema is checked once, after the last statement."""
+        self._is_in_script = True
+        try:
+            yield
+        finally:
+            self._is_in_script = False
+        self._report_schema(is_complete=True)
+
+    def _report_schema(self, *, is_complete: bool) -> None:
+        if not self._definitions or self._is_in_script or self._transaction is not None:
+            return
+        definitions, self._definitions = self._definitions, []
+        if any(map(unsupported.is_suspect, definitions)):
+            names = {name for sql in definitions for name in unsupported.defined_names(sql)}
+            with suppress(sqlite3.Error):  # the commit has succeeded
+                channel, step = self._open(), SQLStep(StepKind.READ, statement_of(unsupported.SCHEMA_QUERY, [[]]))
+                unsupported.report(
+                    channel.rows(channel.query(Read(channel.serial(), [step]))), names, is_complete=is_complete
+                )
 
     def _open(self) -> SQLChannel:
         if self._channel is None:
@@ -241,6 +270,9 @@ class Connection:
             reply = self._run(sql, kind, bindings)
         if reply.lastrowid is not None:
             self._last_rowid = reply.lastrowid
+        if kind == "definition":
+            self._definitions.append(sql)
+            self._report_schema(is_complete=False)
         return reply
 
     def _rename_as_legacy(self, sql: str) -> SQLReply:

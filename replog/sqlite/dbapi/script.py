@@ -15,7 +15,7 @@ import re
 import sqlite3
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from itertools import count, islice
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -36,6 +36,7 @@ class ScriptConnection(Protocol):
     @property
     def in_transaction(self) -> bool: ...
     def execute(self, sql: str, parameters: Any = (), /) -> Iterator[Any]: ...
+    def _running_script(self) -> AbstractContextManager[None]: ...
     def commit(self) -> None: ...
     def rollback(self) -> None: ...
 
@@ -91,6 +92,10 @@ class Script:
 
     def run(self, statements: Iterable[str]) -> None:
         self._unread = _located(statements)
+        with self._connection._running_script():
+            self._run_all()
+
+    def _run_all(self) -> None:
         try:
             while self._has_ahead(0):
                 self._run(self._ahead.popleft())

@@ -26,7 +26,7 @@ from typing import Any, BinaryIO, Final, TypeVar, final
 
 from replog.cluster_version import VERSION_8
 from replog.errors import DiskFull, LocalFailure, QueryFailed
-from replog.sqlite import protocol
+from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
 from replog.sqlite.failures import free_bytes_in, temporary_directory
 from replog.sqlite.files import FILE_NAME
@@ -592,7 +592,18 @@ class SQLService(SQLiteStateMachine):
         # Counts of changes: all, those in the last checkpoint, and those that a reader waits for.
         self._changes, self._flushed, self._wanted = int(record is None), 0, 0
         self._speculation = self._new_speculation()
+        self._report_schema()
         return record
+
+    def _report_schema(self) -> None:
+        """A restored or upgraded database arrives without a client that could be warned."""
+
+        def read() -> list[Any]:
+            with suppress(sqlite3.Error):  # the next command meets the same fault
+                return self._file._run(unsupported.SCHEMA_QUERY)
+            return []
+
+        unsupported.report(self._submit(read).result())
 
     def _start_readers(self) -> None:
         self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
@@ -647,6 +658,7 @@ class SQLService(SQLiteStateMachine):
         wait([self._submit(bool)])  # ends the speculation, unless the connection has failed
         self._speculation = self._new_speculation()
         super().restore(source)
+        self._report_schema()
         self._flushed = self._changes
 
     def close(self) -> None:

@@ -1,0 +1,66 @@
+"""A schema that will fail when it is used is reported when it arrives."""
+
+import io
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from replog.sqlite import SQLService
+from replog.sqlite.transfer import export_file, import_file
+
+SOUND = [
+    "CREATE TABLE p (id INTEGER PRIMARY KEY, name, at DEFAULT (datetime('now')), zone DEFAULT ('utc'))",
+    "CREATE TABLE changes (p REFERENCES p, size AS (length(p)))",
+    "CREATE VIEW here AS SELECT datetime(at, 'localtime') FROM p",
+    "CREATE TRIGGER noted AFTER INSERT ON p BEGIN INSERT INTO changes (p) VALUES (date('now')); END",
+]
+UNSOUND = {
+    "table local": "CREATE TABLE local (at DEFAULT (datetime('now', 'LocalTime')))",
+    "table token": "CREATE TABLE token (id DEFAULT (uuid()))",
+    "table past": "CREATE TABLE past (day CHECK (day < date('now')))",
+    "table by name": 'CREATE TABLE "by name" (name REFERENCES p (name))',
+    "view matches": "CREATE VIEW matches AS SELECT * FROM p WHERE name REGEXP 'a'",
+    "view sorted": "CREATE VIEW sorted AS SELECT * FROM p ORDER BY name COLLATE german",
+    "trigger slug": "CREATE TRIGGER slug AFTER UPDATE OF name ON p BEGIN SELECT slugify(new.name); END",
+    "trigger link": "CREATE TRIGGER link AFTER DELETE ON p BEGIN SELECT last_insert_rowid(); END",
+}
+SCHEMA = [*SOUND, *UNSOUND.values()]
+
+
+def reported(caplog):
+    messages = [each.partition("cannot honour the ")[2] for each in caplog.messages]
+    caplog.clear()
+    return [each.partition(":")[0] for each in messages if each]
+
+
+@pytest.mark.parametrize("level", [None, "DEFERRED"])
+def test_statements_and_migrations_are_reported(level, connect, caplog):
+    with connect(isolation_level=level) as db:
+        for sql in SCHEMA:
+            db.execute(sql)
+    assert reported(caplog) == [*UNSOUND]
+
+
+def test_a_script_is_reported_at_its_end(connect, caplog):
+    db = connect()
+    db.executescript("CREATE TABLE early (p REFERENCES p); CREATE TABLE lost (x REFERENCES gone);" + ";".join(SCHEMA))
+    assert reported(caplog) == ["table lost", *UNSOUND]
+    db.execute("CREATE VIEW undone AS SELECT nothing_of_sqlite()")
+    db.rollback()
+    db.executescript("CREATE VIEW fine AS SELECT 1")
+    assert reported(caplog) == []
+
+
+def test_an_import_and_a_restore_are_reported(connect, caplog, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "in.db")) as source:
+        source.executescript(";".join(sql for sql in SCHEMA if "by name" not in sql))
+    expected = [name for name in UNSOUND if name != "table by name"]
+    import_file(db := connect(isolation_level=None), tmp_path / "in.db")
+    assert reported(caplog) == expected
+    export_file(db, tmp_path / "out.db")
+    (tmp_path / "restored").mkdir()
+    with closing(SQLService()) as service:
+        service.open(str(tmp_path / "restored"))
+        service.restore(io.BytesIO((tmp_path / "out.db").read_bytes()))
+    assert reported(caplog) == expected
