@@ -8,23 +8,22 @@ it again. So this works with the drivers of all releases.
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Final
 
 from msgspec import DecodeError, Raw, Struct, msgpack
 
 from replog.errors import DiskFull
-from replog.sqlite.catalog import SchemaInfo, compiled
+from replog.sqlite.catalog import SchemaInfo
 from replog.sqlite.database import Database
 from replog.sqlite.failures import free_bytes_in, temporary_directory
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import SpareMemory
 from replog.sqlite.protocol import PART_BYTES, connection_of, is_hello, is_stage
 from replog.sqlite.service.cost import SQL_BYTES_MAX, Allowance, Resources, allowance, shape_of
-from replog.sqlite.statements import keywords, write_verb
 
 _SHAPES_MAX: Final = 4096
 _STATEMENTS_MAX: Final = 4
-_INSTRUCTIONS_MAX: Final = 10_000
 _REBUILD: Final = re.compile(rb"(?i)['\xa7]rebuild")
 """As a literal or a parameter. A full-text index then reads all of its content."""
 
@@ -89,12 +88,12 @@ class WriteGate:
             if not allowed.covers(len(each.sql) - len(shape), each.bindings, self._resources):
                 return False
             # The earlier parts of an `executemany` have the same SQL, but unknown values.
-            if write.upload and (allowed.keys or allowed.scans or allowed.total_bytes < PART_BYTES):
+            if write.upload and (allowed.rows or allowed.total_bytes < PART_BYTES):
                 return False
         return not (schema.has_virtual_tables and _REBUILD.search(payload))
 
     def examine(self, payload: bytes, db: Database) -> bool:
-        """Compile the statements of a deferred write, and return whether it passes now."""
+        """Judge the statements of a deferred write, and return whether it passes now."""
         if is_stage(payload):
             raise DiskFull(f"{self._temporary} is too small for the upload")
         schema = db._catalog = db._catalog or db._internally(SchemaInfo)
@@ -102,12 +101,5 @@ class WriteGate:
             self._known = schema, {}
         for each in _WRITES.decode(payload[17:]).statements[:_STATEMENTS_MAX]:
             if len(each.sql) <= SQL_BYTES_MAX and hash(shape := shape_of(each.sql)) not in self._known[1]:
-                self._known[1][hash(shape)] = _allowance(db, shape)
+                self._known[1][hash(shape)] = db._internally(partial(allowance, shape))
         return self.passes(payload)
-
-
-def _allowance(db: Database, shape: str) -> Allowance:
-    if not write_verb(words := keywords(shape)):  # a pragma would take effect as it is compiled
-        return Allowance()
-    nulls = [None] * words.count("?")
-    return allowance(shape, db._internally(lambda connection: compiled(connection, shape, nulls, _INSTRUCTIONS_MAX)))

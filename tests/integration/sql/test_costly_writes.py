@@ -66,9 +66,10 @@ def test_only_a_costly_write_has_a_dry_run(sql, runs, auto, statements_run):
     [
         ("(v, id DEFAULT (lower(hex(randomblob(16)))), at DEFAULT CURRENT_TIMESTAMP)", INSERT_U, 1),
         ("(v CHECK (v LIKE '%' AND length(trim(v))), at DEFAULT (strftime('%s', 'now')))", INSERT_U, 1),
-        ("(v, t REFERENCES t ON DELETE CASCADE)", "DELETE FROM t WHERE v > 1", 1),
+        ("(v, t REFERENCES t ON DELETE CASCADE)", "DELETE FROM t WHERE v = 1", 1),
+        ('(v, t REFERENCES "t" ON DELETE CASCADE)', "DELETE FROM t WHERE v > 1", 2),
         (TRIGGER.format("INSERT INTO other VALUES (new.v)"), INSERT_U, 1),
-        (TRIGGER.format("DELETE FROM other WHERE v = new.v"), INSERT_U, 2),
+        (TRIGGER.format("DELETE FROM other WHERE v = new.v"), INSERT_U + ", (1)" * 40, 2),
         (TRIGGER.format("DELETE FROM t WHERE v > new.v"), INSERT_U, 1),
         ("(v)", "UPDATE u SET v = v || ',' || 2 WHERE v LIKE 'a%'", 1),
         ("(v)", "UPDATE u SET v = json_set(v, '$.a', 1) WHERE json_extract(v, '$.b') = 1", 1),
@@ -85,7 +86,7 @@ def test_only_a_costly_write_has_a_dry_run(sql, runs, auto, statements_run):
     ],
     ids=lambda value: str(value)[:50],
 )
-def test_the_leader_finds_the_cost_in_the_compiled_statement(schema, sql, runs, auto, statements_run):
+def test_the_leader_finds_the_cost_in_the_schema(schema, sql, runs, auto, statements_run):
     auto.executescript(f"CREATE TABLE u {schema}")
     statements_run.clear()
     auto.execute(sql)
@@ -109,11 +110,16 @@ NOTHING = cost.Resources(10**12, 0, 0, 0)
         ("DELETE FROM u WHERE v = ?", [1], AMPLE._replace(temporary_bytes=10**7), 2),
         ("DELETE FROM t WHERE id > ?", [1], AMPLE, 2),
         ("DELETE FROM u WHERE v = ? RETURNING *", [1], AMPLE._replace(memory_bytes=10**8), 2),
-        ("UPDATE u SET v = 1 WHERE k = ?", [1], NOTHING, 1),
+        ("UPDATE u SET v = 1 WHERE k = ?", [1], NOTHING, 2),
+        ('UPDATE "u" SET v = 1 WHERE "u"."id" = ? AND v IS NULL', [1], NOTHING, 1),
+        ("UPDATE u SET v = 1 WHERE id = ? OR v", [1], NOTHING, 2),
+        ("DELETE FROM pair WHERE a = ? AND b IN (1, 2)", [1], NOTHING, 1),
+        ("DELETE FROM pair WHERE a = ?", [1], NOTHING, 2),
         ("UPDATE u SET v = 1 WHERE k = ? RETURNING id", [1], AMPLE, 1),
         ("UPDATE u SET v = 1 WHERE k = ? RETURNING id", [1], NOTHING, 2),
         ("UPDATE u SET v = 1 WHERE k BETWEEN 0 AND ?", [1], NOTHING, 2),
-        ("DELETE FROM u WHERE id = ?", [1], NOTHING, 1),
+        ("DELETE FROM u WHERE id = ?", [1], AMPLE, 1),
+        ("DELETE FROM u WHERE id = ?", [1], NOTHING, 2),
         ("UPDATE u SET v = ? WHERE k IS NULL", ["x" * 5000], AMPLE, 2),
         ("UPDATE u SET v = 1 WHERE k = ?" + " OR k = 1" * 40, [1], NOTHING, 2),
         (f"UPDATE u SET v = 1 WHERE k IN (?{', abs(1)' * 40})", [1], NOTHING, 2),
@@ -129,6 +135,7 @@ def test_a_scan_is_cheap_if_the_leader_can_afford_all_rows(
 ):
     auto.execute("CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT, v, t REFERENCES t ON DELETE CASCADE)")
     auto.executescript("ALTER TABLE u ADD k INTEGER REFERENCES u; CREATE INDEX k ON u (k)")
+    auto.execute("CREATE TABLE pair (a, b, UNIQUE (a, b))")
     monkeypatch.setattr(gate.WriteGate, "_resources", lambda _: resources)
     statements_run.clear()
     auto.executemany(sql, zip(values))
