@@ -39,6 +39,7 @@ class Handover:
         self._leads = False
         self._announced_at: OrderedDict[bytes, float] = OrderedDict()
         """The candidates, the oldest first."""
+        self._withdrawn_at: OrderedDict[bytes, float] = OrderedDict()
         self._redirected_at: OrderedDict[bytes, float] = OrderedDict()
         self._without_lock: set[bytes] = set()
         """The candidates that have shown the new leader that they had no lock."""
@@ -62,7 +63,6 @@ class Handover:
         connection = connection_of(payload)
         if is_write(payload):
             _forget(self._announced_at, 2 * _ANNOUNCED_SECONDS)  # any later holder has announced itself since
-            self._announced_at.pop(connection, None)
             if term == self._term:
                 self._waits_until = -math.inf
         if is_hello(payload) or is_commit(payload):
@@ -71,6 +71,13 @@ class Handover:
             _forget(self._announced_at, _CANDIDATE_SECONDS)
             self._announced_at[connection] = time.monotonic()
             self._announced_at.move_to_end(connection)
+        elif connection in self._announced_at and is_write(payload):
+            # A single statement withdraws a candidate. Only once in a while, or each statement
+            # for which the driver requests a dry run would need a `Hello`.
+            _forget(self._withdrawn_at, _ANNOUNCED_SECONDS)
+            if connection not in self._withdrawn_at:
+                self._withdrawn_at[connection] = time.monotonic()
+                del self._announced_at[connection]
 
     def is_announced(self, connection: bytes) -> bool:
         return time.monotonic() - self._announced_at.get(connection, -math.inf) < _ANNOUNCED_SECONDS

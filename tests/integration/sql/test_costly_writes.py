@@ -225,6 +225,7 @@ def test_a_dry_run_changes_no_result_and_releases_the_lock(auto, connect, monkey
 def test_a_single_statement_ends_at_its_timeout(auto, connect, has_started):
     impatient = connect(isolation_level=None)
     impatient.execute(INSERT, [1])
+    impatient._channel._propose(protocol.Hello())
     impatient._channel.deadline = lambda: 0
     with pytest.raises(sqlite3.OperationalError, match="timed out"):
         impatient.execute(TAKES_HOURS)
