@@ -4,6 +4,9 @@ A snapshot costs nothing until a write arrives, because it is still the newest v
 then waits for a checkpoint, and the snapshot is *pinned*: it gets a connection of its own, whose
 read transaction keeps that checkpoint visible.
 
+Most transactions end sooner than a checkpoint would, so the write first waits for them, for as long
+as a checkpoint takes. That at most doubles its delay. New snapshots wait for the write anyway.
+
 A snapshot may be lost at any time. Each reply names its version, so the client notices that.
 """
 
@@ -30,6 +33,7 @@ _DRAIN_SECONDS: Final = 1.0
 """How long a write waits for pinned snapshots to end, once they have made the WAL too large."""
 _CHECKPOINT_SECONDS_MAX: Final = 2.0
 """A write waits no longer for its checkpoint, which may be impossible on a full disk."""
+_GRACE_SECONDS_MAX: Final = 0.1
 _AVAILABLE_BYTES_MIN: Final = 32 << 20
 
 
@@ -80,6 +84,9 @@ class Snapshots:
         self._path = path
         self._by_owner: dict[bytes, Snapshot] = {}
         self._write_waits_since: float | None = None
+        self._checkpoint_wanted_at: float | None = None
+        self._grace_seconds = 0.0
+        """The duration of the last checkpoint that a write has waited for."""
         self.need_checkpoint = False
         """A write is waiting for one."""
 
@@ -115,15 +122,18 @@ class Snapshots:
                 return False
             unpinned = {owner: each for owner, each in self._by_owner.items() if not each.is_pinned}
             if unpinned and not is_flushed and now - since < _CHECKPOINT_SECONDS_MAX:
-                self.need_checkpoint = True
+                if now - min(each.began_at for each in unpinned.values()) >= self._grace_seconds:
+                    self.need_checkpoint, self._checkpoint_wanted_at = True, self._checkpoint_wanted_at or now
                 return False
+            if is_flushed and self._checkpoint_wanted_at:
+                self._grace_seconds = min(now - self._checkpoint_wanted_at, _GRACE_SECONDS_MAX)
             for owner, snapshot in unpinned.items():
                 with suppress(sqlite3.Error):
                     if is_flushed:
                         snapshot.pin(self._path)
                         continue
                 self.release(owner)
-        self._write_waits_since = None
+        self._write_waits_since = self._checkpoint_wanted_at = None
         return True
 
     def _drain(self, now: float, since: float) -> bool:
