@@ -144,10 +144,10 @@ class OpenTransaction:
         self._is_adopted, self._is_undone, self.was_checkpoint_due = True, False, False
         return [result]
 
-    def undo(self) -> None:
+    def undo(self, *, is_aborted: bool = False) -> None:
         self._batches[-1].succeeded.clear()
         self._is_undone = True
-        if self._is_adopted or self._file.may_be_large(self._batch_seconds):
+        if is_aborted or self._is_adopted or self._file.may_be_large(self._batch_seconds):
             self._redo(verifies=False)
         else:
             self._file.undo_batch()

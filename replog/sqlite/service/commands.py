@@ -45,11 +45,12 @@ def version_after(index: int, payload: bytes) -> str:
     return f"{index}-{crc32(payload):x}"
 
 
-def apply(db: Database, entry: Entry) -> bytes:
+def apply(db: Database, entry: Entry, *, defers_version: bool = False) -> bytes:
+    """With `defers_version`, the caller must call `set_version` before anything reads that."""
     command = protocol.unpack(protocol.COMMANDS, entry.payload)
     match command:
         case RunStatements():
-            result = encode(_write(db, command, entry))
+            result = encode(_write(db, command, entry, defers_version=defers_version))
             if len(result) > _RESULT_BYTES_MAX:
                 raise sqlite3.DataError("the statement returns more than 8 MiB; run it in a transaction")
             return result
@@ -69,7 +70,7 @@ def _discard(db: Database, upload: bytes | None, entry: Entry) -> None:
     db.execute(_DISCARD, [upload, entry.time - _UPLOAD_IDLE_MS_MAX])
 
 
-def _write(db: Database, write: RunStatements, entry: Entry) -> SQLReply:
+def _write(db: Database, write: RunStatements, entry: Entry, *, defers_version: bool) -> SQLReply:
     if write.parts:
         db.allow_steps(_STEPS_PER_PART * (write.parts + 1))
     if write.version and write.version != version_of(db):
@@ -81,15 +82,23 @@ def _write(db: Database, write: RunStatements, entry: Entry) -> SQLReply:
             changed = max(changed, 0) + rows.rowcount
     for table, value in write.sequences.items():
         _set_sequence(db, table, value)
-    finish(db, entry, is_commit=bool(write.version))
+    finish(db, entry, is_commit=bool(write.version), defers_version=defers_version)
     db._check_command()  # here, a violated deferred key is reported like other errors
     return SQLReply() if write.version else SQLReply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
 
 
-def finish(db: Database, entry: Entry, *, is_commit: bool) -> None:
+def finish(db: Database, entry: Entry, *, is_commit: bool, defers_version: bool = False) -> None:
     """The only part of a write that depends on its entry's index and time. It may be repeated."""
     if is_commit or not entry.index % 64:  # rarely for single statements, which it would slow down
         _discard(db, None, entry)
+    # The update counts towards the steps of an exact run, and makes a full-text index flush.
+    if defers_version and not db._budget.is_exact and db._catalog and not db._catalog.has_virtual_tables:
+        db._pragma = None
+    else:
+        set_version(entry, db)
+
+
+def set_version(entry: Entry, db: Database) -> None:
     db._update_own("UPDATE _replog_sql_version SET version = ?", [version_after(entry.index, entry.payload)])
 
 

@@ -28,7 +28,7 @@ from replog.cluster_version import VERSION_8
 from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
-from replog.sqlite.failures import free_bytes_in, temporary_directory
+from replog.sqlite.failures import Aborted, free_bytes_in, temporary_directory
 from replog.sqlite.files import FILE_NAME
 from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.memory import OUT_OF_MEMORY
@@ -181,6 +181,8 @@ class SQLService(SQLiteStateMachine):
     _running: _Job | None = None
     """The speculation that the thread is running."""
     _batch_began_at = 0.0
+    _defers_version_from = math.inf
+    """The first index of the batch that the thread is running, if that sets the version once."""
     _restarted_for: int
     """The last value of `_wanted` for which a statement has started over."""
 
@@ -198,7 +200,7 @@ class SQLService(SQLiteStateMachine):
     def execute(self, db: Database, entry: Entry) -> bytes:
         """Apply a command of the driver."""
         try:
-            return commands.apply(db, entry)
+            return commands.apply(db, entry, defers_version=entry.index >= self._defers_version_from)
         except sqlite3.Error as error:
             raise protocol.SQLFailed(describe(error)) from None
 
@@ -332,9 +334,30 @@ class SQLService(SQLiteStateMachine):
         def apply() -> list[bytes | CommandError]:
             if rehearsal := speculation.keep(entries, version):
                 return transaction.adopt(entries[0], version, partial(rehearsal.finish, entries[0]), rehearsal.budget)
-            return transaction.apply(entries, version)
+            if len(entries) == 1 or any(protocol.is_commit(each.payload) for each in entries):
+                return transaction.apply(entries, version)
+            return self._apply_single_statements(transaction, entries, version)
 
         return super()._submit(apply)
+
+    def _apply_single_statements(
+        self, transaction: OpenTransaction, entries: list[Entry], cluster_version: int
+    ) -> list[bytes | CommandError]:
+        """None of them reads the version, so only the last stores it. That saves a fifth."""
+        self._defers_version_from = entries[0].index
+        try:
+            results = transaction.apply(entries, cluster_version)
+        finally:
+            self._defers_version_from = math.inf
+        for entry, result in zip(reversed(entries), reversed(results), strict=True):
+            if isinstance(result, bytes) and protocol.is_write(entry.payload):
+                try:
+                    self._file.command(partial(commands.set_version, entry))
+                except (Aborted, sqlite3.Error, MemoryError):
+                    transaction.undo(is_aborted=True)
+                    return transaction.apply(entries, cluster_version)
+                break
+        return results
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         """Skipped during a long transaction, which could not finish if each digest restarted it."""
