@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
+from hashlib import blake2b
 from itertools import chain, count, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -33,6 +34,8 @@ _SECONDS_PER_PART: Final = 2.0
 """Added to the timeout of a write for each of its parts."""
 _OUT_OF_STEPS: Final = "look for an endless recursion"
 """In the errors of both limits on steps, which have no code of their own."""
+_SEED_KEY: Final = os.urandom(32)
+_seeds: Final = count()
 _NOT_SQL: Final = "the cluster does not seem to run the SQL service (`replog up sql --dir NEW_DIR` starts one)"
 
 
@@ -44,7 +47,10 @@ class CommitUnknown(sqlite3.DatabaseError):
 
 
 def statement_of(sql: str, bindings: list[protocol.Bindings], *, keys_off: bool = False) -> Statement:
-    return Statement(sql, bindings, time.time_ns() // 1_000_000, os.urandom(16), keys_off)
+    # Not `os.urandom`, which releases the GIL and so costs a switch between busy threads.
+    now, unique = time.time_ns(), b"%d %d" % (os.getpid(), next(_seeds))
+    seed = blake2b(b"%d %b" % (now, unique), key=_SEED_KEY, digest_size=16).digest()
+    return Statement(sql, bindings, now // 1_000_000, seed, keys_off)
 
 
 def in_parts(items: Iterable[_T]) -> Iterator[list[_T]]:
