@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
@@ -29,6 +29,7 @@ _ANNOUNCED_SECONDS: Final = 5.0
 """How long a `Hello` or a commit entitles its connection to the lock."""
 _CANDIDATE_SECONDS: Final = 60.0
 """A holder announces itself only between its statements, and an election may be slow."""
+_WITHDRAWALS_MAX: Final = 50
 
 
 class Handover:
@@ -39,7 +40,7 @@ class Handover:
         self._leads = False
         self._announced_at: OrderedDict[bytes, float] = OrderedDict()
         """The candidates, the oldest first."""
-        self._withdrawn_at: OrderedDict[bytes, float] = OrderedDict()
+        self._withdrawn_at = deque([-math.inf] * _WITHDRAWALS_MAX, _WITHDRAWALS_MAX)
         self._redirected_at: OrderedDict[bytes, float] = OrderedDict()
         self._without_lock: set[bytes] = set()
         """The candidates that have shown the new leader that they had no lock."""
@@ -72,12 +73,16 @@ class Handover:
             self._announced_at[connection] = time.monotonic()
             self._announced_at.move_to_end(connection)
         elif connection in self._announced_at and is_write(payload):
-            # A single statement withdraws a candidate. Only once in a while, or each statement
-            # for which the driver requests a dry run would need a `Hello`.
-            _forget(self._withdrawn_at, _ANNOUNCED_SECONDS)
-            if connection not in self._withdrawn_at:
-                self._withdrawn_at[connection] = time.monotonic()
-                del self._announced_at[connection]
+            self._withdraw(connection)
+
+    def _withdraw(self, connection: bytes) -> None:
+        """After a single statement, a connection is no candidate.
+
+        The rate is limited, or each dry run that a driver requests would need a `Hello`.
+        """
+        if time.monotonic() - self._withdrawn_at[0] >= _ANNOUNCED_SECONDS:
+            self._withdrawn_at.append(time.monotonic())
+            del self._announced_at[connection]
 
     def is_announced(self, connection: bytes) -> bool:
         return time.monotonic() - self._announced_at.get(connection, -math.inf) < _ANNOUNCED_SECONDS

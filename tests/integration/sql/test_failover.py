@@ -138,7 +138,7 @@ def new_leader_after(*commands):
         ([(A, protocol.Hello())], True),
         ([(A, COMMIT)], True),
         ([(A, protocol.Hello()), (A, SINGLE)], False),
-        ([(A, protocol.Hello()), (A, SINGLE)] * 2, True),
+        ([(A, protocol.Hello()), (A, SINGLE)] * 60, True),
         ([(B, COMMIT)], False),
     ],
 )
