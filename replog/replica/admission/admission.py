@@ -424,8 +424,10 @@ class Admission:
         if is_answer:
             self.routes.answered(peer.node, is_related=is_related)
         if is_offered and not is_related:
-            self.processes.forget(peer.node)  # a copy, which this node has dialled on its own word
-            return rule or table.DUPLICATE_RULE
+            # This node has dialled a copy on its own word. That does not prove a duplicate: the
+            # member may have been moved with `cp`, and the next leader must be able to readmit it.
+            self.processes.forget(peer.node)
+            return rule or table.RIVAL_RULE
         self._conflicts.pop(peer.node, None)
         if rule is None:
             # A leader announces by itself the commit of an entry that this log has.

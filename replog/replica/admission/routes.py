@@ -237,10 +237,9 @@ class Routes:
         """A process with the id `node` has answered. `is_related`: it can be the member."""
         self._offers.pop(node, None)
         if self.is_offered(node):
-            if is_related:
-                self._routes[node].on_trial_since = None
-            else:
-                del self._routes[node]
+            # A failed trial ends at the next tick, which redirects the transport too. Until then
+            # the same process may answer again, and must not pass for the one at the old address.
+            self._routes[node].on_trial_since = None if is_related else self._now_ticks - self._patience_ticks
 
     # -- turns ------------------------------------------------------------------------------------
 

@@ -207,10 +207,10 @@ def _second_process(field: str) -> Callable[[Contact], FieldMismatch]:
     return lambda m: _caller(m, field, f"{m.peer.node} at {dict(m.own.addresses).get(m.peer.node, 'its address')}")
 
 
-DUPLICATE_RULE: Final = Rule("duplicate", lambda m: m.is_duplicate, _second_process(DUPLICATE))
+RIVAL_RULE: Final = Rule("rival", lambda m: m.is_rival, _second_process("process"))
 OF_COPY: Final = (
-    DUPLICATE_RULE,
-    Rule("rival", lambda m: m.is_rival, _second_process("process")),
+    Rule("duplicate", lambda m: m.is_duplicate, _second_process(DUPLICATE)),
+    RIVAL_RULE,
     Rule(
         "copy",
         lambda m: m.is_elsewhere and not m.is_dialled,
