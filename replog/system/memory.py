@@ -145,13 +145,28 @@ def _unescaped(field: str) -> str:
 
 def _usage(limit_file: Path) -> Iterator[tuple[int, int]]:
     """The used bytes and the limit of a cgroup, if it has one."""
-    text = limit_file.read_text().strip()
-    if text == "max" or int(text) > _UNLIMITED:
-        return
-    lines = limit_file.with_name("memory.stat").read_text().splitlines()
-    stat = {name: int(value) for name, value in map(str.split, lines)}
     if limit_file.name == "memory.max":
-        reclaimable_bytes = stat["active_file"] + stat["inactive_file"] + stat.get("slab_reclaimable", 0)
-        yield int(limit_file.with_name("memory.current").read_text()) - reclaimable_bytes, int(text)
+        # Above `memory.high` the kernel throttles a process so much that it misses its heartbeats.
+        limit_bytes = min(_limit(limit_file), _limit(limit_file.with_name("memory.high")))
+        if limit_bytes < _UNLIMITED:
+            stat = _stat(limit_file)
+            reclaimable_bytes = stat["active_file"] + stat["inactive_file"] + stat.get("slab_reclaimable", 0)
+            yield int(limit_file.with_name("memory.current").read_text()) - reclaimable_bytes, limit_bytes
     else:
-        yield stat["total_rss"] + stat.get("total_shmem", 0), int(text)
+        stat = _stat(limit_file)  # this has the limit of an ancestor that a container cannot see
+        limit_bytes = min(_limit(limit_file), stat.get("hierarchical_memory_limit", _UNLIMITED))
+        if limit_bytes < _UNLIMITED:
+            yield stat["total_rss"] + stat.get("total_shmem", 0), limit_bytes
+
+
+def _limit(file: Path) -> int:
+    try:
+        text = file.read_text().strip()
+    except FileNotFoundError:
+        return _UNLIMITED
+    return _UNLIMITED if text == "max" else int(text)
+
+
+def _stat(limit_file: Path) -> dict[str, int]:
+    lines = limit_file.with_name("memory.stat").read_text().splitlines()
+    return {name: int(value) for name, value in map(str.split, lines)}

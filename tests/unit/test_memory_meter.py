@@ -104,3 +104,15 @@ def test_the_memory_of_an_embedding_application_does_not_count_as_state():
     for used_mib, encoded_mib, decoded_mib in [(200, 0, 0), (200, 5, 5), (390, 1, 32), (260, 5, 60)]:
         found.used_bytes = used_mib << 20
         assert found.decoded_bytes(encoded_mib << 20) == decoded_mib << 20
+
+
+def test_a_limit_that_is_not_in_the_usual_file_applies_too(tree):
+    """It is an invisible ancestor's in version 1, and the throttling threshold in version 2."""
+    tree.set("", 100, None)
+    if tree.version == 2:
+        (tree.mount / "memory.high").write_text("400\n")
+    else:
+        with (tree.mount / "memory.stat").open("a") as stat:
+            stat.write("hierarchical_memory_limit 400\n")
+
+    assert tree.meter("/").measure() == (100, 400)
