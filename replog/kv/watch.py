@@ -108,16 +108,35 @@ class WatchHub:
         self._parts_bytes = 0
         self._parts_bytes_max = bytes_for("history for watches", caller_bytes_max)
         self._is_due = False
+        self._awaited: dict[asyncio.Future[None], int] = {}
+        """The callers of `reached`, each with its revision."""
         store.on_written = self.poll
 
     def poll(self) -> None:
         """Schedule the delivery of any new writes for the next loop iteration."""
+        if self._awaited:
+            for future, revision in self._awaited.items():
+                if revision <= self.store.revision and not future.done():
+                    future.set_result(None)
         if not self.watches:
             # No watches. An extra loop iteration would make a single write 10% more expensive.
             self.delivered = max(self.delivered, self.store.revision)
         elif not self._is_due and self.store.revision > self.delivered:
             self._is_due = True
             asyncio.get_running_loop().call_soon(self._deliver)
+
+    async def reached(self, revision: int) -> None:
+        """Wait until the store has `revision`. Like a watch, this asks the leader for commits."""
+        if self.store.revision >= revision:
+            return
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._awaited[future] = revision
+        self.joined()
+        try:
+            await future
+        finally:
+            del self._awaited[future]
+            self.left()
 
     def _deliver(self) -> None:
         try:

@@ -108,6 +108,11 @@ class SpaceGuard:
     def is_low(self) -> bool:
         return self.is_disk_low or self.memory.is_low
 
+    @property
+    def room_bytes(self) -> float:
+        """The smaller surplus, of disk or of memory; 0 while a leader would refuse writes."""
+        return max(1, min(self._surplus_bytes, self.memory.surplus_bytes)) if self.budget_bytes > 0 else 0
+
     def reason(self) -> str:
         """A message with the cause and remedy if this node's disk is low; otherwise empty."""
         if not self.is_disk_low or self.measured is None:

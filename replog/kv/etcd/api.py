@@ -14,7 +14,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
 
 from replog.deprecated import attributes
-from replog.kv.commands import Alarm, for_admins
+from replog.kv.commands import for_admins
 from replog.kv.etcd import probes
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
 from replog.kv.etcd.batcher import RequestBatcher
@@ -119,9 +119,10 @@ class EtcdApi(Backend):
             self.hub.poll()
             self._clock.poll(has_leader=self.has_leader)
             self._batcher.poll()
+            self._keep_room()
             # Writes through other nodes may have exceeded this node's quota.
             if not self.fits_quota(0) and alarm not in self.store.alarms and (raising is None or raising.done()):
-                raising = self.later(self.execute(Alarm(*alarm, True)))
+                raising = self.later(self._claim_quota(0))
             await asyncio.sleep(POLL_SECONDS)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Coroutine, Generator
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import replace
 from functools import cache, cached_property
 from time import perf_counter
@@ -14,11 +14,12 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError, Message
 
 from replog.config import MIB
-from replog.errors import Busy, ReplogError, Unavailable
+from replog.errors import Busy, CommandFailed, ReplogError, Unavailable
 from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
+from replog.kv.etcd.early_compaction import EarlyCompaction
 from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
@@ -131,6 +132,8 @@ class Backend:
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
         self.guard = Guard(self.group, self.store, self.now, options.token_seconds)
+        self._early_compaction = EarlyCompaction(self.store, self._room_bytes)
+        self._making_room: asyncio.Task[None] | None = None
 
     # -- for the services -------------------------------------------------------------------------
 
@@ -187,10 +190,38 @@ class Backend:
         self.check_not_corrupt()
         if any(kind == pb.NOSPACE for _, kind in self.store.alarms):
             raise Refused(*errors.NO_SPACE)
-        if not self.fits_quota(len(command) + copied_bytes):
+        if not self.fits_quota(size_bytes := len(command) + copied_bytes):
+            await self._claim_quota(size_bytes)
+        return await self.propose(command)
+
+    async def _claim_quota(self, size_bytes: int) -> None:
+        """Compact so that `size_bytes` more fit the quota, or raise the alarm and `Refused`."""
+        if self._making_room is None or self._making_room.done():
+            self._making_room = self.later(self._make_room(self._early_compaction.whole_history()))
+        await asyncio.shield(self._making_room)
+        if not self.fits_quota(size_bytes):
             await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
             raise Refused(*errors.NO_SPACE)
-        return await self.propose(command)
+
+    def _room_bytes(self) -> float:
+        """What the store may grow before a write is refused, for any reason."""
+        return min(self.options.quota_bytes - self.size_bytes, self.group.started().replica.space.room_bytes)
+
+    def _keep_room(self) -> None:
+        """Compact early if room is short, and free what is compacted. Call this periodically."""
+        if self._making_room is None or self._making_room.done():
+            revision, versions = self._early_compaction.due(), self.store.versions
+            is_held = versions.kept < versions.compacted and self._room_bytes() < versions.size_bytes
+            if is_held or (revision and self.node.is_leader):
+                self._making_room = self.later(self._make_room(revision if self.node.is_leader else 0))
+
+    async def _make_room(self, revision: int) -> None:
+        """Compact at `revision`, unless it is 0, and free the compacted versions at once."""
+        if revision:
+            logger.debug("%s: compacting at revision %d, because room is short", self.node.config.node_id, revision)
+            with suppress(CommandFailed):  # another node was faster
+                await self.execute(Compact(revision))
+        await self.free_compacted()
 
     def check_not_corrupt(self) -> None:
         """Raise `Refused` while a CORRUPT alarm is active, which freezes keys and leases."""
@@ -210,7 +241,8 @@ class Backend:
         if len(command) > self.options.request_bytes_max:
             raise Refused(*errors.TOO_LARGE)
         began = perf_counter()
-        result = await self.node.propose(command, timeout=self.request_seconds_max)
+        with self.awaiting_commits():
+            result = await self.node.propose(command, timeout=self.request_seconds_max)
         if spans.active is not None and self.node.is_leader:
             spans.active.applied(perf_counter() - began, self.group.apply_seconds())
         return result
@@ -243,8 +275,16 @@ class Backend:
         revoked permission take effect here before the response is sent.
         """
         if (self.store.revision < revision) if revision is not None else not self.node.is_leader:
-            with suppress(ReplogError):  # the command is committed regardless
-                await self.node.read_barrier(timeout=_KNOWN_SECONDS_MAX)
+            with suppress(ReplogError, TimeoutError):  # the command is committed regardless
+                async with asyncio.timeout(_KNOWN_SECONDS_MAX):
+                    await (self.node.read_barrier() if revision is None else self.hub.reached(revision))
+
+    def awaiting_commits(self) -> AbstractContextManager[None]:
+        """Enter this while a write is in flight, so that `until_known` needs no further round trip.
+
+        The leader then sends a follower the commit index together with the write's result.
+        """
+        return nullcontext() if self.node.is_leader else self.group.started().commit_waiters
 
     def has_newest_state(self) -> bool:
         """Whether the leader's lease allows a read now, without a round trip."""

@@ -159,7 +159,8 @@ class RequestBatcher:
         api = self._api
         try:
             async with asyncio.timeout(api.request_seconds_max):
-                results = await work
+                with api.awaiting_commits():
+                    results = await work
         except Exception as error:  # noqa: BLE001 - every error is reported to the callers
             self.fail(batch, error)
             return

@@ -1,0 +1,65 @@
+"""Compacts the store's history before a node would refuse writes for memory, disk or its quota.
+
+The store's own policy is replicated, so it cannot depend on the resources of any node. The leader
+therefore applies the same policy once more, with a limit of its own: the history may be as large
+as the room that is left. It logs the result as an ordinary `Compact` command. Nothing is compacted
+early if the operator has turned off the store's limit on bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from replog.config import MIB
+from replog.kv.store import KeyValueStore
+from replog.kv.versions.keyspace import CompactionPolicy
+
+_HISTORY_BYTES_MIN: Final = MIB
+"""The history is halved no further than this while there is any room."""
+_SPARED_CALLS: Final = 20
+"""For this many calls of `due`, the latest revision is left for an operator's script to compact."""
+
+
+class EarlyCompaction:
+    """Every node follows the writes, so that a new leader knows where its history is halved."""
+
+    def __init__(self, store: KeyValueStore, room_bytes: Callable[[], float]) -> None:
+        """`room_bytes` returns what the store may grow before writes are refused."""
+        self._store = store
+        self._room_bytes = room_bytes
+        self._policy = CompactionPolicy()
+        self._stuck = (0, 0)
+        """The revision at which no room was left, and the number of calls since."""
+
+    def due(self) -> int:
+        """The revision to compact at now, or 0. Call this periodically."""
+        store, policy, room_bytes = self._store, self._policy, self._room_bytes()
+        if not self._is_enabled:
+            return 0
+        if room_bytes <= 0:
+            # A deletion frees nothing until the store is compacted at its revision.
+            revision, calls = self._stuck
+            self._stuck = store.revision, calls + 1 if revision == store.revision else 0
+            return self._if_new(store.revision) if self._stuck[1] >= _SPARED_CALLS else self.whole_history()
+        self._stuck = (0, 0)
+        policy.bytes_max = int(min(store.history.bytes_max, max(room_bytes, _HISTORY_BYTES_MIN)))
+        policy.written_bytes = store.history.written_bytes
+        revision = policy.forgets(store.revision)
+        return self._if_new(revision) if room_bytes < store.history.bytes_max else 0
+
+    def whole_history(self) -> int:
+        """The revision to compact at when no room is left, or 0.
+
+        The latest revision is spared. A script that deletes keys and then compacts at that revision
+        would fail if the store had done so already.
+        """
+        return self._if_new(self._store.revision - 1) if self._is_enabled else 0
+
+    @property
+    def _is_enabled(self) -> bool:
+        """An alarm leaves the store to its operator."""
+        return bool(self._store.history.bytes_max) and not self._store.alarms
+
+    def _if_new(self, revision: int) -> int:
+        return revision if revision > max(1, self._store.versions.compacted) else 0
