@@ -12,15 +12,12 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from replog.config import MIB, NodeConfig
+from replog.system.memory_budget import fitted_bytes
 
-_MARGIN_SHARE: Final = 6
 _MARGIN_BYTES_MAX: Final = 1024 * MIB
-"""Kept free for requests in flight, reads and deletions."""
 _EMPTY_NODE_BYTES: Final = 40 * MIB
 _DECODED_FACTOR_MAX: Final = 32
 """Nested small containers take about this many times their encoding."""
-_CACHE_SHARE: Final = 32
-"""The entry cache takes at most 1/n of the limit, since no deletion would free it."""
 
 
 class Meter(Protocol):
@@ -52,13 +49,13 @@ class Memory:
 
     def fitted(self, node: NodeConfig) -> NodeConfig:
         """`node`, with an entry cache that suits the limit."""
-        cache_bytes = self.limit_bytes // _CACHE_SHARE
+        cache_bytes = fitted_bytes("entry cache", node.cache_bytes, self.limit_bytes)
         return replace(node, cache_bytes=cache_bytes) if 0 < cache_bytes < node.cache_bytes else node
 
     @property
     def unit_bytes(self) -> int:
         """The granularity of the thresholds: an eighth of the margin."""
-        return min(self.limit_bytes // _MARGIN_SHARE, _MARGIN_BYTES_MAX) // 8
+        return fitted_bytes("margin", _MARGIN_BYTES_MAX, self.limit_bytes) // 8 if self.limit_bytes else 0
 
     def measure(self, needed_bytes: int) -> None:
         """`needed_bytes` is what a snapshot or a deletion may take, beyond the margin."""

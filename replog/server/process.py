@@ -55,6 +55,7 @@ from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
 from replog.system.memory import MemoryMeter
+from replog.system.memory_budget import fitted_bytes
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 
@@ -97,8 +98,8 @@ def _fitted(process: ProcessConfig, node: NodeConfig) -> ProcessConfig:
     measured = MemoryMeter(node.memory_limit_bytes, reads_cgroups=node.memory_limit_from_cgroup).measure()
     if measured is None or process.storage_cache_bytes != CACHE_BYTES_DEFAULT:
         return process
-    share_bytes = max(CACHE_BYTES_RANGE[0], measured[1] // 16)
-    return replace(process, storage_cache_bytes=min(share_bytes, CACHE_BYTES_DEFAULT))
+    share_bytes = fitted_bytes("read cache", CACHE_BYTES_DEFAULT, measured[1])
+    return replace(process, storage_cache_bytes=max(CACHE_BYTES_RANGE[0], share_bytes))
 
 
 def make_node(configuration: Configuration) -> Node:
