@@ -23,7 +23,7 @@ from replog.client import ReplogClient
 from replog.errors import ReplogError
 from replog.server.local import LocalCluster
 
-WIDTH, HEIGHT = 1000, 960
+WIDTH, HEIGHT = 1000, 1200
 _SECONDS_BEFORE: Final = 100
 _SECONDS_BEHIND: Final = 12
 _WRITERS: Final = 8

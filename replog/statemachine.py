@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple, Protocol, TypeVar
 
@@ -403,6 +404,18 @@ class DiskStateMachine(StateMachine):
         remove_numbered(f"{directory}.discarded")
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveAlarm:
+    """An alarm of the key-value store, as in `NodeStatus.alarms`."""
+
+    kind: str
+    """`NOSPACE` or `CORRUPT`."""
+    member_id: int
+    """The ID, in etcd's API, of the member that has raised it."""
+    text: str
+    """The effect and the remedy."""
+
+
 class BuiltInStateMachine(StateMachine):
     """A state machine of replog whose rules and formats follow the cluster version. Internal."""
 
@@ -507,6 +520,10 @@ class BuiltInStateMachine(StateMachine):
     def _replog_snapshot_bytes_min(self) -> int:
         """A lower bound for the size of a snapshot, if the state can outgrow its log."""
         return 0
+
+    def _replog_alarms(self) -> tuple[ActiveAlarm, ...]:
+        """The conditions in the state that make it refuse writes until an operator acts."""
+        return ()
 
     def _shed(self) -> bool:
         """Space is short: drop some of what a snapshot need not have. True: call again."""

@@ -36,6 +36,7 @@ MODULES: Final = (
     "replog.cli.config",
     "replog.cli.cert",
     "replog.cli.kv",
+    "replog.cli.alarm",
     "replog.cli.sql",
     "replog.cli.etcd",
     "replog.cli.cluster.commands",

@@ -47,7 +47,8 @@ class AdminClient:
     anywhere, and then belongs to the event loop of its first call.
 
     All calls go to the node at `address`; nothing is redirected or retried. On a follower, an
-    operation that needs the leader raises `NotLeader` with the leader's address.
+    operation that needs the leader raises `NotLeader` with the leader's address. With `forward`,
+    the follower passes it on instead, and raises `NotLeader` only if it cannot reach a leader.
 
     The methods raise the errors of their `Node` counterparts, and also:
 
@@ -58,14 +59,16 @@ class AdminClient:
     - `TypeError`: an argument has the wrong type.
     """
 
-    def __init__(self, address: str, *, timeout: float = 10.0, tls: Tls = None) -> None:
+    def __init__(self, address: str, *, timeout: float = 10.0, tls: Tls = None, forward: bool = False) -> None:
         """Create a client for the node at `address` (`host:port`). It connects on first use.
 
         `timeout` limits each call, in seconds. `tls` is as for `ReplogClient`.
         """
         check_type("address", address, str)
         check_address("address", address)
+        check_type("forward", forward, bool)
         self.address = address
+        self._forward = forward
         self.timeout = timeout
         self._tls = chosen(tls, [address])
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -85,8 +88,17 @@ class AdminClient:
         """Return the node's `NodeStatus` in its JSON form, as a dict."""
         reply = pb.StatusReply()
         await self._ask(methods.STATUS, pb.StatusRequest(), reply, harmless=True)
+        return self._parsed(reply.json)
+
+    async def _other_statuses(self) -> dict[str, dict[str, Any]]:
+        """The statuses of the other members that the node reaches, by their addresses."""
+        reply = pb.StatusReply()
+        await self._ask(methods.STATUS, pb.StatusRequest(with_others=True), reply, harmless=True)
+        return {address: self._parsed(text) for address, text in sorted(reply.others.items())}
+
+    def _parsed(self, text: str) -> dict[str, Any]:
         try:
-            status = json.loads(reply.json)
+            status = json.loads(text)
         except ValueError:
             status = None
         if not isinstance(status, dict):
@@ -116,7 +128,8 @@ class AdminClient:
         for position, change in enumerate(changes):
             check_type(f"changes[{position}]", change, pb.MemberChange)
         check_type("force", force, bool)
-        return await self._do(methods.CHANGE_MEMBERSHIP, pb.ChangeMembershipRequest(changes=changes, force=force))
+        request = pb.ChangeMembershipRequest(changes=changes, force=force, forward=self._forward)
+        return await self._do(methods.CHANGE_MEMBERSHIP, request)
 
     async def replace(self, outgoing: NodeId, incoming: NodeId, address: str, *, force: bool = False) -> str:
         """Replace the member `outgoing` with `incoming`, a new node running at `address`.
@@ -127,7 +140,9 @@ class AdminClient:
         for name, value in (("outgoing", outgoing), ("incoming", incoming), ("address", address)):
             check_type(name, value, str)
         check_type("force", force, bool)
-        request = pb.ReplaceMemberRequest(outgoing=outgoing, incoming=incoming, address=address, force=force)
+        request = pb.ReplaceMemberRequest(
+            outgoing=outgoing, incoming=incoming, address=address, force=force, forward=self._forward
+        )
         return await self._do(methods.REPLACE_MEMBER, request)
 
     async def readmit(self, node: NodeId, address: str = "", *, force: bool = False) -> str:
@@ -142,7 +157,8 @@ class AdminClient:
         """Transfer leadership to `target`, by default the most up-to-date follower."""
         if target is not None:
             check_type("target", target, str)
-        return await self._do(methods.TRANSFER_LEADERSHIP, pb.TransferLeadershipRequest(target=target or ""))
+        request = pb.TransferLeadershipRequest(target=target or "", forward=self._forward)
+        return await self._do(methods.TRANSFER_LEADERSHIP, request)
 
     async def take_snapshot(self) -> str:
         """Make the node write a snapshot now, and return a readable summary."""

@@ -80,6 +80,9 @@ class NodeRow:
     code_version: str = ""
     """Empty for the key-value store, and for a node of an earlier release."""
     disk_stalls: bool = False
+    disk_free_bytes: int | None = None
+    memory_limit_bytes: int | None = None
+    memory_used_bytes: int | None = None
     failure: str | None = None
 
 
@@ -106,6 +109,8 @@ class ClusterReport:
     """The number of voters that the leader keeps when it replaces machines; 0 if it does not."""
     failures_tolerated: int | None = None
     """How many more voters may fail without loss of quorum; None unless the leader responds."""
+    commit_seconds: float | None = None
+    """How long a quorum has recently taken to store an append; None unless the leader responds."""
     transfer_target: str | None = None
     backup: Mapping[str, Any] | None = None
     """The leader's `BackupStatus`; None without continuous backup."""
@@ -152,6 +157,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         learners=tuple(sorted({*membership["learners"], *membership["learners_next"]})),
         intended_voters=membership.get("intended_voters", 0),
         failures_tolerated=_failures_tolerated(best) if best["role"] == "leader" else None,
+        commit_seconds=best.get("commit_seconds"),
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,
         nodes=rows,
@@ -237,6 +243,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         )
     elif witness is None:
         notes.append("no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(by_node)))
+    notes += dict.fromkeys(f"the alarm {each['kind']} is active: {each['text']}" for each in best.get("alarms", ()))
     if best["transfer_target"]:
         notes.append(f"leadership is being transferred to {best['transfer_target']}")
     for row in rows:

@@ -16,6 +16,7 @@ from replog.kv.commands import (
     HISTORY_BYTES_MAX,
     PAGE_ITEMS_MAX,
     TTL_SECONDS_MAX,
+    Alarm,
     Answer,
     CasResult,
     Changed,
@@ -171,7 +172,7 @@ class KeyValueClient:
         check_number("revision", revision)
         await self._execute_as_admin(Compact(revision), timeout)
 
-    async def _execute_as_admin(self, command: Compact | Keep, timeout: float | None) -> None:
+    async def _execute_as_admin(self, command: Alarm | Compact | Keep, timeout: float | None) -> None:
         """Send `command` in its own batch, because a permission error fails the whole batch."""
         (result,) = await self.client.propose_many([commands.encode_checked(command)], timeout=timeout)
         commands.decode_answer(_succeeded(result))

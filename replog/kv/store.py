@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
 from replog.deprecated import attributes
 from replog.errors import Unavailable
-from replog.kv import screening
+from replog.kv import alarms, screening
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -74,7 +74,7 @@ from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
 from replog.kv.versions.versions import MemoryVersions
 from replog.kv.watch import WatchHub
-from replog.statemachine import BuiltInStateMachine, CommandError, Digest, MachineKind, beyond_loss
+from replog.statemachine import ActiveAlarm, BuiltInStateMachine, CommandError, Digest, MachineKind, beyond_loss
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
@@ -383,6 +383,9 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _replog_snapshot_bytes_min(self) -> int:
         return self.versions.snapshot_bytes_min()
+
+    def _replog_alarms(self) -> tuple[ActiveAlarm, ...]:
+        return alarms.describe(self.alarms)
 
     def _shed(self) -> bool:
         with self.changing:

@@ -24,10 +24,12 @@ from replog.node.group import Group
 from replog.node.host import Host
 from replog.node.machine_kind.peers import other_kind
 from replog.node.member_address import check_member_address, may_have_moved
+from replog.node.member_status import statuses_of
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.node.pages import MonitoringPages
-from replog.node.services.admin import AdminService
+from replog.node.recent_events import Condition, RecentEvents
+from replog.node.services.admin import FORWARDED, AdminService
 from replog.node.services.health import CHECK, WATCH, HealthService
 from replog.node.services.interfaces import MoreServices, ServedForOperators
 from replog.node.services.log import ClientService
@@ -43,6 +45,7 @@ from replog.replica.memory import Memory
 from replog.replica.replica import Replica
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
+from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger, report_suppressed
 from replog.transport import WireLimits
 from replog.transport.handshake import ReplicaHandshake
@@ -53,7 +56,6 @@ logger = named_logger("replog")
 _HEALTH_SECONDS: Final = 0.25
 """Interval of housekeeping, including updates of the gRPC health status."""
 _MONITORING_CONNECTIONS_MAX: Final = 64
-_PROPOSALS_PART: Final = 8
 _PEERS_PART: Final = 8
 """A separate peer listener gets 1/n of the process's connection slots."""
 
@@ -107,7 +109,6 @@ class Endpoints:
     ) -> None:
         """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
         self.services = services
-        self._for_nodes = for_nodes
         self._host = host
         self._node = node
         self._group = group
@@ -134,9 +135,16 @@ class Endpoints:
             services.missing_rights if services is not None else None,
         )
         self._client_service = ClientService(group, roles)
-        self._admin_service = AdminService(node, exporter.export, audit)
+        self._admin_service = AdminService(
+            node, exporter.export, audit, lambda: statuses_of(group.other_addresses(), certificates)
+        )
+        admin_methods = self._admin_service.methods
+        self._for_nodes = {**for_nodes, **{path: admin_methods[path] for path in FORWARDED}}
+        self._events = RecentEvents(group.config.node_id)
+        self._alarms: dict[str, str] = {}
+        """The text of each kind of alarm that has been logged; empty once it is disarmed."""
         self._health_service = HealthService()
-        self._status_page = StatusPage(self._read, group.other_addresses, certificates)
+        self._status_page = StatusPage(self._read, group.other_addresses, certificates, self._events)
         self._pages = pages = MonitoringPages(
             registry,
             alive=self._not_alive_reason,
@@ -148,7 +156,7 @@ class Endpoints:
         reflection = ReflectionService(services.service_files if services is not None else tuple)
         self._methods = GrpcMethods(
             {
-                **self._admin_service.methods,
+                **admin_methods,
                 **for_nodes,
                 CHECK: self._check_health,
                 **(services.unary if services is not None else {}),
@@ -175,6 +183,7 @@ class Endpoints:
 
     def observe(self, observed: Observe) -> None:
         """Record rejected peer messages in the audit log, and tell clients of a new leader."""
+        self._events.observe(observed)
         for event in observed.events:
             if isinstance(event, MessageRejected):
                 member = self._replica.core.membership.members.get(event.source)
@@ -206,8 +215,7 @@ class Endpoints:
         bursts.quotas += shared.messages, shared.proposals, *(listener.slots.unfinished for listener in listeners)
         for listener in listeners:
             listener.slots.bursts = bursts
-        if memory.limit_bytes:  # an appended command must be applied, so those in flight must fit the margin
-            shared.proposals.limit = min(shared.proposals.limit, memory.limit_bytes // _PROPOSALS_PART)
+        shared.proposals.limit = fitted_bytes("proposals", shared.proposals.limit, memory.limit_bytes)
 
     async def _bind(self) -> str:
         """Returns the address for peers."""
@@ -298,7 +306,28 @@ class Endpoints:
                 for listener in self._host.listeners:
                     listener.poll(removed)
             self._update_health()
+            self._log_alarms()
+            self._events.follow(self._conditions())
             await asyncio.sleep(_HEALTH_SECONDS)
+
+    def _log_alarms(self) -> None:
+        node = self._node.config.node_id
+        active = {each.kind: each.text for each in self._replica.application.hooks._replog_alarms()}
+        for kind, text in (dict.fromkeys(self._alarms, "") | active).items():
+            if text and not self._alarms.get(kind):
+                logger.warning("%s: the alarm %s is active: %s", node, kind, text)
+            elif self._alarms.get(kind) and not text:
+                logger.info("%s: the alarm %s was disarmed", node, kind)
+            self._alarms[kind] = text
+
+    def _conditions(self) -> Iterator[Condition]:
+        node, space = self._node.config.node_id, self._replica.space
+        for kind, text in self._alarms.items():
+            yield Condition(bool(text), f"the alarm {kind} is active", f"the alarm {kind} was disarmed")
+        for peer in sorted(self._replica.core.membership.members.keys() - {node}):
+            yield Condition(bool(self.transport.peer_error(peer)), f"{peer} is unreachable", f"{peer} is reachable")
+        for resource, is_low in (("disk space", space.is_disk_low), ("memory", space.memory.is_low)):
+            yield Condition(is_low, f"{node} is low on {resource}", f"{node} has enough {resource} again")
 
     def _update_health(self) -> None:
         self._health_service.set_serving(serving=not self._node.not_ready_reason())

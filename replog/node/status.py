@@ -18,7 +18,7 @@ from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
 from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.rpc.methods import STATUS_FORMAT
-from replog.statemachine import StateMachine, VersionedStateMachine
+from replog.statemachine import ActiveAlarm, StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
 from replog.transport import PeerTransport
 from replog.types import Index, Membership, NodeId, Term
@@ -102,6 +102,8 @@ class NodeStatus:
     """On the leader, the replication progress of each peer; empty elsewhere."""
     acknowledgement_seconds: Mapping[NodeId, float] = field(default_factory=dict)
     """On the leader, the recent mean latency of appends to each peer, including its fsync."""
+    commit_seconds: float | None = None
+    """On the leader, how long a quorum has recently taken to store an append; None elsewhere."""
     snapshot_progress: tuple[SnapshotProgress, ...] = ()
     """The snapshots that this node is writing for a peer, sending or restoring."""
     turn_bytes_max: int = 0
@@ -154,6 +156,8 @@ class NodeStatus:
     """What counts against that limit, without the page cache."""
     memory_low: str = ""
     """Why memory is too full for ordinary writes; otherwise empty."""
+    alarms: tuple[ActiveAlarm, ...] = ()
+    """The alarms of the key-value store, which make it refuse writes through etcd's API."""
     repairs: tuple[Repair, ...] = ()
     """The latest repairs since the node started. Each is a reason to check the machine."""
     corruption: str = ""
@@ -244,6 +248,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         acknowledgement_seconds={
             peer.node: window.acknowledgement_seconds for peer in core.peers if (window := windows.get(peer.node))
         },
+        commit_seconds=_commit_seconds(owner, core.membership) if replica.core.is_leader else None,
         snapshot_progress=replica.state.snapshots.progress(),
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
@@ -268,6 +273,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         memory_used_bytes=replica.space.memory.used_bytes or None,
         memory_low=replica.space.memory.reason(),
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
+        alarms=replica.application.hooks._replog_alarms(),
         repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.receiver.kept) else ())),
         corruption=replica.corruption.problem,
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
@@ -280,6 +286,15 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         revocation_error=certificates.revocation_error if certificates is not None else "",
         failure=str(owner.failure) if owner.failure is not None else None,
     )
+
+
+def _commit_seconds(owner: Owner, membership: Membership) -> float | None:
+    """The latency of the slowest voter in the fastest quorum; None before the first append."""
+    seconds = {node: window.acknowledgement_seconds for node, window in owner.windows.by_node.items()}
+    seconds[owner.replica.config.node.node_id] = owner.persister.log_write_seconds
+    measured = sorted(each for voter in membership.voters if (each := seconds.get(voter)))
+    quorum = len(membership.voters) // 2 + 1
+    return measured[quorum - 1] if len(measured) >= quorum else None
 
 
 def _repairs(replica: Replica, membership: Membership) -> tuple[Repair, ...]:

@@ -9,16 +9,27 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class StatusRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("with_others",)
+    WITH_OTHERS_FIELD_NUMBER: _ClassVar[int]
+    with_others: bool
+    def __init__(self, with_others: bool = ...) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("json", "failure")
+    __slots__ = ("json", "failure", "others")
+    class OthersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     JSON_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
     json: str
     failure: _client_pb2.Failure
-    def __init__(self, json: _Optional[str] = ..., failure: _Optional[_Union[_client_pb2.Failure, _Mapping]] = ...) -> None: ...
+    others: _containers.ScalarMap[str, str]
+    def __init__(self, json: _Optional[str] = ..., failure: _Optional[_Union[_client_pb2.Failure, _Mapping]] = ..., others: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class HealthRequest(_message.Message):
     __slots__ = ()
@@ -63,30 +74,36 @@ class MemberChange(_message.Message):
     def __init__(self, kind: _Optional[_Union[MemberChange.Kind, str]] = ..., node: _Optional[str] = ..., address: _Optional[str] = ..., stays_learner: bool = ...) -> None: ...
 
 class ChangeMembershipRequest(_message.Message):
-    __slots__ = ("changes", "force")
+    __slots__ = ("changes", "force", "forward")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_FIELD_NUMBER: _ClassVar[int]
     changes: _containers.RepeatedCompositeFieldContainer[MemberChange]
     force: bool
-    def __init__(self, changes: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., force: bool = ...) -> None: ...
+    forward: bool
+    def __init__(self, changes: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., force: bool = ..., forward: bool = ...) -> None: ...
 
 class ReplaceMemberRequest(_message.Message):
-    __slots__ = ("outgoing", "incoming", "address", "force")
+    __slots__ = ("outgoing", "incoming", "address", "force", "forward")
     OUTGOING_FIELD_NUMBER: _ClassVar[int]
     INCOMING_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_FIELD_NUMBER: _ClassVar[int]
     outgoing: str
     incoming: str
     address: str
     force: bool
-    def __init__(self, outgoing: _Optional[str] = ..., incoming: _Optional[str] = ..., address: _Optional[str] = ..., force: bool = ...) -> None: ...
+    forward: bool
+    def __init__(self, outgoing: _Optional[str] = ..., incoming: _Optional[str] = ..., address: _Optional[str] = ..., force: bool = ..., forward: bool = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
-    __slots__ = ("target",)
+    __slots__ = ("target", "forward")
     TARGET_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_FIELD_NUMBER: _ClassVar[int]
     target: str
-    def __init__(self, target: _Optional[str] = ...) -> None: ...
+    forward: bool
+    def __init__(self, target: _Optional[str] = ..., forward: bool = ...) -> None: ...
 
 class SnapshotTakeRequest(_message.Message):
     __slots__ = ()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, Self, TypeVar
 
@@ -70,31 +70,42 @@ class ClusterCalls:
     async def statuses(self) -> dict[str, Status | str]:
         """Each node's status, or an error message, by address.
 
-        Members discovered in the responses are queried too.
+        The addresses of the other members may be reachable only inside the cluster, so one node
+        gathers their statuses. Those that it does not deliver are queried directly.
         """
         found: dict[str, Status | str] = {}
-        pending = await self._addresses()
+        pending, has_gathered = await self._addresses(), False
         while pending:
             responses = await asyncio.gather(*(self._status(address) for address in pending))
             found.update(zip(pending, responses, strict=True))
-            known = {status["node_id"] for status in found.values() if isinstance(status, dict)}
-            pending = [
-                address
-                for node, address in members(found.values())
-                if node not in known and address and address not in found
-            ]
+            if not has_gathered and (missing := _missing(found)):
+                best, has_gathered = newest(found.values()), True
+                others = await self._others(next(address for address, each in found.items() if each is best))
+                found |= {address: others[address] for address in missing if address in others}
+            pending = _missing(found)
         return found
+
+    async def _others(self, address: str) -> dict[str, Status]:
+        try:
+            return await self._client(address, self._status_seconds())._other_statuses()
+        except ReplogError:
+            return {}
+
+    def _status_seconds(self) -> float:
+        return max(0.05, min(STATUS_SECONDS_MAX, self._remaining()))
 
     async def _status(self, address: str) -> Status | str:
         try:
-            return await self._client(address, max(0.05, min(STATUS_SECONDS_MAX, self._remaining()))).status()
+            return await self._client(address, self._status_seconds()).status()
         except ReplogError as error:
             return str(error)
 
     # -- the leader -------------------------------------------------------------------------------
 
     async def at_leader(self, call: Callable[[AdminClient], Awaitable[_T]], *, repeatable: bool = False) -> _T:
-        """Run `call` on the leader, following redirects, and return its result.
+        """Run `call` on the leader and return its result.
+
+        Any node forwards it. One of an earlier release names the leader instead.
 
         If `repeatable`, the call is retried when its outcome is unknown. Raises the leader's error,
         or `Unavailable` if no leader responds before the deadline.
@@ -107,7 +118,7 @@ class ClusterCalls:
             address = untried.pop(0)
             try:
                 # Behind a load balancer, only a new connection can reach another node.
-                async with AdminClient(address, timeout=seconds, tls=self._tls) as admin:
+                async with AdminClient(address, timeout=seconds, tls=self._tls, forward=True) as admin:
                     return await call(admin)
             except NotLeader as elsewhere:
                 why = f"{address} is {elsewhere}"
@@ -143,6 +154,13 @@ class ClusterCalls:
 
         responses = await asyncio.gather(*(attempt(address) for address in self._endpoints))
         return dict(zip(self._endpoints, responses, strict=True))
+
+
+def _missing(found: Mapping[str, Status | str]) -> list[str]:
+    """The addresses of the members that have not responded and have not been asked there."""
+    known = {status["node_id"] for status in found.values() if isinstance(status, dict)}
+    unknown = (address for node, address in members(found.values()) if node not in known)
+    return [address for address in unknown if address and address not in found]
 
 
 def ask(request: Request, call: Callable[[ClusterCalls], Awaitable[_T]]) -> _T:

@@ -1,6 +1,7 @@
 """The admin service: status, health, membership, leadership, snapshots and backups.
 
-All calls are unary. A follower answers leader-only calls with the leader's id and address.
+All calls are unary. A follower answers leader-only calls with the leader's id and address, unless
+the caller asks it to forward them (`replog.node.services.forwarding`).
 Multi-step changes are in `replog.node.services.membership_plans`; repeating an interrupted call
 resumes it.
 """
@@ -8,8 +9,10 @@ resumes it.
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, TypeVar
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
@@ -19,6 +22,7 @@ from replog.errors import ConfigError, MalformedMessage, ReplogError, Unavailabl
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall, seconds_of
 from replog.node.services.backups import BackupDownloads
+from replog.node.services.forwarding import at_leader
 from replog.node.services.interfaces import ServedForOperators
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.services.unary_calls import UnaryCalls
@@ -32,6 +36,13 @@ from replog.text.loggers import named_logger
 logger = named_logger("replog.admin_service")
 
 _Request = TypeVar("_Request", bound=Message)
+_LeaderRequest = TypeVar(
+    "_LeaderRequest", pb.ChangeMembershipRequest, pb.ReplaceMemberRequest, pb.TransferLeadershipRequest
+)
+FORWARDED: Final = tuple(
+    map(methods.admin_method, (methods.CHANGE_MEMBERSHIP, methods.REPLACE_MEMBER, methods.TRANSFER_LEADERSHIP))
+)
+"""The calls that members pass on to the leader, which serves them at its peer address too."""
 CHANGES_MAX: Final = 32
 _ANSWER_SHARE: Final = 0.95
 """The share of the caller's deadline that the work may take. The rest is for the reply."""
@@ -40,8 +51,16 @@ _ANSWER_SHARE: Final = 0.95
 class AdminService:
     """`methods` are the gRPC handlers for the listener."""
 
-    def __init__(self, node: ServedForOperators, export: OpenExport, audit: AuditLog | None = None) -> None:
+    def __init__(
+        self,
+        node: ServedForOperators,
+        export: OpenExport,
+        audit: AuditLog | None = None,
+        others: Callable[[], Awaitable[Mapping[str, Any]]] | None = None,
+    ) -> None:
+        """`others` fetches the statuses of the other members, by address."""
         self._node = node
+        self._others = others
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
         self._backups = BackupDownloads(export)
         self.calls = UnaryCalls(node.config.node_id)
@@ -51,11 +70,9 @@ class AdminService:
         found = {
             methods.STATUS: self._unary(pb.StatusRequest, self._status, pb.StatusReply),
             methods.HEALTH: self._unary(pb.HealthRequest, self._health, pb.HealthReply),
-            methods.CHANGE_MEMBERSHIP: self._unary(pb.ChangeMembershipRequest, self._change_membership, pb.AdminReply),
-            methods.REPLACE_MEMBER: self._unary(pb.ReplaceMemberRequest, self._replace_member, pb.AdminReply),
-            methods.TRANSFER_LEADERSHIP: self._unary(
-                pb.TransferLeadershipRequest, self._transfer_leadership, pb.AdminReply
-            ),
+            **self._for_leader(methods.CHANGE_MEMBERSHIP, pb.ChangeMembershipRequest, self._change_membership),
+            **self._for_leader(methods.REPLACE_MEMBER, pb.ReplaceMemberRequest, self._replace_member),
+            **self._for_leader(methods.TRANSFER_LEADERSHIP, pb.TransferLeadershipRequest, self._transfer_leadership),
             methods.SNAPSHOT_TAKE: self._unary(pb.SnapshotTakeRequest, self._snapshot_take, pb.AdminReply),
             methods.SCRUB: self._unary(pb.ScrubRequest, self._scrub, pb.AdminReply),
             methods.BACKUP_BEGIN: self._unary(pb.BackupBeginRequest, self._backups.begin, pb.BackupBeginReply),
@@ -63,6 +80,20 @@ class AdminService:
             methods.BACKUP_END: self._unary(pb.BackupEndRequest, self._backups.end, pb.AdminReply),
         }
         return {methods.admin_method(name): answer for name, answer in found.items()}
+
+    def _for_leader(
+        self,
+        method: str,
+        request_type: type[_LeaderRequest],
+        answer: Callable[[_LeaderRequest, float | None], Awaitable[pb.AdminReply]],
+    ) -> dict[str, Answer]:
+        async def here_or_there(request: _LeaderRequest, timeout: float | None) -> Message:
+            if not request.forward:
+                return await answer(request, timeout)
+            request.forward = False
+            return await at_leader(self._node.config, partial(answer, request), method, request, timeout)
+
+        return {method: self._unary(request_type, here_or_there, pb.AdminReply)}
 
     def _unary(
         self,
@@ -103,15 +134,17 @@ class AdminService:
 
     # -- handlers ---------------------------------------------------------------------------------
 
-    async def _status(self, _request: pb.StatusRequest, _timeout: float | None) -> Message:
-        return pb.StatusReply(json=self._node.status().to_json())
+    async def _status(self, request: pb.StatusRequest, _timeout: float | None) -> Message:
+        others = await self._others() if request.with_others and self._others is not None else {}
+        encoded = {address: json.dumps(status) for address, status in others.items()}
+        return pb.StatusReply(json=self._node.status().to_json(), others=encoded)
 
     async def _health(self, _request: pb.HealthRequest, _timeout: float | None) -> Message:
         failure = self._node.failure
         reason = f"failed: {failure}" if failure is not None else self._node.not_ready_reason()
         return pb.HealthReply(live=failure is None, ready=not reason, reason=reason)
 
-    async def _change_membership(self, request: pb.ChangeMembershipRequest, timeout: float | None) -> Message:
+    async def _change_membership(self, request: pb.ChangeMembershipRequest, timeout: float | None) -> pb.AdminReply:
         if not 1 <= len(request.changes) <= CHANGES_MAX:
             raise MalformedMessage(f"changes: found {len(request.changes)}, allowed: 1 to {CHANGES_MAX}")
         changes = [change_of(change) for change in request.changes]
@@ -123,7 +156,7 @@ class AdminService:
         done = "; ".join([done, *await plan.first_errors(added)])
         return pb.AdminReply(message=done, index=index)
 
-    async def _replace_member(self, request: pb.ReplaceMemberRequest, timeout: float | None) -> Message:
+    async def _replace_member(self, request: pb.ReplaceMemberRequest, timeout: float | None) -> pb.AdminReply:
         outgoing = _checked(check_name, "outgoing", request.outgoing)
         incoming = _checked(check_name, "incoming", request.incoming)
         address = _checked(check_address, "address", request.address) if request.address else ""
@@ -135,7 +168,7 @@ class AdminService:
         logger.info("%s: %s", self._node.config.node_id, done.message)
         return pb.AdminReply(message=done.message, index=done.index)
 
-    async def _transfer_leadership(self, request: pb.TransferLeadershipRequest, timeout: float | None) -> Message:
+    async def _transfer_leadership(self, request: pb.TransferLeadershipRequest, timeout: float | None) -> pb.AdminReply:
         if request.target:
             _checked(check_name, "target", request.target)
         await self._node.transfer_leadership(request.target or None, timeout=timeout)

@@ -11,18 +11,20 @@ import asyncio
 import json
 import re
 from base64 import b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
 from hashlib import sha256
 from importlib.resources import files
 from typing import Final
 
 from replog.client.cluster_report import Status, report_of
-from replog.errors import Busy, ReplogError
+from replog.errors import Busy
 from replog.net.certificates import Certificates
 from replog.net.dial import PageReader
 from replog.net.http1 import Response
+from replog.node.member_status import status_of
 from replog.node.metrics.definitions import Counts
+from replog.node.recent_events import Happening
 from replog.node.status import NodeStatus
 from replog.node.status_page.feed import SampleFeed
 
@@ -40,10 +42,12 @@ class StatusPage:
         read: Callable[[], tuple[NodeStatus, Counts]],
         other_addresses: Callable[[], Sequence[str]],
         certificates: Certificates | None = None,
+        events: Iterable[Happening] = (),
     ) -> None:
         """`other_addresses` returns the addresses of the other members."""
         self.refused_for_room = 0
         self._read = read
+        self._recent = events
         self._other_addresses = other_addresses
         self._certificates = certificates
         self._others: dict[str, _Other] = {}
@@ -65,7 +69,8 @@ class StatusPage:
 
     async def sample(self) -> str:
         """One line of JSON with `page` (its version), `node`, `report` (a `ClusterReport`),
-        `commands_per_second` and `bytes_per_second`. The rates are null in the first sample.
+        `commands_per_second`, `bytes_per_second` and `events`. The rates are null in the first
+        sample. Each event is its Unix time in milliseconds and its text.
         """
         await self._ask_others()
         status, counts = self._read()
@@ -77,6 +82,7 @@ class StatusPage:
                 "report": report_of(self._answers(status)).as_json(),
                 "commands_per_second": commands,
                 "bytes_per_second": size_bytes,
+                "events": list(self._recent),
             }
         )
 
@@ -153,17 +159,7 @@ class _Other:
         self._pages.close()
 
     async def _ask(self) -> None:
-        try:
-            async with asyncio.timeout(ANSWER_SECONDS_MAX):
-                found = json.loads(await self._pages.get("/status"))
-        except ReplogError as error:
-            self.answer = str(error).removeprefix(f"{self._pages.address}: ")
-        except TimeoutError:
-            self.answer = f"no response within {ANSWER_SECONDS_MAX:g} s"
-        except (ValueError, RecursionError):
-            self.answer = "the response is not JSON"
-        else:
-            self.answer = found if isinstance(found, dict) else "the response is not a status"
+        self.answer = await status_of(self._pages, ANSWER_SECONDS_MAX)
 
 
 def _load() -> Response:

@@ -68,6 +68,8 @@ async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     watched = next(name for name in cluster.nodes if name != old)
     tab.open(f"http://{cluster.node(watched).address}/")
     await shown(tab, rf"as seen from {watched}\s+{old} is the leader\s+Term \d+\. All 3 voters are reachable\.")
+    await shown(tab, r"Failures tolerated now: 1\. Commit latency: [\d.,]+ ms\. No continuous backup\.")
+    await shown(tab, rf"{old}\s+replog \d[\d.]+\s+[\d.]+ [kMGT]B(?s:.*){watched} has started")
 
     cluster.kill(old)
 
@@ -89,9 +91,12 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
     evil = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
     row = {"node": evil, "address": '"><script>alert(1)</script>', "member": "voter", "answers": True, "role": evil}
     row |= dict.fromkeys(("term", "last_index", "lag", "staleness_seconds", "silent_seconds", "log_bytes"), 1)
-    row["code_version"] = evil
+    row |= dict.fromkeys(("disk_free_bytes", "memory_limit_bytes", "memory_used_bytes"), 1)
+    row["code_version"] = row["replog_version"] = evil
     report = {"cluster_id": evil, "leader": evil, "term": 1, "nodes": [row], "notes": [evil]}
+    report |= {"failures_tolerated": evil, "commit_seconds": None, "backup": None, "cluster_version": evil}
     sample = {"page": "", "node": "n1", "report": report, "commands_per_second": None, "bytes_per_second": 1.5}
+    sample["events"] = [[0, evil]]
 
     async def answer(request: HttpRequest) -> Response:
         if request.path == "/":
@@ -125,7 +130,9 @@ async def test_a_rollout_needs_attention_only_once_it_is_blocked(
     cluster.kill("n3")
     cluster.start("n3")
 
-    await shown(tab, r"are reachable\.\s+A rollout is in progress\s+code version .* is in force\s+n3 runs", 60)
+    await shown(
+        tab, r"are reachable\.\s+(Failures.*\s+)?A rollout is in progress\s+code version .* is in force\s+n3 runs", 60
+    )
 
     for name in cluster.nodes:
         cluster.kill(name)

@@ -16,7 +16,10 @@ from pathlib import Path
 
 import pytest
 
+from replog.cli import kv
 from replog.cli.main import run
+from replog.cli.options import Request
+from replog.kv.commands import Alarm
 from replog.server.local import LocalCluster
 from tests import ROOT
 
@@ -191,6 +194,17 @@ def test_the_operators_commands_find_the_cluster_by_its_directory(up: Up) -> Non
     assert "voter" in up("member", "list")
     assert up("transfer-leader", "n2") == "leadership was transferred; the leader is n2"
     assert up("snapshot", "take").count("127.0.0.1:") == 3
+
+
+def test_alarms_are_listed_and_disarmed(up: Up) -> None:
+    assert up("alarm", "list") == up("alarm", "disarm") == "no alarm is active"
+    kv.ask(Request(directory=str(up.directory)), lambda client: client._execute_as_admin(Alarm(7, 2, True), 10))
+
+    assert up("alarm", "list").startswith("CORRUPT: ")
+    assert json.loads(up("alarm", "list", "--json"))["alarms"][0]["member_id"] == 7
+    assert "! the alarm CORRUPT is active" in up("status")
+    assert up("alarm", "disarm") == "disarmed CORRUPT"
+    assert up("alarm", "list") == "no alarm is active"
 
 
 def test_every_node_serves_liveness_and_readiness_and_metrics_to_who_has_a_certificate(up: Up) -> None:

@@ -176,6 +176,28 @@ async def test_a_follower_hands_on_to_the_leader_with_its_own_certificate(author
         assert (await cluster.followers()[0].propose(b"one")).endswith(b":one")
 
 
+@pytest.mark.long
+async def test_a_follower_forwards_admin_calls_only_for_admins_and_audits_the_caller(
+    authority: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "replog.audit")
+    async with nodes(3, authority=authority) as cluster:
+        follower = cluster.followers()[0]
+        name, writer = follower.config.node_id, authority.client("eve", ClientRole.WRITER)
+        async with AdminClient(follower.bound_address, tls=writer, forward=True) as admin:
+            with pytest.raises(PermissionDenied):
+                await admin.change_membership([remove(name)])
+        assert name in follower.status().membership.members
+
+        async with AdminClient(follower.bound_address, tls=authority.client("anna"), forward=True) as admin:
+            assert len(await admin._other_statuses()) == 2
+            assert await admin.change_membership([remove(name)]) == f"{name} is removed"
+
+    lines = [json.loads(record.getMessage()) for record in caplog.records if record.name == "replog.audit"]
+    changes = [(line["node"] == name, line["user"]) for line in lines if line["kind"] == "admin"]
+    assert changes == [(False, name), (True, "anna")]
+
+
 async def test_each_admin_call_refusal_and_session_leaves_a_line(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:

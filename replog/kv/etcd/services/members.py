@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
 
-from replog.client.admin import AdminClient
-from replog.errors import NotLeader, Unavailable
+from replog.errors import Unavailable
 from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service, number_of
 from replog.kv.etcd.methods import CallContext
 from replog.net.streams import Refused
 from replog.node.services.admin import change_of
+from replog.node.services.forwarding import at_leader
 from replog.node.services.membership_plans import MembershipPlan
-from replog.rpc.admin_pb2 import MemberChange
+from replog.rpc import methods
+from replog.rpc.admin_pb2 import AdminReply, ChangeMembershipRequest, MemberChange
 from replog.rpc.etcd import api_pb2 as pb
 from replog.types import NodeId
 
@@ -108,22 +108,12 @@ class MemberService(Service):
     async def _change(self, change: MemberChange) -> None:
         """Apply `change` via the leader, and wait for it here unless this node moves or leaves."""
         node = self._api.node
-        clock = asyncio.get_running_loop().time
-        ends = clock() + _CHANGE_SECONDS_MAX
-        address: str | None = None
-        while True:  # a leader that is moved or removed transfers leadership first
-            try:
-                if address is None:
-                    await MembershipPlan(node, _CHANGE_SECONDS_MAX).change([change_of(change)])
-                else:
-                    tls = self._api.group.config.certificate_files or ""
-                    async with AdminClient(address, tls=tls, timeout=_CHANGE_SECONDS_MAX) as leader:
-                        await leader.change_membership([change])
-                break
-            except NotLeader as elsewhere:
-                if elsewhere.address is None or clock() >= ends:
-                    raise
-                address = None if elsewhere.leader == node.config.node_id else elsewhere.address
+
+        async def here(seconds: float | None) -> AdminReply:
+            return AdminReply(index=await MembershipPlan(node, seconds).change([change_of(change)]))
+
+        request = ChangeMembershipRequest(changes=[change])
+        await at_leader(self._api.group.config, here, methods.CHANGE_MEMBERSHIP, request, _CHANGE_SECONDS_MAX)
         leaves_address = change.kind in (MemberChange.UPDATE_ADDRESS, MemberChange.REMOVE)
         if not (leaves_address and change.node == node.config.node_id):
             await self._api.read()
