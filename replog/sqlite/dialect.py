@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
@@ -66,6 +67,14 @@ class ReplogDialect(SQLiteDialect):
     def connect(self, *arguments: Any, **options: Any) -> Any:
         options.pop("check_same_thread", None)  # many applications pass it for `sqlite3`
         return dbapi.connect(*arguments, **options)
+
+    def on_connect(self) -> Callable[[Any], None]:
+        """Applications run `VACUUM` and `ANALYZE` because the dialect's name is `sqlite`."""
+
+        def skip_maintenance(connection: Any) -> None:
+            connection._settings.skips_maintenance = True
+
+        return skip_maintenance
 
     def _get_server_version_info(self, connection: Connection) -> tuple[int, ...]:
         return tuple(map(int, connection.exec_driver_sql("SELECT sqlite_version()").scalar_one().split(".")))

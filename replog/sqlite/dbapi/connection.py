@@ -18,6 +18,7 @@ from replog.security.discovery import Tls, chosen
 from replog.sqlite import unsupported
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
+from replog.sqlite.dbapi.dumps import is_maintenance
 from replog.sqlite.dbapi.emulation import LAST_ROWID, legacy_rename, renames_table, with_last_rowid
 from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
@@ -259,6 +260,8 @@ class Connection:
         kind, argument = classify(sql)
         if kind not in ("read", "write", "definition", "drop_table"):
             return self._control(kind, argument)
+        if kind == "definition" and self._settings.skips_maintenance and is_maintenance(sql):
+            return SQLReply()
         sql = self._settings.applied_to(sql, kind)
         if kind == "definition" and self._settings.switches["legacy_alter_table"] and renames_table(sql):
             return self._rename_as_legacy(sql)

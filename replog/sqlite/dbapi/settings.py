@@ -49,6 +49,8 @@ class ConnectionSettings:
         """The names that the program has defined, in lower case."""
         self.requires_keys = False
         """The program itself has turned foreign keys on. In SQLite they are off by default."""
+        self.skips_maintenance = False
+        """`VACUUM` and `ANALYZE` do nothing, instead of being refused."""
         self._tuning = dict(TUNING)
 
     @property

@@ -4,6 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+import sqlalchemy as sa
 
 from replog.sqlite import RefusedSQL
 from tests.integration.sql.conftest import column
@@ -138,3 +139,12 @@ def test_a_legacy_rename_does_not_redirect_foreign_keys(auto):
     with pytest.raises(sqlite3.NotSupportedError, match="foreign key of ab"):
         auto.execute("ALTER TABLE a RENAME TO old")
     assert not auto.in_transaction
+
+
+def test_sqlalchemy_skips_maintenance_but_not_a_copy(node):
+    engine = sa.create_engine(f"sqlite+replog://{node.bound_address}", connect_args={"tls": ""}, poolclass=sa.NullPool)
+    with engine.connect() as connection:
+        for sql in ("vacuum;", "ANALYZE main"):
+            assert not connection.exec_driver_sql(sql).returns_rows
+        with pytest.raises(sa.exc.ProgrammingError, match="refused VACUUM"):
+            connection.exec_driver_sql("VACUUM INTO 'copy.db'")
