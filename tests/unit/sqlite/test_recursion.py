@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from replog.cluster_version import VERSION_7, VERSION_8
-from replog.sqlite import database, recursion
+from replog.sqlite import database, dates, recursion
 from replog.sqlite.functions import DATE_FUNCTIONS, VOLATILE
 from tests.unit.sqlite.test_containment import BASES, ENDLESS, opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import rows, run
@@ -101,7 +101,7 @@ def test_a_view_that_a_rollback_restores_is_tried_again(machine):
 @pytest.mark.parametrize(("verb", "size"), [("", 400), ("INSERT INTO big", 4000)])
 def test_a_recursion_over_small_values_runs_once_and_stays_compiled(tmp_path, monkeypatch, verb, size):
     calls, authorize = [], database.Database._authorize
-    monkeypatch.setattr(database.Database, "_date_function", lambda *_: lambda *_: calls.append("run"))
+    monkeypatch.setattr(dates, "_with_cache", lambda *_: lambda *_: calls.append("run"))
     monkeypatch.setattr(database.Database, "_authorize", lambda *given: calls.append(given[1]) or authorize(*given))
     with opened(tmp_path, VERSION_8) as machine:
         run(machine, f"CREATE TABLE big (a); {INDEX}")
