@@ -132,29 +132,30 @@ class ObjectAccess(ABC):
         """
         return self._caller.read_with_index(method, *args, **kwargs)
 
-    def changes(self, *objects: Replicated, since: Index | None = None) -> Changes:
+    def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = False) -> Changes:
         """Iterate over applied commands, in order and once each: `async for c in node.changes():`.
 
-        Iteration starts after index `since`, typically that of the last `Change` seen. 0 starts at
-        the first command, and None reports only new ones. Commands that raised are omitted, because
-        they changed nothing.
+        Iteration starts after `since`: the `position` of the last `Change` seen, or a log index. 0
+        starts at the first command, and None reports only new ones. Commands that raised are
+        omitted, because they changed nothing.
 
         `objects` selects whose calls are reported. By default a node reports the calls of all its
         objects, while a client or a node with a `StateMachine` reports every command as bytes.
 
-        A slow or disconnected consumer misses nothing as long as the log retains the entries.
+        A slow or disconnected consumer misses nothing as long as any member's log has the entries.
         Iteration raises:
 
         - `HistoryCompacted` if the entries have been compacted;
-        - `IndexUnknown` if the log ends before `since`, as in a recreated cluster;
+        - `IndexUnknown` if `since` is a position in another history, or the log ends before it;
         - `UnknownCall` if the cluster has no such object;
         - `NodeStopped` when the node stops;
-        - `Unavailable` if a client cannot reach any node within its `timeout`.
+        - `Unavailable` if a client cannot reach any node within its `timeout`. With `reconnect`,
+          iteration waits for the end of such an outage instead.
         """
         begin = since if since is not None else self._newest_index()
         from replog.objects.changes import Changes
 
-        return Changes(self.follow, begin, objects or self._own_objects(), self.query)
+        return Changes(self.follow, begin, objects or self._own_objects(), self.query, reconnect=reconnect)
 
     def _own_objects(self) -> Sequence[Replicated] | None:
         """The objects to follow by default; None for all commands."""

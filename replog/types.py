@@ -103,11 +103,13 @@ class PageOfEpoch(Page):
 
     epoch: int = 0
     """The membership's `history`."""
+    history_id: str = ""
+    """Empty before cluster version 5, and from a node of a release before 0.13.0."""
 
     @classmethod
-    def of(cls, page: Page, epoch: int) -> PageOfEpoch:
+    def of(cls, page: Page, epoch: int, history_id: str = "") -> PageOfEpoch:
         made = cls(*page)
-        made.epoch = epoch
+        made.epoch, made.history_id = epoch, history_id
         return made
 
 

@@ -64,12 +64,12 @@ class BlockingAccess(ThreadOwner):
         inner = self._inner
         return self._loop_thread.submit(lambda: inner.propose(command))
 
-    def changes(self, *objects: Replicated, since: Index | None = None) -> Changes:
+    def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = False) -> Changes:
         """Iterate over applied commands, in order and once each: `for change in node.changes():`.
 
         Iteration blocks until the next change. See `replog.Node.changes` for arguments and errors.
         """
-        return Changes(self, self._changes(*objects, since=since))
+        return Changes(self, self._changes(*objects, since=since, reconnect=reconnect))
 
     def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
         """Return a leader election: `for leading in node.election("cron"):`."""

@@ -98,6 +98,7 @@ class ReplogClient(ObjectAccess):
             check_type(f"addresses[{position}]", address, str)
             check_address("addresses", address)
         self.timeout = timeout
+        self._is_forwarder = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tls = chosen(tls, addresses)
         self._leader_tracker = LeaderTracker(addresses, lambda: asyncio.get_running_loop().time())
@@ -277,7 +278,9 @@ class ReplogClient(ObjectAccess):
         """Return the next page of commands applied after index `since`. See also `changes`."""
         check_number("since", since, 0, INDEX_MAX)
         self._enter()
-        call = FollowCall(since, objects, timeout=self._timeout, on_failure=self._attempts.on_failure)
+        call = FollowCall(
+            since, objects, timeout=self._timeout, on_failure=self._attempts.on_failure, is_forwarded=self._is_forwarder
+        )
         self._attempts.begin(call)
         try:
             return await call.future
@@ -331,6 +334,7 @@ class ReplogClient(ObjectAccess):
     def _forward_for(self, history_id: Callable[[], str], objection: Callable[[str], str]) -> None:
         """Forward a node's proposals, but not to a node for whose id `objection` gives a reason."""
         self._connections.forwards_for, self._connections.objection = history_id, objection
+        self._is_forwarder = True
 
     async def close(self) -> None:
         """Close all connections. Closing twice is harmless.

@@ -33,11 +33,14 @@ class FollowCall(Call):
     is_read = True
     is_traced = False
 
-    def __init__(self, since: Index, objects: Sequence[str], *, timeout: float, on_failure: OnFailure) -> None:
+    def __init__(
+        self, since: Index, objects: Sequence[str], *, timeout: float, on_failure: OnFailure, is_forwarded: bool = False
+    ) -> None:
         super().__init__(timeout=timeout + WAIT_SECONDS, on_failure=on_failure)
         self.future: asyncio.Future[Page] = asyncio.get_running_loop().create_future()
         self._since = since
         self._objects = objects
+        self._is_forwarded = is_forwarded
 
     def fits(self, welcome: pb.Welcome) -> bool:
         return self.is_known_to(welcome)
@@ -45,6 +48,7 @@ class FollowCall(Call):
     def fill(self, request: pb.Request) -> None:
         request.follow.since = self._since
         request.follow.objects.extend(self._objects)
+        request.follow.is_forwarded = self._is_forwarded
         request.follow.wait_ms = int(WAIT_SECONDS * 1000)
 
     def resolve(self, reply: pb.Reply) -> bool:
@@ -55,7 +59,7 @@ class FollowCall(Call):
         if page.upto < self._since or not len(commands) == len(page.indexes) == len(page.commands):
             raise ValueError("inconsistent page of changes")
         found = Page(commands, page.upto)
-        set_result(self.future, PageOfEpoch.of(found, page.epoch) if page.HasField("epoch") else found)
+        set_result(self.future, PageOfEpoch.of(found, page.epoch, page.history) if page.HasField("epoch") else found)
         return True
 
     def reject(self, error: BaseException) -> None:

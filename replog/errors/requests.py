@@ -109,19 +109,19 @@ class HistoryCompacted(ReplogError):
 
 
 class IndexUnknown(ReplogError):
-    """Index `since` is not from this log, which ends at `newest`.
+    """Index `since` is not from this log, which has reached `newest`.
 
     The cluster was recreated or recovered, or it is a different cluster. Read the state with
     `read_with_index`, and resume from the index that it returns.
     """
 
-    def __init__(self, since: int, newest: int, *, is_recovered: bool = False) -> None:
+    def __init__(self, since: int, newest: int, *, is_recovered: bool = False, is_foreign: bool = False) -> None:
         self.since, self.newest = since, newest
-        cause = (
-            f"the cluster was recovered, so changes up to index {since} may have been lost"
-            if is_recovered
-            else f"index {since} is beyond the end of the log ({newest}): this is a recreated or different cluster"
-        )
+        cause = f"index {since} is beyond the end of the log ({newest}): this is a recreated or different cluster"
+        if is_recovered:
+            cause = f"the cluster was recovered, so changes up to index {since} may have been lost"
+        elif is_foreign:
+            cause = f"index {since} is of another history: the cluster was recreated, recovered or restored since"
         super().__init__(f"{cause}; read the state with `read_with_index`, and resume from the index that it returns")
 
 

@@ -38,6 +38,8 @@ class _Group(Protocol):
 
     async def read_barrier(self) -> Index: ...
 
+    def with_history(self, page: Page) -> Page: ...
+
 
 class ChangeFeed:
     """The change feed of one group. Use it only on the node's event loop."""
@@ -80,7 +82,7 @@ class ChangeFeed:
                         return page
                     upto = page.upto
         except TimeoutError:
-            return Page([], upto)
+            return self._group.with_history(Page([], upto))
 
     async def _next(self, since: Index) -> Page:
         """Wait for the page after `since`. It has no commands if it covers only Raft's entries."""
@@ -115,7 +117,7 @@ class ChangeFeed:
 
     def _keep(self, since: Index, page: Page | None) -> Page | None:
         if page is not None:
-            self._pages[since] = page
+            page = self._pages[since] = self._group.with_history(page)
             if len(self._pages) > _PAGES_KEPT:
                 del self._pages[next(iter(self._pages))]
         return page
@@ -126,7 +128,7 @@ class ChangeFeed:
             page = self._pages.get(since)  # another reader may have loaded it meanwhile
             if page is None:
                 page = await self._group.read_in_turn(lambda: owner.replica.state.history.read(since))
-                self._keep(since, page)
+                page = self._keep(since, page) or page
             return page
 
     # -- waiting for changes ----------------------------------------------------------------------

@@ -27,6 +27,14 @@ class ForwardedReads:
         self._connect = connect
         self._clients: dict[str, ReplogClient] = {}
 
+    def client_of(self, address: str) -> ReplogClient:
+        """A client that uses only the member at `address`. It stays open until `close`."""
+        if self.replica is None:
+            raise NodeStopped("the node has stopped")
+        if address not in self._clients:
+            self._clients[address] = self._connect(address)
+        return self._clients[address]
+
     def are_needed(self, *, may_be_stale: bool = False) -> bool:
         """A read that `may_be_stale` is local for as long as the state has shown no difference."""
         replica = self.replica
@@ -52,9 +60,7 @@ class ForwardedReads:
         while (replica := self.replica) is not None and self.are_needed(may_be_stale=may_be_stale):
             cluster, reader = replica.config.cluster, replica.rollout.reader
             if (member := replica.core.membership.members.get(reader or "")) is not None:
-                if member.address not in self._clients:
-                    self._clients[member.address] = self._connect(member.address)
-                asking = asyncio.ensure_future(ask(self._clients[member.address]))
+                asking = asyncio.ensure_future(ask(self.client_of(member.address)))
                 try:
                     while not asking.done() and replica.rollout.reader == reader and self.are_needed():
                         await asyncio.wait([asking], timeout=cluster.heartbeat_ticks * cluster.tick_ms / 1000)

@@ -11,7 +11,7 @@ import asyncio
 import random
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor, Future
 from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
@@ -23,6 +23,7 @@ from replog.client.client import ReplogClient
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     CommittedEntriesLost,
+    HistoryCompacted,
     LocalFailure,
     NodeStopped,
     NotLeader,
@@ -52,6 +53,7 @@ from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
 from replog.node.machine_kind.check import KindCheck
+from replog.node.older_changes import OlderChanges
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.object_names import no_object
@@ -133,6 +135,7 @@ class Group:
         self._task: asyncio.Task[None] | None = None
         self._client: ReplogClient | None = None
         self.forwarded_reads = ForwardedReads(lambda address: self._peer_client([address], follow_leader=False))
+        self._older_changes = OlderChanges(self.other_addresses, self.forwarded_reads.client_of)
         self._retries = Tasks()
         self._context = copy_context()
         """The context of `open`, so that the node's connections inherit no caller's variables."""
@@ -655,8 +658,29 @@ class Group:
 
     async def applied_page(self, since: Index, seconds: float) -> Page:
         """See `ChangeFeed.page`."""
-        page = await self.feed.page(since, seconds)
-        return PageOfEpoch.of(page, self.started().replica.core.membership.history)
+        return await self._own_or_older(since, self.feed.page(since, seconds))
+
+    async def own_applied_page(self, since: Index, seconds: float) -> Page:
+        """As `applied_page`, for another node, which asks the other members by itself."""
+        return await self.feed.page(since, seconds)
+
+    async def follow(self, since: Index) -> Page:
+        """See `ChangeFeed.follow`."""
+        return await self._own_or_older(since, self.feed.follow(since))
+
+    async def _own_or_older(self, since: Index, own_page: Awaitable[Page]) -> Page:
+        """`own_page`, or another member's page if this node's log no longer has it."""
+        try:
+            return await own_page
+        except HistoryCompacted as compacted:
+            page = await self._older_changes.page(since, compacted)
+            if isinstance(page, PageOfEpoch) and page.history_id not in ("", self.history_id()):
+                raise  # another cluster has taken that member's address
+            return page
+
+    def with_history(self, page: Page) -> Page:
+        """`page`, tagged with the history that its indexes belong to."""
+        return PageOfEpoch.of(page, self.started().replica.core.membership.history, self.history_id())
 
     async def query_until_true(self, request: bytes, seconds: float) -> object:
         """See `NodeObjects.wait_for`. Returns None if the group has no replicated objects."""

@@ -471,7 +471,7 @@ class Node(ObjectAccess):
         this.
         """
         await self._group.check_objects(objects)
-        return await self._group.feed.follow(since)
+        return await self._group.follow(since)
 
     def _newest_index(self) -> Index:
         return self.applied_index

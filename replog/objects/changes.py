@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 import msgspec
 
-from replog.errors import IndexUnknown, QueryFailed
+from replog.errors import ClientClosed, IndexUnknown, QueryFailed, TryLater
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
@@ -24,13 +26,17 @@ from replog.objects.replicated import Replicated
 from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
 from replog.validation.arguments import WrongArgument, check_number
 
+_T = TypeVar("_T")
+_POSITION: Final = re.compile(r"(?:([0-9a-f]{32}):)?([0-9]{1,19})")
+_RETRY_SECONDS: Final = 0.2
+
 
 @dataclass(frozen=True, slots=True)
 class Change:
     """A command that was applied."""
 
     index: Index
-    """The command's log index. `changes(since=index)` resumes after it."""
+    """The command's log index."""
     time: Time
     """The cluster time, in milliseconds since the first entry."""
     command: bytes
@@ -42,6 +48,16 @@ class Change:
 
     If this application does not know the command, they are named `1`, `2` and so on.
     """
+    history_id: str = field(default="", compare=False, repr=False)
+    """The id of the cluster's history, as in `NodeStatus`; empty if the node does not report it."""
+
+    @property
+    def position(self) -> str:
+        """What to save, so that `changes(since=position)` resumes after this change.
+
+        Unlike `index`, it is refused by a cluster that was recreated, recovered or restored since.
+        """
+        return f"{self.history_id}:{self.index}" if self.history_id else str(self.index)
 
     def __str__(self) -> str:
         given = ", ".join(f"{name}={value!r}" for name, value in self.arguments.items())
@@ -58,9 +74,11 @@ class Changes:
     def __init__(
         self,
         follow: Callable[[Index, Sequence[str]], Awaitable[Page]],
-        since: Index | asyncio.Future[Index],
+        since: Index | str | asyncio.Future[Index],
         objects: Sequence[Replicated] | None,
         query: Callable[[bytes], Awaitable[bytes]] | None = None,
+        *,
+        reconnect: bool = False,
     ) -> None:
         """`follow` and `query` are those of `ObjectAccess`. `since` may have to be fetched first.
 
@@ -69,9 +87,15 @@ class Changes:
         self.index: Index | None = None
         """All changes up to this index have been delivered. May be None before the first step."""
         self._begin: asyncio.Future[Index] | None = None
+        self._history_id = ""
+        self._reconnects = reconnect
         if isinstance(since, asyncio.Future):
             self._begin = since
         else:
+            if isinstance(since, str):
+                if (found := _POSITION.fullmatch(since.strip())) is None:
+                    raise WrongArgument("since", since, "the `position` of a change, or an index")
+                self._history_id, since = found[1] or "", int(found[2])
             check_number("since", since, 0, INDEX_MAX)
             self.index = since
         self._follow = follow
@@ -87,7 +111,19 @@ class Changes:
         if isinstance(page, PageOfEpoch):
             if self._epoch not in (None, page.epoch):
                 raise IndexUnknown(self._upto, page.upto, is_recovered=True)
-            self._epoch = page.epoch
+            if page.history_id and self._history_id not in ("", page.history_id):
+                raise IndexUnknown(self._upto, page.upto, is_foreign=True)
+            self._epoch, self._history_id = page.epoch, page.history_id or self._history_id
+
+    async def _patiently(self, ask: Callable[[], Awaitable[_T]]) -> _T:
+        """The result of `ask`, which is repeated through an outage if the caller wants that."""
+        while True:
+            try:
+                return await ask()
+            except TryLater as error:
+                if not self._reconnects or isinstance(error, ClientClosed):
+                    raise
+            await asyncio.sleep(_RETRY_SECONDS)
 
     def __aiter__(self) -> Self:
         return self
@@ -107,14 +143,15 @@ class Changes:
                     except _UnknownSignature as unknown:
                         assert self._calls is not None
                         self._page = iter([command, *self._page])  # the wait may be cancelled
-                        await self._calls.learn(unknown.args[0])
+                        await self._patiently(partial(self._calls.learn, unknown.args[0]))
                         break
                     self.index = command.index
                     if change is not None:
+                        object.__setattr__(change, "history_id", self._history_id)  # no one has seen it yet
                         return change
                 else:
                     self.index = self._upto
-                    page = await self._follow(self._upto, self._names)
+                    page = await self._patiently(partial(self._follow, self._upto, self._names))
                     self._check_epoch(page)
                     self._page, self._upto = iter(page.commands), page.upto
         finally:

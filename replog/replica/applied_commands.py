@@ -31,6 +31,10 @@ class AppliedCommands:
         self._entries = entries
         self._applier = applier
 
+    def forget_compacted(self) -> None:
+        """Bound the record of the commands without effect by the log. Call it periodically."""
+        self._applier.sessions.without_effect.forget_upto(self._storage.first_index - 1)
+
     def recent(self, since: Index) -> Page | None:
         """The page after `since`, if it is cached. Safe to call while a write is in progress."""
         if since < self._applier.sessions.without_effect.complete_from:

@@ -124,6 +124,7 @@ class ReplicatedState:
         """Audit the state, and work on its repair if it is unusable."""
         quarantine, snapshots = self.quarantine, self.snapshots
         self._is_unverified()
+        self.history.forget_compacted()
         has_state = quarantine.restore_error is None and not quarantine.state_ahead
         yield from self.auditor.tick(now_ticks, snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
         yield from quarantine.stop_reads()

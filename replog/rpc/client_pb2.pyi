@@ -107,14 +107,16 @@ class Barrier(_message.Message):
     def __init__(self, timeout_ms: _Optional[int] = ...) -> None: ...
 
 class Follow(_message.Message):
-    __slots__ = ("since", "wait_ms", "objects")
+    __slots__ = ("since", "wait_ms", "objects", "is_forwarded")
     SINCE_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    IS_FORWARDED_FIELD_NUMBER: _ClassVar[int]
     since: int
     wait_ms: int
     objects: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, since: _Optional[int] = ..., wait_ms: _Optional[int] = ..., objects: _Optional[_Iterable[str]] = ...) -> None: ...
+    is_forwarded: bool
+    def __init__(self, since: _Optional[int] = ..., wait_ms: _Optional[int] = ..., objects: _Optional[_Iterable[str]] = ..., is_forwarded: bool = ...) -> None: ...
 
 class Reply(_message.Message):
     __slots__ = ("id", "welcome", "results", "barrier", "failure", "applied")
@@ -169,18 +171,20 @@ class Results(_message.Message):
     def __init__(self, results: _Optional[_Iterable[bytes]] = ..., errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., more: bool = ..., index: _Optional[int] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("indexes", "times", "commands", "upto", "epoch")
+    __slots__ = ("indexes", "times", "commands", "upto", "epoch", "history")
     INDEXES_FIELD_NUMBER: _ClassVar[int]
     TIMES_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     UPTO_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
     indexes: _containers.RepeatedScalarFieldContainer[int]
     times: _containers.RepeatedScalarFieldContainer[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     upto: int
     epoch: int
-    def __init__(self, indexes: _Optional[_Iterable[int]] = ..., times: _Optional[_Iterable[int]] = ..., commands: _Optional[_Iterable[bytes]] = ..., upto: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
+    history: str
+    def __init__(self, indexes: _Optional[_Iterable[int]] = ..., times: _Optional[_Iterable[int]] = ..., commands: _Optional[_Iterable[bytes]] = ..., upto: _Optional[int] = ..., epoch: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
 
 class ItemError(_message.Message):
     __slots__ = ("position", "failure")

@@ -168,7 +168,9 @@ class ReplyWriter:
             self.reply({"id": request_id, "results": part}, request_bytes if is_last else 0, size, more=continues)
 
     def reply_page(self, request_id: int, page: Page) -> None:
-        applied: Fields = {"upto": page.upto, "epoch": page.epoch if isinstance(page, PageOfEpoch) else None}
+        applied: Fields = {"upto": page.upto}
+        if isinstance(page, PageOfEpoch):
+            applied["epoch"], applied["history"] = page.epoch, page.history_id
         if page.commands:
             applied["indexes"], applied["times"], applied["commands"] = zip(*page.commands, strict=True)
         size = sum([len(each.payload) + _APPLIED_OVERHEAD_BYTES for each in page.commands])

@@ -466,8 +466,9 @@ class ServedStream:
         Each page needs its own request, so a slow client costs nothing but its connection.
         """
         await self._group.check_objects(follow.objects)
+        read = self._group.own_applied_page if follow.is_forwarded else self._group.applied_page
         while True:
-            page = await self._group.applied_page(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
+            page = await read(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
             if self._replies.bytes_open < SESSION_BYTES_MAX:
                 break
             del page  # free it while waiting; it is read again

@@ -1,4 +1,4 @@
-"""An append-only set of indexes in bounded memory."""
+"""An append-only set of indexes, which forgets those that the log no longer has."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final
 from replog.types import Index
 
 RANGES_MAX: Final = 131_072
-"""2 MiB. With more, the older half is forgotten."""
+"""2 MiB. Beyond that, only the ranges of entries that are still in the log are kept."""
 
 
 class Ranges:
@@ -30,9 +30,13 @@ class Ranges:
             return
         assert not bounds or bounds[-1] < index
         bounds.extend((index, index))
-        if len(bounds) > 2 * RANGES_MAX:
-            self.complete_from = bounds[RANGES_MAX - 1]
-            del bounds[:RANGES_MAX]
+
+    def forget_upto(self, index: Index) -> None:
+        """Drop the ranges that end at `index` or before, if there are more than `RANGES_MAX`."""
+        bounds = self._bounds
+        if len(bounds) > 2 * RANGES_MAX and (count := bisect_right(bounds, index) // 2 * 2):
+            self.complete_from = max(self.complete_from, bounds[count - 1])
+            del bounds[:count]
 
     def __contains__(self, index: Index) -> bool:
         bounds = self._bounds

@@ -216,7 +216,9 @@ def test_a_follower_that_gets_a_snapshot_tells_its_readers_what_they_miss() -> N
             with cluster.machine("c1"):
                 for number in range(4):
                     await client.propose_many([b"%d" % number * 1_000] * 100)
-                    await cluster.nodes[leader].take_snapshot()
+                    for name in sorted({*cluster.names} - {cut}):
+                        await cluster.nodes[name].read_barrier()
+                        await cluster.nodes[name].take_snapshot()
             cluster.heal()
 
             with pytest.raises(HistoryCompacted) as gone:
@@ -225,7 +227,8 @@ def test_a_follower_that_gets_a_snapshot_tells_its_readers_what_they_miss() -> N
             assert gone.value.since == reader.index
             again = cluster.nodes[cut].changes(since=gone.value.oldest)
             await client.propose(b"new")
-            assert await take(again, 1) == ["b'new'"]
+            while await take(again, 1) != ["b'new'"]:
+                assert again.index > gone.value.oldest
 
     run(main(), seed=5)
 

@@ -121,15 +121,19 @@ def test_ranges_are_the_set_of_what_was_added(indexes: set[int]) -> None:
     assert {index for index in range(202) if index in found} == indexes
 
 
-def test_ranges_forget_the_oldest_and_say_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ranges_forget_only_what_the_log_has_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ranges, "RANGES_MAX", 10)
     found = Ranges()
     for index in range(2, 200, 2):
         found.add(index)
 
+    assert found.complete_from == 0
+
+    found.forget_upto(185)
+
     assert len(found.pairs()) <= 10
     assert all((index in found) == (index % 2 == 0) for index in range(found.complete_from + 1, 199))
-    assert 0 < found.complete_from < 198
+    assert found.complete_from == 184
 
 
 def test_entries_stay_in_memory_while_a_follower_lacks_them_and_not_longer() -> None:
