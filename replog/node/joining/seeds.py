@@ -17,6 +17,7 @@ from replog.net.dial import ConnectFailed, resolve
 from replog.node.joining.profile import Profile, View
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
+from replog.types import NodeId
 
 DISCOVER_SECONDS: Final = 2.0
 """The timeout of a name lookup, and of a `Discover` call."""
@@ -90,17 +91,20 @@ class Seeds:
         """
         by_node = {(each.node_id, each.incarnation): each.leader_address for each in view.profiles.values()}
         named = [address for address in by_node.values() if address]
-        if len(rivals := sorted(set(named))) > 1:
-            roles = await asyncio.gather(*(self._leads(address, own) for address in rivals))
-            named = [address for address in named if roles[rivals.index(address)]]
-        return sorted(multimode(named))
+        if len(rivals := sorted(set(named))) < 2:
+            return rivals
+        # A leader may know itself by its IP address, and its followers by a host name.
+        found = dict(zip(rivals, await asyncio.gather(*(self._leader_at(each, own) for each in rivals)), strict=True))
+        addresses = {leader: address for address, leader in found.items()}
+        return sorted(addresses[leader] for leader in multimode(filter(None, map(found.get, named))))
 
-    async def _leads(self, address: str, own: Profile) -> bool:
+    async def _leader_at(self, address: str, own: Profile) -> tuple[NodeId, int] | None:
+        """The id and incarnation of the node at `address`, if it leads."""
         try:
             found, _ = await self.call(address, methods.DISCOVER, own)
         except ReplogError:
-            return False
-        return found.leader_address == found.address
+            return None
+        return (found.node_id, found.incarnation) if found.leader_address == found.address else None
 
     def add(self, address: str) -> None:
         """Ask `address` too in the next round."""

@@ -9,6 +9,7 @@ import pytest
 
 from replog.cluster_version import VERSION_9
 from replog.errors import NodeStopped, Unavailable
+from replog.node import endpoints
 from replog.node.joining import search, service
 from replog.raft.events import MembershipChanged
 from replog.raft.rules import membership as rules
@@ -559,6 +560,24 @@ async def test_a_seed_that_still_names_a_former_leader_does_not_keep_a_joiner_ou
         await fleet.launch("n6", join=["n3:7000", "n4:7000", "n5:7000"])
 
         await fleet.ready("n6")
+
+
+@virtual
+async def test_a_leader_that_its_followers_know_by_another_name_is_one_leader(monkeypatch):
+    monkeypatch.setattr(endpoints, "may_have_moved", lambda *_: False)  # as if they were bound to IP addresses
+    cluster = SeededCluster(4, initial=THREE)
+    for name in THREE:
+        cluster.network.aliases[f"db-{name}"] = [name]
+        cluster.settings[name] = {"initial_members": {each: f"db-{each}:7000" for each in THREE}}
+        cluster.options[name] = {"bind_address": f"{name}:7000"}
+    await cluster.start(*THREE)
+    await cluster.formed()
+    await cluster.stop(next(name for name in THREE if name not in cluster.leaders()))
+
+    await cluster.start("n4")
+
+    await until(lambda: not cluster.nodes["n4"].not_ready_reason(), "n4 is ready", 20)
+    await cluster.stop()
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
