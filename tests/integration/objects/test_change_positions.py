@@ -42,7 +42,7 @@ def test_a_saved_position_resumes_in_its_own_cluster_and_in_no_other(is_embedded
 
 @virtual
 async def test_a_node_that_has_caught_up_by_snapshot_serves_what_another_member_has():
-    options = {"trailing_entries": 1, "segment_bytes_max": 4096}
+    options = {"trailing_entries": 1, "segment_bytes_max": 4096, "cache_bytes": 1}
     async with VirtualCluster(Pairs, node_options=options) as cluster:
         leader = await cluster.leader()
         keeper, late = (name for name in cluster.names if name != leader)
@@ -59,7 +59,10 @@ async def test_a_node_that_has_caught_up_by_snapshot_serves_what_another_member_
         async with cluster.client([cluster.addresses[late]]) as client:
             assert await take(client.changes(since=0), 1000) == expected
 
-        await cluster.nodes[keeper].take_snapshot()
+        for _ in range(2):  # the log is kept back to the previous snapshot
+            await write(cluster.nodes[keeper], 100)
+            await cluster.nodes[keeper].read_barrier()
+            await cluster.nodes[keeper].take_snapshot()
         await asyncio.sleep(1)
         with pytest.raises(HistoryCompacted) as raised:
             await take(cluster.nodes[late].changes(since=1), 1)

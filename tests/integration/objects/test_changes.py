@@ -205,7 +205,7 @@ def test_a_reader_may_go_on_at_a_node_that_is_behind() -> None:
 @pytest.mark.long
 def test_a_follower_that_gets_a_snapshot_tells_its_readers_what_they_miss() -> None:
     async def main() -> None:
-        options = {"trailing_entries": 0, "segment_bytes_max": 64 * 1024}
+        options = {"trailing_entries": 0, "segment_bytes_max": 64 * 1024, "cache_bytes": 1}
         async with VirtualCluster(Register, node_options=options) as cluster, cluster.client() as client:
             leader = await cluster.leader()
             cut = next(name for name in cluster.names if name != leader)
