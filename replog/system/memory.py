@@ -20,6 +20,7 @@ from typing import Final
 PROCESS: Final = Path("/proc/self")
 _UNLIMITED: Final = 2**60
 """cgroup v1 reports the absence of a limit as a number above this."""
+_INHERITED: Final = "hierarchical_memory_limit"
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _REST_FACTOR: Final = 50
@@ -32,16 +33,21 @@ class MemoryMeter:
     def __init__(self, limit_bytes: int, *, reads_cgroups: bool) -> None:
         self._limit_bytes = limit_bytes
         self._cgroups: list[Path] = []
+        self._inheriting: Path | None = None
+        """The outermost visible cgroup, if an ancestor that a container cannot see limits it."""
         self._rests_until = 0.0
         if reads_cgroups:
             with suppress(OSError, ValueError):
                 self._cgroups = list(_cgroups())
+                for outermost in self._cgroups[-1:]:
+                    if outermost.name != "memory.max" and _stat(outermost).get(_INHERITED, _UNLIMITED) < _UNLIMITED:
+                        self._inheriting = outermost
 
     def _groups(self) -> list[tuple[int, int]]:
         groups: list[tuple[int, int]] = []
         for path in self._cgroups:
             with suppress(OSError, ValueError, KeyError):
-                groups += _usage(path)
+                groups += _usage(path, inherits=path == self._inheriting)
         return groups
 
     def measure(self) -> tuple[int, int] | None:
@@ -143,8 +149,8 @@ def _unescaped(field: str) -> str:
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field)
 
 
-def _usage(limit_file: Path) -> Iterator[tuple[int, int]]:
-    """The used bytes and the limit of a cgroup, if it has one."""
+def _usage(limit_file: Path, *, inherits: bool) -> Iterator[tuple[int, int]]:
+    """The used bytes and the limit of a cgroup, if it has one or `inherits` one."""
     if limit_file.name == "memory.max":
         # Above `memory.high` the kernel throttles a process so much that it misses its heartbeats.
         limit_bytes = min(_limit(limit_file), _limit(limit_file.with_name("memory.high")))
@@ -153,9 +159,10 @@ def _usage(limit_file: Path) -> Iterator[tuple[int, int]]:
             reclaimable_bytes = stat["active_file"] + stat["inactive_file"] + stat.get("slab_reclaimable", 0)
             yield int(limit_file.with_name("memory.current").read_text()) - reclaimable_bytes, limit_bytes
     else:
-        stat = _stat(limit_file)  # this has the limit of an ancestor that a container cannot see
-        limit_bytes = min(_limit(limit_file), stat.get("hierarchical_memory_limit", _UNLIMITED))
-        if limit_bytes < _UNLIMITED:
+        # On old kernels, the statistics of a large hierarchy take long to read.
+        if (limit_bytes := _limit(limit_file)) < _UNLIMITED or inherits:
+            stat = _stat(limit_file)
+            limit_bytes = min(limit_bytes, stat.get(_INHERITED, _UNLIMITED))
             yield stat["total_rss"] + stat.get("total_shmem", 0), limit_bytes
 
 
