@@ -110,8 +110,11 @@ class SpaceGuard:
 
     @property
     def room_bytes(self) -> float:
-        """The smaller surplus, of disk or of memory; 0 while a leader would refuse writes."""
-        return max(1, min(self._surplus_bytes, self.memory.surplus_bytes)) if self.budget_bytes > 0 else 0
+        """What the state may still grow; 0 while its size makes a leader refuse writes."""
+        memory_bytes = self.memory.surplus_bytes if self._is_in_memory else math.inf
+        if self.budget_bytes <= 0 and (self._is_in_memory or self.is_disk_low or not self.memory.is_low):
+            return 0
+        return max(1, min(self._surplus_bytes, memory_bytes))
 
     def reason(self) -> str:
         """A message with the cause and remedy if this node's disk is low; otherwise empty."""

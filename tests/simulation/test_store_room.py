@@ -13,6 +13,7 @@ import pytest
 from replog.client.cluster_report import report_of
 from replog.config import KIB, MIB
 from replog.kv.commands import Alarm, Delete, Keep, encode_command
+from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
@@ -28,11 +29,9 @@ VALUE = bytes(15 * KIB)
 
 
 @asynccontextmanager
-async def one_node(**options):
+async def one_node(engine=KeyValueStore, **options):
     """Yields the node, and a function that puts `VALUE` through etcd's API."""
-    async with VirtualCluster(
-        KeyValueStore, count=1, services=lambda it: EtcdApi(it, EtcdOptions(**options))
-    ) as cluster:
+    async with VirtualCluster(engine, count=1, services=lambda it: EtcdApi(it, EtcdOptions(**options))) as cluster:
         name = await cluster.leader()
         client = GrpcClient([name], PORT)
 
@@ -118,6 +117,32 @@ def test_a_deletion_frees_a_full_memory_without_a_compaction_by_hand(small_memor
             await put(b"key")
 
     scenario()
+
+
+def test_a_brief_lack_of_memory_costs_no_history(small_memory):
+    @virtual
+    async def scenario():
+        async with one_node() as (node, put):
+            for _ in range(80):
+                await put(b"key")
+            small_memory.append(SimpleNamespace(versions=SimpleNamespace(size_bytes=5 * MIB)))  # another program
+            await until(lambda: node.status().memory_low)
+            await asyncio.sleep(2)
+
+            assert node.state_machine.versions.compacted == 0
+
+    scenario()
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("small_memory")
+@virtual
+async def test_the_history_of_the_disk_engine_is_not_limited_by_memory():
+    async with one_node(DiskKeyValueStore) as (node, put):
+        for _ in range(500):
+            await put(b"key", 0.02)
+
+        assert node.state_machine.versions.compacted == 0
 
 
 def test_an_alarm_shows_in_the_status_the_log_and_the_events(caplog):

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError, Message
 
 from replog.config import MIB
 from replog.errors import Busy, CommandFailed, ReplogError, Unavailable
-from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
+from replog.kv.commands import HISTORY_BYTES_MAX, Alarm, Command, Compact, decode_answer, encode_command
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
@@ -61,6 +61,8 @@ _FREED_PER_STEP: Final = 2048
 """One step of `free_compacted` frees as much as a batch of this many writes."""
 _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
 """Commands that affect reads without changing the revision."""
+_LOG_SECONDS: Final = 3600.0
+"""Early compactions are logged at most this often."""
 _LEADERLESS_POLLS: Final = 4
 """Checks without a leader after which a stream that requires one fails."""
 
@@ -134,6 +136,7 @@ class Backend:
         self.guard = Guard(self.group, self.store, self.now, options.token_seconds)
         self._early_compaction = EarlyCompaction(self.store, self._room_bytes)
         self._making_room: asyncio.Task[None] | None = None
+        self._logged_at = -_LOG_SECONDS
 
     # -- for the services -------------------------------------------------------------------------
 
@@ -196,12 +199,14 @@ class Backend:
 
     async def _claim_quota(self, size_bytes: int) -> None:
         """Compact so that `size_bytes` more fit the quota, or raise the alarm and `Refused`."""
-        if self._making_room is None or self._making_room.done():
-            self._making_room = self.later(self._make_room(self._early_compaction.whole_history()))
-        await asyncio.shield(self._making_room)
-        if not self.fits_quota(size_bytes):
-            await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
-            raise Refused(*errors.NO_SPACE)
+        for _ in range(2):  # the work that is in progress may free only a part
+            if self._making_room is None or self._making_room.done():
+                self._making_room = self.later(self._make_room(self._early_compaction.whole_history()))
+            await asyncio.shield(self._making_room)
+            if self.fits_quota(size_bytes):
+                return
+        await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
+        raise Refused(*errors.NO_SPACE)
 
     def _room_bytes(self) -> float:
         """What the store may grow before a write is refused, for any reason."""
@@ -211,17 +216,28 @@ class Backend:
         """Compact early if room is short, and free what is compacted. Call this periodically."""
         if self._making_room is None or self._making_room.done():
             revision, versions = self._early_compaction.due(), self.store.versions
-            is_held = versions.kept < versions.compacted and self._room_bytes() < versions.size_bytes
+            is_short = self._room_bytes() < min(versions.size_bytes, HISTORY_BYTES_MAX)
+            is_held = is_short and versions.kept < versions.compacted
             if is_held or (revision and self.node.is_leader):
                 self._making_room = self.later(self._make_room(revision if self.node.is_leader else 0))
 
     async def _make_room(self, revision: int) -> None:
         """Compact at `revision`, unless it is 0, and free the compacted versions at once."""
         if revision:
-            logger.debug("%s: compacting at revision %d, because room is short", self.node.config.node_id, revision)
+            self._log_compaction(revision)
             with suppress(CommandFailed):  # another node was faster
                 await self.execute(Compact(revision))
         await self.free_compacted()
+
+    def _log_compaction(self, revision: int) -> None:
+        if (now := asyncio.get_running_loop().time()) >= self._logged_at + _LOG_SECONDS:
+            self._logged_at = now
+            logger.warning(
+                "%s: compacting the history early, at revision %d, because memory, disk space or quota_bytes is short;"
+                " add room to keep more of it",
+                self.node.config.node_id,
+                revision,
+            )
 
     def check_not_corrupt(self) -> None:
         """Raise `Refused` while a CORRUPT alarm is active, which freezes keys and leases."""
@@ -235,7 +251,8 @@ class Backend:
                 if not self.store.versions.hurry():
                     return
                 self.store.versions.clean(_FREED_PER_STEP)
-            await self.query_time.wait()
+                is_pinned = self.store.versions.hurry() and self.store.versions.next_work_at(self.store.time) is None
+            await (asyncio.sleep(POLL_SECONDS) if is_pinned else self.query_time.wait())  # a long read holds them
 
     async def propose(self, command: bytes) -> bytes:
         if len(command) > self.options.request_bytes_max:

@@ -16,9 +16,11 @@ from replog.kv.store import KeyValueStore
 from replog.kv.versions.keyspace import CompactionPolicy
 
 _HISTORY_BYTES_MIN: Final = MIB
-"""The history is halved no further than this while there is any room."""
+"""The history is halved no further than this, and a smaller store is not worth compacting."""
+_PATIENCE_CALLS: Final = 12
+"""For this many calls of `due`, a lack of room may end by itself, as when the leader hands over."""
 _SPARED_CALLS: Final = 20
-"""For this many calls of `due`, the latest revision is left for an operator's script to compact."""
+"""For this many, the latest revision is left for an operator's script to compact."""
 
 
 class EarlyCompaction:
@@ -29,20 +31,24 @@ class EarlyCompaction:
         self._store = store
         self._room_bytes = room_bytes
         self._policy = CompactionPolicy()
-        self._stuck = (0, 0)
-        """The revision at which no room was left, and the number of calls since."""
+        self._full_calls = 0
+        """For how many calls no room has been left."""
+        self._unchanged = (0, 0)
+        """The latest revision, and the number of calls since it was written."""
 
     def due(self) -> int:
         """The revision to compact at now, or 0. Call this periodically."""
         store, policy, room_bytes = self._store, self._policy, self._room_bytes()
+        self._full_calls = self._full_calls + 1 if room_bytes <= 0 else 0
+        revision, calls = self._unchanged
+        self._unchanged = store.revision, calls + 1 if revision == store.revision else 0
         if not self._is_enabled:
             return 0
-        if room_bytes <= 0:
+        if self._full_calls:
+            if self._full_calls < _PATIENCE_CALLS or store.versions.size_bytes < _HISTORY_BYTES_MIN:
+                return 0
             # A deletion frees nothing until the store is compacted at its revision.
-            revision, calls = self._stuck
-            self._stuck = store.revision, calls + 1 if revision == store.revision else 0
-            return self._if_new(store.revision) if self._stuck[1] >= _SPARED_CALLS else self.whole_history()
-        self._stuck = (0, 0)
+            return self._if_new(store.revision) if self._unchanged[1] >= _SPARED_CALLS else self.whole_history()
         policy.bytes_max = int(min(store.history.bytes_max, max(room_bytes, _HISTORY_BYTES_MIN)))
         policy.written_bytes = store.history.written_bytes
         revision = policy.forgets(store.revision)
