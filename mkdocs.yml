@@ -15,39 +15,39 @@ validation:
 
 nav:
   - Home: index.md
-  - Tutorial: getting-started.md
-  - Guides:
+  - Start:
+      - Tutorial: getting-started.md
       - Choosing an API: choosing.md
+      - Examples: examples.md
+  - Concepts:
+      - How a cluster works: concepts.md
+      - Guarantees: promises.md
+      - Glossary: glossary.md
+  - Build:
       - Replicated objects: embedding.md
-      - Deploying code: deploying-code.md
       - Evolving objects: evolution.md
-      - State machines: state-machines.md
-      - SQL service: sql.md
-      - SQLite and state on disk: state-on-disk.md
       - Key-value client: key-value.md
       - Key-value store and etcd API: etcd.md
       - Storage engines: engines.md
-      - Guarantees: promises.md
+      - SQL service: sql.md
+      - SQLite and state on disk: state-on-disk.md
+      - State machines: state-machines.md
       - Testing: testing.md
       - Write-ahead log: wal.md
-      - Examples: examples.md
-  - Operations:
+  - Operate:
       - Production checklist: production.md
-      - Deployment: deployment.md
       - Your application under Compose: compose.md
+      - Deployment: deployment.md
       - Kubernetes: kubernetes.md
       - Operating a cluster: operations.md
-      - Recovery: recovery.md
-      - Limits: limits.md
       - Joining by address: joining.md
-      - Monitoring: monitoring.md
-      - One cluster, one history: history.md
-      - Corruption and repair: repair.md
-      - Replay and divergence: divergence.md
-      - Backup and restore: backup.md
       - Security: security.md
+      - Monitoring: monitoring.md
+      - Deploying code: deploying-code.md
       - Upgrading: upgrading.md
-      - WAL tools: wal-cli.md
+      - Backup and restore: backup.md
+      - Recovery: recovery.md
+      - Troubleshooting: troubleshooting.md
   - Reference:
       - Configuration: reference/configuration.md
       - Command line: reference/cli.md
@@ -69,7 +69,11 @@ nav:
           - replog.sqlite.dbapi: reference/api/replog.sqlite.dbapi.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md
-      - Glossary: glossary.md
+      - Limits: limits.md
+      - One cluster, one history: history.md
+      - Corruption and repair: repair.md
+      - Replay and divergence: divergence.md
+      - WAL tools: wal-cli.md
       - Changelog: changelog.md
   - Internals:
       - Architecture: architecture.md
