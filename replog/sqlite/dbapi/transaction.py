@@ -143,7 +143,8 @@ class ClientTransaction:
             raise
         if reply.status is Status.CONFLICT:
             self._fail(
-                "the transaction's snapshot is gone, as after a failover or ten minutes, and a result has changed"
+                "the transaction's snapshot is gone, as after a failover or ten minutes, and a result has changed;"
+                " a connection that polls needs isolation_level='READ COMMITTED'"
             )
         self._version = reply.version
         for each in reads:
