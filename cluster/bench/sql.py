@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import os
 import sqlite3
 import tempfile
@@ -16,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from cluster.bench.processes import cpu_seconds, rss_bytes
 from replog.cluster_version import NEWEST_VERSION
@@ -47,6 +48,14 @@ _COSTLY: Final = (
     "ALTER TABLE tN DROP COLUMN b",
     "ALTER TABLE tN RENAME TO uN",
 )
+_POINT_READ: Final = "SELECT value FROM t WHERE id = ?"
+_BACKFILLED: Final = """
+    CREATE TABLE events (id INTEGER PRIMARY KEY, at, day);
+    WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < {})
+    INSERT INTO events SELECT id, '2020-01-01 10:00:00', NULL FROM n;
+"""
+_BACKFILL: Final = "BEGIN; UPDATE events SET day = date(at); COMMIT"
+_READ_PAUSE_SECONDS: Final = 0.002
 _VALUE: Final = bytes(100)
 _IN_FLIGHT: Final = (1, 64)
 
@@ -156,6 +165,55 @@ def _inserts(cluster: LocalCluster, seconds: float) -> Iterator[str]:
             yield _Meter(cluster).row(name, size * _in_threads([partial(transaction, size)], seconds))
 
 
+def _read_transactions(cluster: LocalCluster, seconds: float) -> Iterator[str]:
+    connect = partial(dbapi.connect, cluster.addresses, tls="")
+    writer, inserts = connect(isolation_level=None), itertools.count()
+
+    def read(db: dbapi.Connection) -> None:
+        with db:
+            for row in (1, 2):
+                db.execute(_POINT_READ, [row]).fetchall()
+
+    def insert() -> None:
+        writer.execute(_INSERT, [_VALUE])
+        next(inserts)
+
+    readers = [partial(read, connect()) for _ in range(2)]
+    yield _Meter(cluster).row("SQL point reads", _in_threads([partial(writer.execute, _POINT_READ, [1])], seconds))
+    yield _Meter(cluster).row("SQL transactions of two reads", _in_threads(readers[:1], seconds))
+    meter = _Meter(cluster)
+    _in_threads([insert, *readers], seconds)
+    yield meter.row("SQL inserts beside two such readers, with their CPU", next(inserts))
+
+
+def _reads_during_backfill(name: str, connect: Callable[[], Any], rows: int) -> str:
+    """One connection updates all rows in a transaction, while another reads one of them."""
+    with closing(connect()) as writer, closing(connect()) as reader, ThreadPoolExecutor(1) as thread:
+        writer.executescript(_BACKFILLED.format(rows))
+        began, waits = time.monotonic(), list[float]()
+        backfill = thread.submit(writer.executescript, _BACKFILL)
+        while not (waits and backfill.done()):
+            asked = time.monotonic()
+            reader.execute("SELECT day FROM events WHERE id = 1").fetchall()
+            waits.append(time.monotonic() - asked)
+            time.sleep(_READ_PAUSE_SECONDS)
+        backfill.result()
+    waits.sort()
+    cells = " | ".join(f"{1000 * waits[int(share * (len(waits) - 1))]:,.1f}" for share in (0.5, 0.99, 1))
+    return f"| {name} | {time.monotonic() - began:,.1f} | {len(waits):,} | {cells} |"
+
+
+def _backfills(directory: Path, cluster: LocalCluster, rows: int) -> Iterator[str]:
+    yield ""
+    yield f"| Point reads during a backfill of {rows:,} rows | Backfill, s | Reads | p50, ms | p99, ms | Longest, ms |"
+    yield "|---|--:|--:|--:|--:|--:|"
+    local = partial(sqlite3.connect, directory / "local.db", isolation_level=None, check_same_thread=False)
+    yield _reads_during_backfill("Local `sqlite3`", local, rows)
+    yield _reads_during_backfill(
+        "SQL service", partial(dbapi.connect, cluster.addresses, tls="", isolation_level=None, timeout=600), rows
+    )
+
+
 async def _import(cluster: LocalCluster, path: Path, mib: int) -> str:
     with closing(sqlite3.connect(path)) as source, source:
         source.execute("CREATE TABLE imported (id INTEGER PRIMARY KEY, value BLOB)")
@@ -181,6 +239,8 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
             lines += [row async for row in _puts(cluster, seconds)]
         async with _cluster(directory / "sql", "sql") as cluster:
             await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
+            await asyncio.to_thread(lines.extend, _read_transactions(cluster, seconds))
+            await asyncio.to_thread(lines.extend, _backfills(directory, cluster, int(seconds * 200_000)))
         lines += ["", "| Statement | `sqlite3` CPU, ms | Node CPU, ms | Ratio |", "|---|--:|--:|--:|"]
         await asyncio.to_thread(lines.extend, _executions(directory / "executions", min(1 + int(3 * seconds), 99)))
     if import_mib:
