@@ -17,7 +17,7 @@ from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_11
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import SpecialMethods, may_vary
-from replog.objects.encoding import tags
+from replog.objects.encoding import records, tags
 from replog.objects.encoding.survey import has_more_values
 from replog.objects.moments import REPLACEMENTS, Moment, at
 from replog.objects.replicated import Applying, Binding, Replicated, set_state
@@ -425,16 +425,19 @@ class Hosted:
         if self.shadow is not None:
             self._note_for(self.shadow, _ADVANCE)(time)
 
-    def replace(self, state: Attributes, moment: Moment | None = None) -> Callable[[], None]:
+    def replace(self, state: Attributes, moment: Moment | None = None, *, is_older: bool = False) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `SnapshotCorrupt`.
 
-        `moment` is for the defaults of the fields that `state` lacks, unless they are provisional.
+        With `is_older`, `state` may lack added fields. `moment` is for their defaults, unless they
+        are provisional.
         """
-        moment = moment or Moment.local()
-        with at(moment):
-            attributes = self.state.decode(state)
-        with at(moment), muted_logging:
-            copy = self.state.decode(state) if self.shadow is not None else None
+        decode = self.state.restored if is_older else self.state.decode
+        with at(moment or Moment.local()):
+            attributes = decode(state)
+            # Decoding again is faster than copying, unless default factories would run again.
+            is_decoded = self.shadow is not None and not (is_older and self._has_default_functions())
+            with muted_logging:
+                copy = decode(state) if is_decoded else None
 
         def put() -> None:
             set_state(self.instance, attributes)
@@ -443,6 +446,11 @@ class Hosted:
                 self.shadow.reset(copy)
 
         return put
+
+    def _has_default_functions(self) -> bool:
+        """Whether a field has a default factory other than a class such as `list`."""
+        defaults = (it for cls in self._classes if records.is_record(cls) for it in records.defaults_of(cls).values())
+        return any(each.factory is not None and not isinstance(each.factory, type) for each in defaults)
 
 
 def _shown(result: bytes) -> object:

@@ -90,7 +90,8 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
             problems.append(f"{first} and {others[0]} are both stored, so one is not a former name of the other")
         try:
             attributes = generation.upgraded(found.objects.get(first, {}), stored.state if stored else None, keeps)
-            installs.append(lineage.replace(generation, attributes))
+            is_older = stored is None or stored.state != generation.state
+            installs.append(lineage.replace(generation, attributes, is_older=is_older))
         except IncompatibleSchema as error:
             problems += error.problems
     if problems:

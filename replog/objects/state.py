@@ -118,6 +118,13 @@ class StateCodec:
                     attributes[name].default_factory = self._factories[name]  # it was stored as a dict
         return attributes
 
+    def restored(self, encoded: Attributes) -> dict[str, Any]:
+        """Like `decode`, for a state that may lack added fields, and will be encoded again."""
+        attributes = self.decode(encoded)
+        for name, value in attributes.items():
+            self.codecs[name].store_defaults(value)
+        return attributes
+
     def survey(self, instance: Replicated) -> Survey:
         """The input of `check_restored`. Raises `TypeError` if a value is aliased."""
         found = survey(self._class, vars(instance))

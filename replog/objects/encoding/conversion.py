@@ -6,15 +6,17 @@ Only the names of fields change, and the types of whole numbers where an `int` w
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import repeat
 from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
 
 from replog.objects.encoding.records import UNSET_KEY
-from replog.objects.encoding.schema import counterpart, current_name, is_widened, members, names_in, widens
+from replog.objects.encoding.schema import bare, counterpart, current_name, is_widened, members, names_in, widens
 from replog.objects.encoding.shapes import RECORDS, Shape, type_of
 from replog.objects.encoding.tags import MAP_HEADERS, Tagged, convert_content, number_in, split_map, write
 
@@ -27,6 +29,8 @@ The others become untagged ints. None is the rule before cluster version 7: it o
 _encode: Final = msgspec.msgpack.Encoder().encode
 _items: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 fields_in: Final = msgspec.msgpack.Decoder(dict[str, Raw]).decode
+_BATCH: Final = 200
+"""Records that are decoded at a time. More would start the garbage collector."""
 _ARRAY_HEADS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 
 
@@ -174,7 +178,14 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
         return None
     converts = [each or _unchanged for each in found]
 
+    added = _added_fields(parts[-1], old[-1]) if old is not None and not any(found[:-1]) else None
+
     def each_of(items: list[Raw]) -> list[Raw]:
+        if added is not None:
+            last = slice(len(parts) - 1, None, len(parts))
+            with suppress(msgspec.DecodeError):  # a record has a tag
+                items[last] = _without_fields(items[last], added)
+                return items
         return [converts[at % len(converts)](item) for at, item in enumerate(items)]
 
     def convert_dict(raw: Raw) -> Raw:
@@ -182,6 +193,26 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
         return Raw(b"".join([header, *each_of(flat)]))
 
     return convert_dict if word == "Dict" else lambda raw: Raw(_encode(each_of(_items(raw))))
+
+
+def _added_fields(shape: Shape, old: Shape) -> set[str] | None:
+    """The fields that a record has gained, if that is all that has changed; otherwise None."""
+    if not shape[0] == old[0] == "Map" or _is_recursive(shape) or UNSET_KEY in names_in(shape):
+        return None
+    now = {name: each for name, _, each in shape[2:]}
+    is_same = all(current_name(shape, name) == name and bare(now.get(name, shape)) == each for name, _, each in old[2:])
+    return now.keys() - set(names_in(old)) if is_same else None
+
+
+def _without_fields(records: list[Raw], names: set[str]) -> list[Raw]:
+    """The usual downgrade of a large container, with the loops in C."""
+    made: list[Raw] = []
+    for start in range(0, len(records), _BATCH):
+        batch = list(map(fields_in, records[start : start + _BATCH]))
+        for name in names:
+            deque(map(dict.pop, batch, repeat(name), repeat(None)), 0)
+        made += map(Raw, map(_encode, batch))
+    return made
 
 
 def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert:

@@ -46,6 +46,8 @@ class Options:
     """A `defaultdict` inside another value is declared, or has been encoded or decoded."""
     takes_extensions: bool = False
     """`Any` accepts a `msgspec.msgpack.Ext`."""
+    stores_defaults: bool = False
+    """`fits` stores the defaults that a record only inherits; see `ValueCodec.store_defaults`."""
 
 
 class Mismatch(msgspec.ValidationError):
@@ -470,8 +472,13 @@ class Record(Converter):
             )
         if self._checks_attributes and not self._by_name.keys() >= {*chain.from_iterable(map(vars, values))}:
             return False
-        if not all(all(map(contains, map(vars, values), repeat(name))) for name in self._inherited):
-            return False
+        for name in self._inherited:
+            if not all(map(contains, map(vars, values), repeat(name))):
+                default = getattr(self._cls, name)
+                if not self._options.stores_defaults or hasattr(type(default), "__get__"):
+                    return False
+                for each in values:
+                    vars(each).setdefault(name, default)
         try:
             return all(converter.fits([*map(attrgetter(field.name), values)]) for field, converter in self._fields)
         except AttributeError:

@@ -9,6 +9,7 @@ annotation names, and imports nothing.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from copy import copy
 from typing import Any, Final
 
@@ -81,6 +82,18 @@ class ValueCodec:
                 raise
             return converted
         return data
+
+    def store_defaults(self, decoded: Any) -> None:
+        """Give the dataclasses in `decoded` the constant defaults of the fields that were missing.
+
+        msgspec leaves them to the class attribute, which makes `encode` several times slower.
+        """
+        self.options.stores_defaults = True
+        try:
+            with suppress(RecursionError):
+                self._root.fits_one(decoded)
+        finally:
+            self.options.stores_defaults = False
 
     def encode_sorted(self, value: Any) -> bytes:
         """Like `encode`, but equal sets have equal encodings. It is slow: it compiles the type."""

@@ -166,7 +166,7 @@ class Generation:
         """An object with this state that belongs to no node."""
         cls = type(self.hosted.instance)
         instance = cls.__new__(cls)
-        set_state(instance, self.hosted.state.decode(attributes))
+        set_state(instance, self.hosted.state.restored(attributes))
         return instance
 
 
@@ -202,11 +202,11 @@ class ObjectLineage:
         return found
 
     def replace(
-        self, generation: Generation, attributes: Attributes, moment: Moment | None = None
+        self, generation: Generation, attributes: Attributes, moment: Moment | None = None, *, is_older: bool = False
     ) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `IncompatibleSchema`."""
         try:
-            put = generation.hosted.replace(attributes, moment)
+            put = generation.hosted.replace(attributes, moment, is_older=is_older)
         except SnapshotCorrupt as error:
             raise IncompatibleSchema([remedies.unreadable(str(error), generation.schema.version)]) from error
 
@@ -237,7 +237,8 @@ class ObjectLineage:
             return False
         with moments.at(moment):
             generation, attributes = self.migrated(before, after.version, keeps_ints=keeps_ints)
-        self.replace(generation, attributes, moment)()  # after a migration, no field is missing
+        # After a migration, no field is missing.
+        self.replace(generation, attributes, moment, is_older=before.version == after.version)()
         return True
 
     def restore_ints(self, stored: Stored | None) -> None:
@@ -246,7 +247,7 @@ class ObjectLineage:
         if stored is not None and stored.state is not None and widens(active.schema.state, stored.state):
             with suppress(TypeError, IncompatibleSchema):  # the state is invalid, which a snapshot reports
                 attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state, always)
-                self.replace(active, active.upgraded(attributes, stored.state))()
+                self.replace(active, active.upgraded(attributes, stored.state), is_older=True)()
 
     def migrated(self, stored: Stored, target: int, *, keeps_ints: bool) -> tuple[Generation, Attributes]:
         """The state without provisional values, and migrated to version `target`.

@@ -1,10 +1,13 @@
 """The checks of a command's first calls do a bounded amount of work."""
 
 import tracemalloc
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from io import BytesIO
+from uuid import UUID
 
 import pytest
+from msgspec import Raw
+from msgspec.msgpack import encode
 
 import replog
 from replog.cluster_version import VERSION_4, VERSION_5
@@ -105,3 +108,31 @@ def test_a_snapshot_takes_no_more_copies_than_a_node_reserves():
     finally:
         tracemalloc.stop()
     assert copies == 3
+
+
+def test_the_default_of_an_added_field_is_evaluated_once_and_stored_in_each_record():
+    """Otherwise every later snapshot and digest would convert the records one by one in Python."""
+    drawn = []
+
+    @dataclass
+    class Row:
+        number: int
+        note: str = ""
+        id: UUID = field(default_factory=lambda: drawn.append(None) or replog.uuid4())
+
+    class Table(replog.Replicated):
+        def __init__(self) -> None:
+            self.rows: dict[int, Row] = {}
+
+        @replog.command
+        def visit(self) -> None: ...
+
+    hosted = alone(table := Table()).hosted["Table"]
+    drawn.clear()
+
+    hosted.replace({"rows": Raw(encode({each: {"number": each} for each in range(50)}))}, is_older=True)()
+
+    assert len(drawn) == 50
+    assert all(vars(row).keys() == {"number", "note", "id"} for row in table.rows.values())
+    assert hosted.shadow.instance.rows == table.rows
+    assert hosted.shadow.instance.rows[0] is not table.rows[0]

@@ -24,6 +24,7 @@ from replog.objects.encoding.conversion import UnknownField, downgrader, upgrade
 from replog.objects.encoding.defaults import default_text
 from replog.objects.encoding.schema import bare, differences
 from replog.objects.encoding.shapes import extends, shape_of
+from replog.objects.encoding.tags import Tagged, write
 from replog.objects.encoding.values import ValueCodec
 from replog.objects.machine import ObjectMachine
 
@@ -94,6 +95,13 @@ class Light(Enum):
     GREEN = "green"
 
 
+@dataclass(frozen=True)
+class Extended:
+    rank: int = 0
+    name: str = ""
+    note: str = ""
+
+
 MANY = range(20)
 CONVERSIONS = [
     (Old, Old("a"), New, New("a")),
@@ -103,6 +111,9 @@ CONVERSIONS = [
     (frozenset[Old], frozenset([Old("a")]), frozenset[New], frozenset([New("a")])),
     (OldTree, OldTree("a", [OldTree("b", [OldTree("c")])]), NewTree, NewTree("a", [NewTree("b", [NewTree("c")])])),
     (list[OldCat | Dog], [OldCat("a"), Dog("b")], list[NewCat | Dog], [NewCat("a"), Dog("b")]),
+    (list[Old], [Old("a"), Old("b")], list[Extended], [Extended(0, "a"), Extended(0, "b")]),
+    (dict[int, Old], {n: Old("v") for n in MANY}, dict[int, Extended], {n: Extended(0, "v") for n in MANY}),
+    (dict[Old, Old], {Old("k"): Old("v")}, dict[Extended, Extended], {Extended(0, "k"): Extended(0, "v")}),
     (dict[str, Point], {"a": Point(1, 2)}, dict[str, Cell], {"a": Cell(1, 2)}),
 ]
 
@@ -114,6 +125,14 @@ def test_values_are_converted_in_both_directions(old, old_value, new, new_value)
 
     assert (decode(upgraded, type=new), decode(downgraded, type=old)) == (new_value, old_value)
     assert not any(each.is_fatal for each in differences(bare(shape(old)), shape(new), ""))
+
+
+def test_added_fields_are_dropped_also_from_tagged_records():
+    convert = downgrader(shape(list[Extended]), bare(shape(list[Old])))
+    plain, tagged = {"rank": 1, "name": "a"}, Tagged("dict", {"rank": 2, "name": "b"})
+
+    assert bytes(convert(Raw(write([plain])))) == write([{"name": "a"}])
+    assert bytes(convert(Raw(write([plain, tagged])))) == write([{"name": "a"}, Tagged("dict", {"name": "b"})])
 
 
 @pytest.mark.parametrize(
