@@ -75,7 +75,7 @@ from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage, persist_change
 from replog.storage.interface import Storage
 from replog.system.memory import MemoryMeter
-from replog.system.wall_clock import unix_ms
+from replog.system.wall_clock import simulated_bits, unix_ms
 from replog.text.escaping import quote
 from replog.transport.interface import PeerSender
 from replog.types import (
@@ -190,7 +190,7 @@ class Group:
             storage=storage,
             draw_timeout=draw_timeout or _random_timeouts(self.cluster),
             application=application,
-            random_bits=int if draw_timeout else partial(secrets.randbits, 128),  # simulations repeat
+            random_bits=simulated_bits if draw_timeout else partial(secrets.randbits, 128),
             unix_ms=unix_ms,
             meter=meter,
         )

@@ -12,9 +12,15 @@ class _Clocks(threading.local):
     def __init__(self) -> None:
         self.virtual: list[Callable[[], float]] = []
         """The last one is in effect."""
+        self.seed = 0
+        """What a simulated node uses in place of random bits."""
 
 
 clocks: Final = _Clocks()
+
+
+def simulated_bits() -> int:
+    return clocks.seed
 
 
 def unix_ms() -> int:

@@ -95,9 +95,11 @@ class Steps:
     def virtual_date(self) -> Iterator[None]:
         """Replace the wall clock that applications see on this thread."""
         clocks.virtual.append(self._unix_seconds)
+        outer, clocks.seed = clocks.seed, random.Random(f"bits {self.loop.seed}").getrandbits(128)
         try:
             yield
         finally:
+            clocks.seed = outer
             clocks.virtual.remove(self._unix_seconds)
 
     def _unix_seconds(self) -> float:
