@@ -16,6 +16,7 @@ from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
 from replog.node.gate import Gate
+from replog.objects.constructors import local_values
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
@@ -23,6 +24,7 @@ from replog.objects.replicated import Replicated
 from replog.replica.application.queries import as_exception
 from replog.statemachine import StateMachine
 from replog.system.interrupts import reraise_if_interrupt
+from replog.text.loggers import named_logger
 from replog.types import NodeId
 
 __all__ = ["NodeObjects", "ObjectMachine", "Objects", "Replicated"]
@@ -35,6 +37,8 @@ _PAUSE_SHARE: Final = 3.0
 """After re-evaluating, pause for this multiple of the time it took."""
 OFFER_SECONDS: Final = 0.1
 """The time that woken workers have to take a job before it is offered to others."""
+
+logger = named_logger("replog")
 
 
 class NodeObjects:
@@ -72,6 +76,9 @@ class NodeObjects:
             assert each.instance._replog is not None
             each.instance._replog.on_notify = self._notify
         machine.changed = self._poll
+        for name, lineage in machine.code.lineages.items():
+            for message in {message for _, message in local_values(name, lineage.newest.hosted.instance)}:
+                logger.error("%s: %s", node_id, message)
 
     def start(self, owner: Owner) -> None:
         self._owner = owner

@@ -62,7 +62,7 @@ def may_vary(function: object, cls: type) -> bool:
         if id(each := pending.pop()) in seen:
             continue
         seen[id(each)] = each
-        if _is_source(each):
+        if is_source(each):
             return True
         if isinstance(each, type) and is_application(each.__module__):
             pending += _own_members(each).values()
@@ -84,7 +84,8 @@ def _named_values(function: FunctionType, members: dict[str, Any]) -> Iterator[A
         yield from (getattr(datetime, name) for name in names & {"now", "utcnow", "today"})
 
 
-def _is_source(value: Any) -> bool:
+def is_source(value: Any) -> bool:
+    """Whether `value` is a function that reads a clock or draws a random value."""
     if not issubclass(type(value), (FunctionType, BuiltinFunctionType, MethodType)):
         return False
     owner = getattr(value, "__self__", None)

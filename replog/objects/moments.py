@@ -20,6 +20,7 @@ from uuid import UUID
 
 import msgspec
 
+from replog.objects.constructors import note_local_value
 from replog.system.wall_clock import unix_ms
 from replog.types import Time
 
@@ -38,9 +39,11 @@ def now() -> datetime:
 
     In a command it is the time at which the leader logged the call, on every node and in every
     replay. The same holds for `advance`, migrations and the field defaults that they evaluate.
-    Anywhere else, as in a query or a unit test, it reads the local clock.
+    Anywhere else, as in `__init__`, a query or a unit test, it reads the local clock.
     """
     source = current.source
+    if source is None:
+        note_local_value()
     return _EPOCH + timedelta(milliseconds=unix_ms() if source is None else source().moment.unix_ms)
 
 
@@ -148,7 +151,10 @@ class _Generator(SystemRandom):
 
     def randbytes(self, n: int) -> bytes:
         source = current.source
-        return os.urandom(n) if source is None else source().take(n)
+        if source is None:
+            note_local_value()
+            return os.urandom(n)
+        return source().take(n)
 
     def getrandbits(self, k: int) -> int:
         if k < 0:

@@ -38,6 +38,7 @@ from replog.objects.encoding.canonical import comparable
 from replog.objects.machine import ObjectMachine, Objects
 from replog.statemachine import StateMachine
 from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
+from replog.system.wall_clock import clocks, unix_ms
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import HOST
@@ -123,9 +124,12 @@ class Cluster:
 
     def _make_objects(self) -> StateMachine | Objects:
         self._is_making = True
+        seconds = unix_ms() / 1000 + self._clock_shift()
+        clocks.virtual.append(lambda: seconds)  # for `replog.now`
         try:
             return self._make()
         finally:
+            clocks.virtual.pop()
             self._is_making = False
 
     def _clock_shift(self) -> int:

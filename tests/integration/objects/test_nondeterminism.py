@@ -1,7 +1,9 @@
 """Nondeterminism is caught early, and stays caught."""
 
+import importlib
 import itertools
 import random
+import sys
 import time
 import uuid
 from dataclasses import dataclass, field, make_dataclass
@@ -167,3 +169,82 @@ def test_the_check_reports_values_that_would_differ_between_the_nodes(directory,
     else:
         with pytest.raises(replog.errors.IncompatibleSchema, match=r"(migration of|added field) Book.*replog\.now"):
             check_upgrade(book, data_dir=directory)
+
+
+class Founded(replog.Replicated):
+    def __init__(self) -> None:
+        self.created: str = replog.now().isoformat()
+
+    @replog.command
+    def touch(self) -> None: ...
+
+
+def test_a_test_cluster_exposes_the_time_of_a_constructor():
+    with pytest.raises(StateMachineFault, match=r"Founded\.created"), cluster(Founded) as nodes:
+        nodes.call(Founded().touch)
+
+
+def test_a_node_starts_and_names_the_constructor_that_has_stored_a_local_value(tmp_path, caplog):
+    with replog.blocking.Node(*alone_in(tmp_path), founded := Founded()) as node:
+        node.call(founded.touch)
+
+    (message,) = (each for each in caplog.messages if "__init__" in each)
+    assert "Founded.created" in message
+    assert "in a command or a migration" in message
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_the_check_reports_a_constructor_that_uses_a_local_value(directory, is_stored):
+    class Book(type(release())):
+        def __init__(self) -> None:
+            super().__init__()
+            if is_stored:
+                self.id: uuid.UUID = replog.uuid4()
+            else:
+                str(replog.uuid4())
+
+    if is_stored:
+        with pytest.raises(replog.errors.IncompatibleSchema, match=r"Book\.id"):
+            check_upgrade(Book(), data_dir=directory)
+    else:
+        (warning,) = check_upgrade(Book(), data_dir=directory)
+        assert "Book.__init__" in str(warning)
+
+
+@pytest.mark.parametrize(
+    ("default", "varies"),
+    [
+        ("str(datetime.datetime.now())", True),
+        ("replog.now().isoformat()", True),
+        ("field(default=uuid4().hex)", True),
+        ("STARTED", True),
+        ("str(datetime.date(2020, 1, 1))", False),
+        ("field(default_factory=lambda: replog.uuid4().hex)", False),
+    ],
+)
+def test_the_check_reports_a_default_that_was_computed_at_import(directory, tmp_path, monkeypatch, default, varies):
+    (tmp_path / "imported_book.py").write_text(
+        "import datetime, replog\nfrom dataclasses import dataclass, field\nfrom uuid import uuid4\n"
+        "STARTED = str(datetime.date.today())\n"
+        f"@dataclass\nclass Record:\n name: str\n extra: str = {default}\n"
+        "class Book(replog.Replicated):\n def __init__(self): self.records: list[Record] = []\n"
+        " @replog.command\n def add(self, name: str) -> None: self.records.append(Record(name))\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, "imported_book", raising=False)
+    book = importlib.import_module("imported_book").Book()
+
+    if varies:
+        with pytest.raises(replog.errors.IncompatibleSchema, match=r"added field Book.*extra.*default_factory"):
+            check_upgrade(book, data_dir=directory)
+    else:
+        assert not check_upgrade(book, data_dir=directory)
+
+
+def test_the_seed_of_a_test_cluster_determines_its_ids():
+    def first_id(seed):
+        with cluster(lambda: {"Users": FixedUsers()}, size=1, seed=seed) as nodes:
+            nodes.call(Users().register, "ann")
+            return nodes.nodes["n1"].state_machine.own_objects[0].users["ann"].id
+
+    assert first_id(1) == first_id(1) != first_id(2)
