@@ -1,26 +1,38 @@
-"""The CPU time of a call that validates and raises, beside one that succeeds, by kind of value."""
+"""The CPU time of a call that validates and raises, beside one that succeeds, by kind of value.
+
+`python -m cluster.bench.rejections` measures an order service on three nodes instead: its rate with
+and without rejections, and the elections that they cause.
+"""
 
 from __future__ import annotations
 
+import argparse
+import asyncio
 import socket
 import tempfile
 import time
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime
 from decimal import Decimal
+from itertools import count
 from typing import Any, Final, NamedTuple, TypedDict
+from uuid import UUID
 
 import attrs
 import msgspec
 import pydantic
 
 import replog
-from cluster.bench.tables import Lines, header
+from cluster.bench.tables import Lines, header, row
+from replog.server.local import LocalCluster
 
 _CALLS: Final = 100
 _ROUNDS: Final = 3
+_FILL_ORDERS: Final = 500
+_CALLERS: Final = 32
 
 
 @dataclass
@@ -141,3 +153,93 @@ async def _microseconds(node: replog.Node, account: Any, key: int, amount: int) 
                 await node.options(timeout=60).call(account.spend, key, amount)
         rounds.append(1e6 * (time.process_time() - started) / _CALLS)
     return min(rounds)
+
+
+class OutOfStock(Exception):
+    """The order is rejected."""
+
+
+@dataclass
+class Order:
+    sku: str
+    quantity: int
+    total: Decimal
+    id: UUID = field(default_factory=replog.uuid4)
+    placed: datetime = field(default_factory=replog.now)
+
+
+class Orders(replog.Replicated):
+    def __init__(self) -> None:
+        self.orders: dict[UUID, Order] = {}
+        self.stock: dict[str, int] = {"plenty": 10**12, "sold out": 0}
+
+    @replog.command
+    def place(self, sku: str, quantity: int) -> Order:
+        if self.stock[sku] < quantity:
+            raise OutOfStock(f"only {self.stock[sku]} of {sku}")
+        order = Order(sku, quantity, Decimal("1.50") * quantity)
+        self.stock[sku] -= quantity
+        self.orders[order.id] = order
+        return order
+
+    @replog.command
+    def fill(self, orders: int) -> None:
+        for _ in range(orders):
+            self.place("plenty", 1)
+
+
+async def order_service(orders: int, seconds: float, rounds: int = _ROUNDS) -> Lines:
+    """Runs with and without rejections alternate, because the state grows."""
+    yield header(f"From {orders:,} orders on", "Calls/s", "Rejected", "Longest call, s", "Elections")
+    settings = {"app": "cluster.bench.rejections:Orders"}
+    with tempfile.TemporaryDirectory() as directory, LocalCluster.create(directory, process=settings) as cluster:
+        cluster.start_all()
+        await cluster.wait_serving()
+        try:
+            async with replog.ReplogClient(cluster.addresses, tls="", timeout=120) as client:
+                for first in range(0, orders, _FILL_ORDERS):
+                    await client.call(Orders().fill, min(_FILL_ORDERS, orders - first))
+                for rejects in (False, True) * rounds:
+                    term = await _term(cluster)
+                    cells = await _place_orders(client, seconds, rejects=rejects)
+                    name = "One call in ten is rejected" if rejects else "No rejections"
+                    yield row(name, *cells, str(await _term(cluster) - term))
+        finally:
+            await cluster.disconnect()
+
+
+async def _term(cluster: LocalCluster) -> int:
+    return int(max(each["term"] for each in (await cluster.statuses()).values() if each))
+
+
+async def _place_orders(client: replog.ReplogClient, seconds: float, *, rejects: bool) -> list[str]:
+    """The rate of all calls, the number of rejected ones, and the longest latency."""
+    stub, numbers, began = Orders(), count(1), time.monotonic()
+    latencies: list[float] = []
+    rejected = 0
+
+    async def call_repeatedly() -> None:
+        nonlocal rejected
+        while (sent := time.monotonic()) < began + seconds:
+            try:
+                await client.call(stub.place, "sold out" if rejects and next(numbers) % 10 == 0 else "plenty", 1)
+            except OutOfStock:
+                rejected += 1
+            latencies.append(time.monotonic() - sent)
+
+    await asyncio.gather(*(call_repeatedly() for _ in range(_CALLERS)))
+    return [f"{len(latencies) / (time.monotonic() - began):,.0f}", f"{rejected:,}", f"{max(latencies):.2f}"]
+
+
+async def _main() -> None:
+    parser = argparse.ArgumentParser(description="Measure an order service with and without rejections.")
+    parser.add_argument("--orders", type=int, default=200_000, help="the orders at the start")
+    parser.add_argument("--seconds", type=float, default=10.0, help="the length of each run")
+    parser.add_argument("--rounds", type=int, default=_ROUNDS, help="the pairs of runs")
+    given = parser.parse_args()
+    async for line in order_service(given.orders, given.seconds, given.rounds):
+        print(line, flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(_main())
