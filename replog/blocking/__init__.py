@@ -9,11 +9,17 @@ from typing import TYPE_CHECKING
 
 from replog._exports import lazy
 from replog.blocking.client import ReplogClient
-from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock, ReadWriteLock
 
 if TYPE_CHECKING:
     from replog.blocking.node import Node
-else:
-    __getattr__, __dir__ = lazy(__name__, {"node": ["Node"]})  # a client does not need the server
+    from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock, ReadWriteLock
+else:  # a client does not need the server, nor a `StateMachine` the objects
+    __getattr__, __dir__ = lazy(
+        __name__,
+        {
+            "node": ["Node"],
+            "recipes": ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "ReadWriteLock"],
+        },
+    )
 
 __all__ = ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "Node", "ReadWriteLock", "ReplogClient"]

@@ -1,24 +1,31 @@
-"""`BlockingAccess`: the replicated-object API for threaded applications."""
+"""`BlockingAccess`: the replicated-object API for threaded applications.
+
+The recipes are looked up when they are first used, so that a program with its own `StateMachine`
+never loads `replog.objects`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import ParamSpec, TypeVar
+from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
-from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lock, ReadWriteLock, Working
+import replog.blocking
 from replog.blocking.wrappers import Proxy, ThreadOwner, blocking, proxying
 from replog.object_access import ObjectAccess
-from replog.objects import access
-from replog.objects.recipes.queue import Queue
-from replog.objects.replicated import Replicated
 from replog.types import Index
+
+if TYPE_CHECKING:
+    from replog.blocking.recipes import Changes, Election, Working
+    from replog.objects import access  # noqa: F401 - the base class of `Caller` names it
+    from replog.objects.recipes.queue import Queue
+    from replog.objects.replicated import Replicated
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 
-class Caller(Proxy[access.Caller]):
+class Caller(Proxy["access.Caller"]):
     """Calls methods of replicated objects with custom options. See `BlockingAccess.options`."""
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
@@ -47,12 +54,12 @@ class BlockingAccess(ThreadOwner):
     query_with_index = blocking(ObjectAccess.query_with_index)
     follow = blocking(ObjectAccess.follow)
     wait_for = blocking(ObjectAccess.wait_for)
-    options = proxying(ObjectAccess.options, Caller)
-    lock = proxying(ObjectAccess.lock, Lock)
-    semaphore = proxying(ObjectAccess.semaphore, Lock)
-    read_write_lock = proxying(ObjectAccess.read_write_lock, ReadWriteLock)
-    barrier = proxying(ObjectAccess.barrier, Barrier)
-    double_barrier = proxying(ObjectAccess.double_barrier, DoubleBarrier)
+    options = proxying(ObjectAccess.options, lambda: Caller)
+    lock = proxying(ObjectAccess.lock, lambda: replog.blocking.Lock)
+    semaphore = proxying(ObjectAccess.semaphore, lambda: replog.blocking.Lock)
+    read_write_lock = proxying(ObjectAccess.read_write_lock, lambda: replog.blocking.ReadWriteLock)
+    barrier = proxying(ObjectAccess.barrier, lambda: replog.blocking.Barrier)
+    double_barrier = proxying(ObjectAccess.double_barrier, lambda: replog.blocking.DoubleBarrier)
     _changes = blocking(ObjectAccess.changes)
 
     def submit(self, command: bytes) -> Future[bytes]:
@@ -69,12 +76,14 @@ class BlockingAccess(ThreadOwner):
 
         Iteration blocks until the next change. See `replog.Node.changes` for arguments and errors.
         """
-        return Changes(self, self._changes(*objects, since=since, reconnect=reconnect))
+        return replog.blocking.Changes(self, self._changes(*objects, since=since, reconnect=reconnect))
 
     def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
         """Return a leader election: `for leading in node.election("cron"):`."""
-        return Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
+        return replog.blocking.Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
 
     def job(self, queue: Queue[_R], *, ttl: float = 30.0, timeout: float | None = None) -> Working[_R]:
         """Take the next job of a queue: `with node.job(queue) as job: send(job.item)`."""
+        from replog.blocking.recipes import Working
+
         return Working(self, self._inner.job(queue, ttl=ttl, timeout=timeout))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from prometheus_client import CollectorRegistry
 
@@ -18,10 +18,12 @@ from replog.node import on_sigterm
 from replog.node.driver.owner import Observer
 from replog.node.node import Node as AsyncNode
 from replog.node.services.interfaces import MoreServices
-from replog.objects.machine import Objects
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
 from replog.types import Index, Term
+
+if TYPE_CHECKING:
+    from replog.node.objects import Objects
 
 
 class NodeInThread(ThreadOwner):

@@ -21,9 +21,10 @@ from replog.blocking.loop_thread import LoopThread
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
 from replog.deprecated import attributes
 from replog.errors import LeaseLost, ReplogError
+from replog.leases import keeper
+from replog.leases.blocks import Blocks
 from replog.objects import changes
-from replog.objects.recipes import barriers, lease, lock, queue
-from replog.objects.recipes.blocks import Blocks
+from replog.objects.recipes import barriers, lock, queue
 from replog.objects.recipes.holds import Users
 from replog.types import Index
 
@@ -35,7 +36,7 @@ _R = TypeVar("_R")
 class Lease:
     """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
 
-    def __init__(self, held: lease.Lease, description: str = "") -> None:
+    def __init__(self, held: keeper.Lease, description: str = "") -> None:
         """Must be called on the loop that renews `held`."""
         self.name = held.name
         self.token = held.token
@@ -164,7 +165,7 @@ class Lock(Proxy[lock.Lock]):
     lease_holders = blocking(lock.Lock.lease_holders)
 
 
-async def _propagate_loss(held: lease.Lease, mine: Lease) -> None:
+async def _propagate_loss(held: keeper.Lease, mine: Lease) -> None:
     """Propagate the loss of the lock to the thread, including when the loop shuts down."""
     try:
         await held.lost.wait()

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from replog.blocking.node import NodeInThread
 from replog.blocking.wrappers import threaded
@@ -14,8 +14,10 @@ from replog.errors import NodeStopped
 from replog.node import on_sigterm
 from replog.node.node import Node
 from replog.object_access import ObjectAccess
-from replog.objects.replicated import Replicated
 from replog.types import Index
+
+if TYPE_CHECKING:
+    from replog.node.objects import Replicated
 
 
 class ThreadedNode(NodeInThread, ObjectAccess):

@@ -109,12 +109,12 @@ def threaded(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def proxying(
-    method: Callable[Concatenate[Any, _P], _T], proxy: Callable[[Wrapper, _T], _R]
+    method: Callable[Concatenate[Any, _P], _T], proxy_class: Callable[[], Callable[[Wrapper, _T], _R]]
 ) -> Callable[Concatenate[Any, _P], _R]:
-    """Derive a method that wraps the result of `method` in `proxy`. It does not use the loop."""
+    """Derive a method that wraps the result of `method` in `proxy_class()`, without the loop."""
 
     def wrapper(self: Wrapper, /, *args: Any, **kwargs: Any) -> _R:
-        return proxy(self, getattr(self._inner, method.__name__)(*args, **kwargs))
+        return proxy_class()(self, getattr(self._inner, method.__name__)(*args, **kwargs))
 
     return _as_synchronous(wrapper, method)
 

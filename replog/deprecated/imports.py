@@ -29,6 +29,7 @@ MODULES: Final = {
     "replog.objects.imprint": "replog.objects.rollback.imprint",
     "replog.objects.initial_values": "replog.objects.evolution.initial_values",
     "replog.objects.lineage": "replog.objects.evolution.lineage",
+    "replog.objects.recipes.blocks": "replog.leases.blocks",
     "replog.objects.records": "replog.objects.encoding.records",
     "replog.objects.remedies": "replog.objects.evolution.remedies",
     "replog.objects.scalars": "replog.objects.encoding.scalars",

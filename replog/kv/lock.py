@@ -16,8 +16,8 @@ from replog.errors import ClientClosed, CommandFailed, LeaseLost, OutcomeUnknown
 from replog.kv import commands
 from replog.kv.commands import Compare, Field, Found, Order, Put, Range, Relation, Transaction
 from replog.kv.errors import LeaseUnknown, RevisionCompacted
-from replog.objects.recipes.blocks import Blocks
-from replog.objects.recipes.lease import RENEWALS, LeaseKeeper
+from replog.leases.blocks import Blocks
+from replog.leases.keeper import RENEWALS, LeaseKeeper
 from replog.validation.arguments import check_number
 
 if TYPE_CHECKING:

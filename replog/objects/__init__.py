@@ -18,10 +18,10 @@ from replog.objects.recipes import Counter, Dict, Job, Queue, Set
 from replog.objects.replicated import Replicated, command, query
 
 if TYPE_CHECKING:
+    from replog.leases.keeper import Lease
     from replog.objects.changes import Change, Changes
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
     from replog.objects.recipes.election import Election
-    from replog.objects.recipes.lease import Lease
     from replog.objects.recipes.lock import Lock, ReadWriteLock
 else:
     __getattr__, __dir__ = lazy(

@@ -11,10 +11,10 @@ from typing import Any, Final, NoReturn, ParamSpec, TypeVar, get_args
 
 from replog.config import check_choice
 from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
+from replog.object_requests import Requests
 from replog.objects.binding import method_of
 from replog.objects.calls import EXACT, ObjectMethod
 from replog.objects.exceptions import exception_of, understood_exact
-from replog.objects.interface import Requests
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.moments import NEEDS_CLOCK
 from replog.types import Consistency, Index

@@ -72,12 +72,13 @@ def module_names(name: str) -> list[str]:
 
 def make_machine(name: str) -> StateMachine:
     """A new state machine. Raises `ConfigError`, whatever is wrong with it."""
-    # Commands check configurations, too, and need no state machine.
+    made = load_application(name)
+    if isinstance(made, StateMachine):
+        return made
     from replog.objects.machine import ObjectMachine
 
-    made = load_application(name)
     try:
-        return made if isinstance(made, StateMachine) else ObjectMachine(made)
+        return ObjectMachine(made)
     except (WrongClass, WrongArgument) as error:
         raise ConfigError("state machine", name, f"a class that can be replicated ({error})") from error
 
@@ -104,7 +105,6 @@ def load_application(name: str) -> StateMachine | Objects:
 
 def _made(part: re.Match[str]) -> Any:
     """The state machine or the objects that one part of a name refers to."""
-    from replog.objects.replicated import Replicated
     from replog.text.source import parse_source
 
     module, path = _imported(part["module"]), part["path"]
@@ -119,17 +119,23 @@ def _made(part: re.Match[str]) -> Any:
         except (SyntaxError, TypeError, AttributeError, KeyError) as error:
             raise _Unusable(f"a generic class with its types, as in Queue[str] ({error})") from error
     cls = get_origin(found) or found
-    if isinstance(cls, type) and not issubclass(cls, StateMachine | Replicated):
+    if isinstance(cls, type) and not _is_replicable(cls):
         raise _Unusable(f"a subclass of replog.StateMachine or replog.Replicated, which {path} is not")
-    if callable(found) and not isinstance(found, StateMachine | Replicated):
+    if callable(found) and not _is_replicable(type(found)):
         try:
             found = found()
         except Exception as error:
             what = "class that can be instantiated" if isinstance(cls, type) else "function that can be called"
             raise _Unusable(f"a {what} without arguments ({type(error).__name__}: {error})") from error
-    if not isinstance(found, StateMachine | Replicated | list | tuple | Mapping):
+    if not (isinstance(found, list | tuple | Mapping) or _is_replicable(type(found))):
         raise _Unusable(f"a state machine, or replicated objects; {path} gives {type(found).__name__}")
     return found
+
+
+def _is_replicable(cls: type) -> bool:
+    """No class can derive from `Replicated` unless the application has loaded its module."""
+    objects = sys.modules.get("replog.objects.replicated")
+    return issubclass(cls, StateMachine) or (objects is not None and issubclass(cls, objects.Replicated))
 
 
 def _imported(name: str) -> ModuleType:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import ParamSpec, TypeVar
 
-from replog.objects.recipes.lease import Lease
+from replog.leases.keeper import Lease
 from replog.objects.recipes.lock import Lock
 
 _P = ParamSpec("_P")

@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from replog.deprecated.aliases import warn
-from replog.objects.recipes.blocks import is_running
+from replog.leases.blocks import is_running
 from replog.objects.recipes.lease import Holder
 
 _CALL: Final[ContextVar[tuple[object, object] | None]] = ContextVar("replog_lock_call", default=None)

@@ -1,4 +1,4 @@
-"""Retries and cancellation shielding for the recipes. Retried calls must be safe to repeat."""
+"""Retries and the order of calls, for the recipes. Retried calls must be safe to repeat."""
 
 from __future__ import annotations
 
@@ -8,36 +8,13 @@ from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from replog.errors import ClientClosed, OutcomeUnknown, ReplogError, TryLater, UpgradePending
-from replog.net.scheduling import Tasks
+from replog.leases.tasks import PAUSE_SECONDS, detached
 from replog.objects.interface import ObjectCalls
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
-PAUSE_SECONDS: Final = 0.5
-"""The delay between attempts while no leader responds."""
 RESPONSE_SECONDS: Final = 0.5
 """Minimum wait for the cluster's first response, even if the caller's timeout is shorter."""
-LEAVE_SECONDS: Final = 1.0
-"""How long a caller waits for its release, which then continues in the background."""
-in_background: Final = Tasks().start
-
-
-def detached(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
-    """Start `work` for a caller that may stop waiting, in which case its error is dropped."""
-    task = in_background(work)
-    task.add_done_callback(lambda _: task.cancelled() or task.exception())
-    return task
-
-
-async def result_of(task: asyncio.Task[_R]) -> _R:
-    """Await `task`, which continues if the caller is cancelled."""
-    await asyncio.wait([task])
-    return task.result()
-
-
-async def shielded(work: Coroutine[Any, Any, _R]) -> _R:
-    """Await `work`, shielded from the caller's cancellation."""
-    return await result_of(detached(work))
 
 
 class InFlight(set[asyncio.Task[Any]]):

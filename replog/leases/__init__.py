@@ -1,0 +1,6 @@
+"""The holder's side of a lease, shared by the locks and jobs of objects and the store's lock.
+
+- `keeper`: renews a lease, and detects its loss
+- `blocks`: tracks the `with` blocks of several tasks or threads
+- `tasks`: runs calls that must outlive their callers
+"""

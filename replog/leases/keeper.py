@@ -1,0 +1,193 @@
+"""The holder's side of a lock: renewing it, and detecting its loss before another holder gets it.
+
+The holder measures the TTL from just before it sends a renewal. The cluster measures it from when
+it receives the renewal, on a clock that never runs faster than real time. So the holder's deadline
+comes first, whichever messages are lost. The holder also leaves a margin for clock drift.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from replog.errors import LeaseLost, NodeStopped, ReplogError
+from replog.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
+
+_SHARE_USED: Final = 0.9
+"""The fraction of the TTL that the holder relies on."""
+RENEWALS: Final = 3
+"""Renewals per TTL. All but one may fail."""
+_LEAVE_SECONDS_MAX: Final = 60.0
+"""Timeout for a release. If it fails, the lock expires."""
+
+
+class Lease:
+    """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
+
+    def __init__(self, name: str, token: int, seconds: Callable[[], float]) -> None:
+        self.name = name
+        self.token = token
+        """A fencing token, larger than all earlier holders'. Pass it to the protected resource."""
+        self.lost = asyncio.Event()
+        """Set when the lock is lost or released."""
+        self._seconds = seconds
+        self._ends = 0.0
+        self._is_in_block = False
+        self._was_revoked = False
+        """The release found that the cluster had ended the hold before its time."""
+        self._release: Callable[[], Awaitable[None]] | None = None
+        """None once the hold has been released."""
+
+    async def release(self) -> None:
+        """End exactly this hold, from any task. Further calls do nothing."""
+        if self._release is not None:
+            await self._release()
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
+        return 0.0 if self.lost.is_set() else max(0.0, self._ends - self._seconds())
+
+    def __bool__(self) -> bool:
+        return self.remaining > 0
+
+    def __repr__(self) -> str:
+        return f"<Lease {self.name} token={self.token} {f'{self.remaining:.1f} s left' if self else 'lost'}>"
+
+
+class LeaseKeeper(ABC):
+    """Renews a lock until it is released, and cancels the block of ``async with`` if it is lost.
+
+    Subclasses acquire the lock and call `_hold`.
+    """
+
+    def __init__(self, name: str, ttl: float, description: str) -> None:
+        """`description` names the lock in `LeaseLost`."""
+        self.name = name
+        self.lease: Lease | None = None
+        """None while the lock is not held."""
+        self.on_release: Callable[[], None] = lambda: None
+        self._ttl = ttl
+        self._description = description
+        self._tasks: list[asyncio.Task[None]] = []
+        """Background tasks that run while the lock is held."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._block: asyncio.Task[object] | None = None
+        """The task inside `async with`, which is cancelled when the lock is lost."""
+        self._cancelling = 0
+        self._has_cancelled = False
+
+    @abstractmethod
+    async def _renew_once(self, timeout: float) -> bool:
+        """Returns False if the cluster no longer has the lock. Raises `ReplogError`."""
+
+    @abstractmethod
+    async def _leave(self, timeout: float) -> bool:
+        """Leave the lock or its queue. Returns False if it was in neither. Raises `ReplogError`."""
+
+    def _hold(self, token: int, sent: float) -> Lease:
+        loop = asyncio.get_running_loop()
+        lease = self.lease = Lease(self.name, token, loop.time)
+        lease._release = self.release
+        self._extend(lease, sent)
+        self._tasks.append(loop.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}"))
+        return lease
+
+    # -- renewal ----------------------------------------------------------------------------------
+
+    def _extend(self, lease: Lease, sent: float) -> None:
+        """Extend the deadline after a successful renewal that was sent at time `sent`."""
+        lease._ends = sent + _SHARE_USED * self._ttl
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_at(lease._ends, self._lose)
+
+    async def _renew(self, lease: Lease, sent: float) -> None:
+        """`sent` is when the last renewal was sent."""
+        clock = asyncio.get_running_loop().time
+        while not lease.lost.is_set():
+            await asyncio.sleep(max(sent + self._ttl / RENEWALS - clock(), 0.0))
+            while not lease.lost.is_set():
+                sent = clock()
+                try:
+                    # After a stall the holder may have seen the lease false, so it stays false.
+                    if not await self._renew_once(max(lease.remaining, 0.001)) or not lease:
+                        self._lose()
+                        return
+                except NodeStopped:
+                    self._lose()  # it can no longer be renewed
+                    return
+                except ReplogError:
+                    await asyncio.sleep(min(PAUSE_SECONDS, self._ttl / 10))
+                    continue
+                self._extend(lease, sent)
+                break
+
+    def _lose(self) -> None:
+        """Mark the lock as lost, because another contender may get it soon."""
+        if self.lease is None or self.lease.lost.is_set():
+            return
+        self.lease.lost.set()
+        if self._block is not None:
+            self._has_cancelled = True
+            self._block.cancel()
+
+    # -- release ----------------------------------------------------------------------------------
+
+    async def release(self) -> None:
+        """Release the lock. If no node is reachable, it expires after its TTL."""
+        self.on_release()
+        await shielded(self._release())
+
+    async def _release(self) -> None:
+        lease, self.lease = self.lease, None
+        if self._timer is not None:
+            self._timer.cancel()
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+        if lease is not None:
+            lease._release = None
+            lease.lost.set()
+        await asyncio.wait([in_background(self._try_to_leave(lease))], timeout=LEAVE_SECONDS)
+
+    async def _try_to_leave(self, lease: Lease | None) -> None:
+        with suppress(ReplogError):
+            if not await self._leave(min(self._ttl, _LEAVE_SECONDS_MAX)) and lease is not None:
+                # After its deadline it may merely have expired while the release was in flight.
+                lease._was_revoked = lease._seconds() < lease._ends
+
+    def enter_block(self) -> None:
+        """Arrange for the current task to be cancelled if the lock is lost."""
+        self._block = asyncio.current_task()
+        self._has_cancelled = False
+        self._cancelling = self._block.cancelling() if self._block is not None else 0
+        assert self.lease is not None
+        self.lease._is_in_block = True
+
+    def continue_block(self, earlier: LeaseKeeper) -> None:
+        """Take over the block that has released `earlier` and acquired the lock again."""
+        self.enter_block()
+        self._block, self._cancelling, self._has_cancelled = earlier._block, earlier._cancelling, earlier._has_cancelled
+
+    async def leave_block(self, error: BaseException | None) -> None:
+        """Release the lock. Raises `LeaseLost` if it was lost before."""
+        lease = self.lease
+        # The block may have stalled the event loop, so that it could not be cancelled.
+        was_lost = lease is not None and not lease
+        block, self._block = self._block, None
+        cancelled = self._has_cancelled and block is not None and block.uncancel() <= self._cancelling
+        if cancelled and error is None:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0)  # the block ended just before the cancellation reached it
+        await self.release()
+        was_lost |= lease is not None and lease._was_revoked
+        if cancelled and (error is None or isinstance(error, asyncio.CancelledError)):
+            raise LeaseLost(self._description) from error
+        if was_lost and error is None:
+            raise LeaseLost(self._description)
