@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from itertools import chain
-from time import perf_counter
+from time import perf_counter, thread_time
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -346,9 +346,10 @@ class Hosted:
             elif method is None:
                 self._roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
             elif obstacle := self._obstacle(self.shadow, method, payload, error):
-                began = perf_counter()
+                began, cpu_began = perf_counter(), thread_time()
                 self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo)
-                self._report_rollback(method, obstacle, perf_counter() - began)
+                # A busy machine inflates the one clock, and the other is coarse on Windows.
+                self._report_rollback(method, obstacle, min(perf_counter() - began, thread_time() - cpu_began))
         except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
