@@ -11,7 +11,8 @@ import re
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, suppress
-from itertools import takewhile
+from functools import cache
+from itertools import pairwise, takewhile
 from typing import Any, Final
 
 from replog.sqlite.functions import DATE_FUNCTIONS, OF_CONNECTION
@@ -30,7 +31,19 @@ _log: Final = named_logger("replog")
 
 def is_suspect(sql: str) -> bool:
     """Whether a definition has any part that may fail later."""
-    return _SUSPECT.search(sql) is not None
+    if _SUSPECT.search(sql) is None:
+        return False
+    words = tokens(sql)
+    if words[1:2] != ["view"] or "regexp" in words or "collate" in words:
+        return True
+    return any(after == "(" and word not in _built_in_functions() for word, after in pairwise(words))
+
+
+@cache
+def _built_in_functions() -> frozenset[str]:
+    """The names that a view may call. SQLite before 3.30 lists none."""
+    with closing(sqlite3.connect(":memory:")) as plain:
+        return frozenset(name for name, *_ in plain.execute("PRAGMA function_list")).difference(OF_CONNECTION)
 
 
 def defined_names(sql: str) -> set[str]:
