@@ -4,6 +4,7 @@ import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
@@ -69,6 +70,18 @@ def test_a_lost_snapshot_is_an_error_only_if_a_result_may_have_changed(
             column(db, "SELECT v FROM other")
         db.rollback()
     assert column(db, f"SELECT v FROM {table}") == [1]
+
+
+def test_a_write_waits_for_a_young_snapshot_as_long_as_the_last_checkpoint_took(tmp_path, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: now)
+    monkeypatch.setattr(snapshots, "time", clock)
+    monkeypatch.setattr(snapshots.Snapshot, "pin", lambda *_: None)
+    subject, outcomes = snapshots.Snapshots(tmp_path), []
+    for now, begins, is_flushed in [(1, True, False), (1.05, False, True), (2, True, False), (2.06, False, False)]:
+        if begins:
+            subject.use(b"owner", b"%f" % now)
+        outcomes.append((subject.before_write(is_flushed=is_flushed, wal_bytes=0), subject.need_checkpoint))
+    assert outcomes == [(False, True), (True, False), (False, False), (False, True)]
 
 
 def test_a_forgotten_snapshot_does_not_let_the_wal_grow(service, auto, connect, monkeypatch):
