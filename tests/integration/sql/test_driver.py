@@ -254,9 +254,10 @@ def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
     assert (column(auto, "SELECT id FROM t NOT INDEXED"), moved) == ([1], [])
     for value in ("v", "randomblob(50000)", "hex(zeroblob(25000))", "printf('%50000d', 1)", ":v"):
         assert auto.execute(f"SELECT length({value}) FROM t", {"v": "x" * 50_000}).fetchone() == (50_000,)
+    assert len(moved) == 5
     auto.execute("CREATE VIEW padded AS SELECT printf('%50000d', 1) AS v")
-    assert column(auto, "SELECT length(v) FROM padded") == [50_000]
-    assert len(moved) == 6
+    moved.clear()  # the driver has read the schema
+    assert (column(auto, "SELECT length(v) FROM padded"), moved) == ([50_000], [1])
 
 
 def test_an_endless_write_fails_alone(auto, connect, monkeypatch):
