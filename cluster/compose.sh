@@ -236,10 +236,10 @@ upgrade() {
     remedy="no node was changed"
     existing=$(compose ps --all --quiet $five)
     [ -n "$existing" ] || fail "the cluster has no containers; start it with: $program up --build --detach"
-    warn_of_unknown_settings
     [ -z "$builds" ] || compose build certificates
     compose run --rm -T certificates >/dev/null
     check_new_image "$checks"
+    warn_of_unknown_settings # after the long output of the build
 
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may need all of them.
     nodes=$(current_nodes)

@@ -1,6 +1,8 @@
 """`cluster/compose.sh upgrade` against a fake Compose, in which a file marks a node as down."""
 
 import os
+import re
+import shutil
 import subprocess
 
 import pytest
@@ -80,3 +82,14 @@ def test_a_majority_that_is_down_is_replaced_together(upgrade, tmp_path):
         (tmp_path / f"down-{node}").touch()
 
     assert upgrade()[1][0] == "node2 node3"
+
+
+def test_a_misspelled_setting_is_named(upgrade, tmp_path):
+    shutil.copy(ROOT / "docker-compose.yml", tmp_path)
+    lines = ("\ufeffREPLOG_BACKUP_RECIPENTS=a", "export REPLOG_TICK = 5", "# REPLOG_OLD=1", "OTHER=REPLOG_X=1")
+    known = ("REPLOG_APP=sql", "REPLOG_PORT_1=8001", "REPLOG_NODES=3", "REPLOG_ENDPOINTS=a:1")
+    (tmp_path / ".env").write_bytes("\r\n".join((*lines, *known)).encode())
+
+    done, _ = upgrade()
+
+    assert (done.returncode, re.findall(r"REPLOG_\w+", done.stderr)) == (0, ["REPLOG_BACKUP_RECIPENTS", "REPLOG_TICK"])
