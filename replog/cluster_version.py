@@ -30,10 +30,7 @@ VERSION_9: Final = 9
 VERSION_10: Final = 10
 """Members follow each other to new addresses (`replog.replica.peers.routes`)."""
 VERSION_11: Final = 11
-"""SQL commands can turn foreign keys off as SQLite does.
-
-The first calls of an object's command are rerun with distant clocks (`replog.objects.hosted`).
-"""
+"""SQL commands can turn foreign keys off as SQLite does."""
 NEWEST_VERSION: Final = VERSION_11
 """The newest one that this release supports."""
 

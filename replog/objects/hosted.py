@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from functools import cached_property, partial
 from itertools import chain
 from time import perf_counter, thread_time
@@ -13,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_11
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import SpecialMethods, may_vary
@@ -28,7 +27,6 @@ from replog.objects.rollback.muting import muted_logging
 from replog.objects.rollback.undo import Attempt, ShadowCopy
 from replog.objects.state import SMALL, TINY, Attributes, StateCodec, first_change
 from replog.system.interrupts import reraise_if_interrupt
-from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 from replog.text.loggers import named_logger
 
 CHECKED_CALLS: Final = 100
@@ -168,8 +166,7 @@ class Hosted:
             encode_result = method.result_encoder(type(self._decode(payload)), self._by.cluster_version)
             # The values of an earlier call must not count against this one.
             first = shadow.rerun(payload, encode_result, reorder_sets=False)[0] if shadow.may_differ else None
-            with self._distant_clocks(method):
-                runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
+            runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
             found = next(filter(None, (self._difference(state, first) for state, _ in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before
             runs, found = [], f"it has raised {type(error).__name__}: {error}"
@@ -186,13 +183,6 @@ class Hosted:
                 _shown(other),
                 ADVICE,
             )
-
-    def _distant_clocks(self, method: ObjectMethod) -> AbstractContextManager[None]:
-        """With these, every node finds `int(time.time())`, not only one on which a second ends."""
-        if self._by.cluster_version < VERSION_11 or method.name not in self._suspects:
-            return nullcontext()
-        names = {method.scope.get("__name__", ""), *(cls.__module__ for cls in self._classes)}
-        return shifted_clocks(lambda: DISTANT_SECONDS, [sys.modules[each] for each in names & sys.modules.keys()])
 
     @cached_property
     def _suspects(self) -> set[str]:

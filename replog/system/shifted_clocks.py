@@ -1,8 +1,7 @@
 """Shifts `time.time`, `datetime.now` and `date.today` in one thread, to expose their use.
 
-Nodes in one process share their clocks, so `date.today()` would otherwise look deterministic. Tests
-and `replog check` use this, and so does a node when it reruns the first calls of a command that
-refers to a clock. The replacements are in place only while some thread needs them.
+Nodes in one process share their clocks, so `date.today()` would otherwise look deterministic. Only
+tests and `replog check` use this. The replacements are in place only while some thread needs them.
 """
 
 from __future__ import annotations
@@ -11,10 +10,9 @@ import ctypes
 import gc
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import date, datetime, timedelta
-from types import BuiltinFunctionType, ModuleType
 from typing import Any, Final
 
 DISTANT_SECONDS: Final = ((400 * 24 + 13) * 60 + 37) * 60 + 11
@@ -25,17 +23,12 @@ _lock: Final = threading.Lock()
 
 
 @contextmanager
-def shifted_clocks(seconds: Callable[[], int], modules: Iterable[ModuleType] = ()) -> Iterator[None]:
-    """Add `seconds()` to each reading in this thread.
-
-    In `modules`, this includes a function that was imported as in `from time import time`.
-    """
+def shifted_clocks(seconds: Callable[[], int]) -> Iterator[None]:
+    """Add `seconds()` to each reading in this thread."""
     own = threading.get_ident(), seconds
     with _lock:
         if not _shifts:
             _replace_clocks()
-        for module in modules:
-            _replace_imported_clocks(module)
         _shifts.append(own)
     try:
         yield
@@ -57,12 +50,6 @@ def _replace_clocks() -> None:
     _replace(date, "today", classmethod(lambda cls: cls.fromtimestamp(time.time())))
     _replace(datetime, "now", classmethod(lambda cls, tz=None: _later(now.__get__(None, cls)(tz))))
     _replace(datetime, "utcnow", classmethod(lambda cls: _later(utcnow.__get__(None, cls)())))
-
-
-def _replace_imported_clocks(module: ModuleType) -> None:
-    for name, value in list(vars(module).items()):
-        if type(value) is BuiltinFunctionType and value.__self__ is time and value.__name__ in ("time", "time_ns"):
-            _replace(module, name, getattr(time, value.__name__))
 
 
 def _later(moment: datetime) -> datetime:

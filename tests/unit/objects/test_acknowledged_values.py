@@ -6,13 +6,11 @@ import random
 import time
 import uuid
 from dataclasses import dataclass, field
-from datetime import date
-from time import time as seconds
 
 import pytest
 
 import replog
-from replog.cluster_version import VERSION_10, VERSION_11
+from replog.cluster_version import VERSION_11
 from replog.objects.hosted import REPEATED_CALLS
 from replog.system.shifted_clocks import shifted_clocks
 from tests.unit.objects.samples import alone, apply, encoded
@@ -23,20 +21,19 @@ class Stamp:
     at: int = field(default_factory=lambda: int(time.time()))
 
 
-CLOCKS = {
-    "default": lambda: Stamp().at,
-    "imported": lambda: int(seconds()) // 3600,
-    "date": lambda: date.today().toordinal(),  # noqa: DTZ011
-}
-
-
 class Stamps(replog.Replicated):
-    def __init__(self, size: int = 0) -> None:
-        self.stamps: list[int] = [0] * size
+    def __init__(self) -> None:
+        self.stamps: list[int] = []
 
     @replog.command
-    def add(self, clock: str) -> None:
-        self.stamps.append(CLOCKS[clock]() if clock else Stamp().at)
+    def add(self) -> None:
+        self.stamps.append(Stamp().at)
+
+    @replog.command
+    def redeem(self, expires: float) -> None:
+        if time.time() > expires:
+            raise ValueError
+        self.stamps.append(0)
 
 
 def hosted(instance, version=VERSION_11):
@@ -46,31 +43,20 @@ def hosted(instance, version=VERSION_11):
 
 
 def test_a_later_check_leaves_an_earlier_timestamp_alone():
-    stamps, machine = hosted(Stamps(), VERSION_10)
-    apply(machine, stamps.add, "")
+    stamps, machine = hosted(Stamps())
+    apply(machine, stamps.add)
     acknowledged = list(stamps.stamps)
 
     with shifted_clocks(lambda: 5):
-        apply(machine, stamps.add, "")
+        apply(machine, stamps.add)
 
     assert stamps.stamps[: len(acknowledged)] == acknowledged
 
 
-@pytest.mark.parametrize("size", [0, 2_000])
-@pytest.mark.parametrize("clock", CLOCKS)
-def test_a_coarse_clock_is_refused_from_the_first_call_on(clock, size):
-    stamps, machine = hosted(Stamps(size))
-    real = time.time, seconds
+def test_a_node_does_not_refuse_a_working_command_for_a_deadline_that_has_not_passed():
+    stamps, machine = hosted(Stamps())
 
-    assert ["replog.now()" in apply(machine, stamps.add, clock).message for _ in range(12)] == [True] * 12
-    assert stamps.stamps == [0] * size
-    assert (time.time, seconds) == real
-
-
-def test_a_log_of_version_10_replays_with_its_coarse_clock():
-    stamps, machine = hosted(Stamps(), VERSION_10)
-
-    assert apply(machine, stamps.add, "date") is None
+    assert apply(machine, stamps.redeem, time.time() + 86_400) is None
 
 
 class Tickets(replog.Replicated):
