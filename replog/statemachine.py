@@ -19,6 +19,8 @@ from replog.types import CommandError, Entry, EntryKind, Index, NodeId, Snapshot
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+    from prometheus_client.metrics_core import Metric
+
 _T = TypeVar("_T")
 
 __all__ = [
@@ -26,8 +28,11 @@ __all__ = [
     "Checkpoint",
     "CommandError",
     "DiskStateMachine",
+    "HasMetrics",
+    "LongPolling",
     "SnapshotWriter",
     "StateMachine",
+    "UsesWallClock",
     "beyond_loss",
 ]
 
@@ -127,6 +132,7 @@ class MachineKind(Enum):
 
     KEY_VALUE = "the key-value store"
     SQL_SERVICE = "the SQL service"
+    EVENT_LOG = "the event log"
     SQLITE = "a SQLiteStateMachine"
     OBJECTS = "replicated objects"
     CUSTOM = "a custom StateMachine"
@@ -283,6 +289,46 @@ class StateMachine(ABC):
     def _query_waiters(self, caller_bytes_max: int) -> QueryWaiters | None:  # noqa: ARG002 - for subclasses
         """Called when a node starts. None: queries are answered immediately."""
         return None
+
+
+# New hooks are mixins, because an application's subclass may already use any name for itself.
+
+
+class LongPolling(ABC):
+    """A mixin for a `StateMachine` whose queries can wait for a change. See `Node.long_poll`."""
+
+    @abstractmethod
+    def long_poll_condition(self, request: bytes) -> Callable[[], object] | None:
+        """What a long poll of `request` waits for. `None` answers it at once.
+
+        The node calls the returned function now and after it has applied entries, until the result
+        is true. It then answers with `query`. The function must be quick, and must not change the
+        state. An exception in either ends the wait.
+        """
+
+
+class UsesWallClock(ABC):
+    """A mixin for a `StateMachine` that needs timestamps, which are equal on all nodes."""
+
+    @abstractmethod
+    def wall_clock_set(self, offset_ms: int) -> None:
+        """Called in log order with the leader's Unix time minus the cluster time, in milliseconds.
+
+        Keep the offset in your state. `entry.time + offset_ms` is then a Unix time. Unlike cluster
+        time, it may go back. Each leader logs its clock before its first command and after a drift
+        of 0.1 s, from cluster version 10 on.
+        """
+
+
+class HasMetrics(ABC):
+    """A mixin for a `StateMachine` that adds metrics to those of its node."""
+
+    @abstractmethod
+    def state_metrics(self) -> Iterable[Metric]:
+        """Return metric families of `prometheus_client`, for each scrape of `/metrics`.
+
+        If you serve the node's registry yourself, this runs in your thread, beside other methods.
+        """
 
 
 class Checkpoint(Protocol):

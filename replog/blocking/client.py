@@ -76,6 +76,7 @@ class ReplogClient(BlockingAccess):
     propose = blocking(AsyncClient.propose)
     propose_many = blocking(AsyncClient.propose_many)
     query = blocking(AsyncClient.query)
+    long_poll = blocking(AsyncClient.long_poll)
     read_barrier = blocking(AsyncClient.read_barrier)
     status = blocking(AsyncClient.status)
 

@@ -121,6 +121,7 @@ class Node(NodeInThread, BlockingAccess):
     propose = blocking(AsyncNode.propose)
     propose_many = blocking(AsyncNode.propose_many)
     query = blocking(AsyncNode.query)
+    long_poll = blocking(AsyncNode.long_poll)
     read_barrier = blocking(AsyncNode.read_barrier)
     lease_read = blocking(AsyncNode.lease_read)
     staleness_seconds = blocking(AsyncNode.staleness_seconds)

@@ -45,6 +45,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     propose = threaded(Node.propose)
     propose_many = threaded(Node.propose_many)
     query = threaded(Node.query)
+    long_poll = threaded(Node.long_poll)
     read_barrier = threaded(Node.read_barrier)
     lease_read = threaded(Node.lease_read)
     staleness_seconds = threaded(Node.staleness_seconds)

@@ -18,7 +18,7 @@ from typing import Any, Final, ParamSpec, Self, TypeVar
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
 from replog.client.connections import Connections
-from replog.client.follow import FollowCall, wait_for
+from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.requests import CONSISTENCIES, BarrierCall, Consistency, ProposeCall, QueryCall, Result, in_parts
@@ -108,6 +108,7 @@ class ReplogClient(ObjectAccess):
         self._attempts = Attempts(
             self._leader_tracker, self._connections, self._sessions, through_others=through_others
         )
+        self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
         self._open_proposals: dict[float | None, ProposeCall] = {}
         self._spare_futures: list[asyncio.Future[bytes]] = []
         self._open_queries: dict[_QueryKey, QueryCall] = {}
@@ -266,6 +267,15 @@ class ReplogClient(ObjectAccess):
         future = call.add(request)
         self._attempts.begin(call)
         return await future, call.index
+
+    async def long_poll(self, request: bytes) -> bytes:
+        """Like a linearizable `query`, but wait for a condition first, for two seconds at most.
+
+        A state machine with `LongPolling` defines the condition. The response may come before it is
+        met, so repeat the call in a loop.
+        """
+        check_bytes("request", request)
+        return await self._long_polls.query(request, None)
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs

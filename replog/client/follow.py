@@ -103,7 +103,7 @@ class LongPolls:
         self._check_loop = check_loop
         self._count = 0
 
-    async def query(self, request: bytes, max_age: float) -> bytes:
+    async def query(self, request: bytes, max_age: float | None) -> bytes:
         """Like `ReplogClient.query`. It may return early with an unchanged result."""
         self._check_loop()
         self._count += 1

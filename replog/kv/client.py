@@ -8,7 +8,6 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from replog.client.client import ReplogClient
-from replog.client.follow import LongPolls
 from replog.client.requests import Consistency
 from replog.errors import ClientClosed, CommandFailed, QueryFailed, TryElsewhere, TryLater
 from replog.kv import commands
@@ -64,7 +63,7 @@ class KeyValueClient:
         """Take ownership of `client`: `close` closes it too."""
         check_type("client", client, ReplogClient)
         self.client = client
-        self._long_polls = LongPolls(client._attempts, client._timeout, client._enter)
+        self._long_polls = client._long_polls
 
     # -- writing ----------------------------------------------------------------------------------
 

@@ -347,6 +347,8 @@ class Endpoints:
         yield from request_metrics({"native": self._client_service.shared.requests, **more})
         if services is not None:
             yield from services.metrics()
+        if self._owner is not None:
+            yield from self._owner.replica.application.metrics()
 
     def _read(self) -> tuple[NodeStatus, Counts]:
         node, owner = self._node, self._owner

@@ -52,6 +52,7 @@ from replog.node.driver.waiters import error_of, pass_on
 from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
+from replog.node.long_polls import LongPollConditions
 from replog.node.machine_kind.check import KindCheck
 from replog.node.older_changes import OlderChanges
 from replog.node.scrubber import Scrubber
@@ -239,6 +240,7 @@ class Group:
             (*own, self._follow_addresses, *(guarded(each, self._failures) for each in observers)),
             self._threads,
         )
+        self.long_polls = LongPollConditions(self.state_machine, self.owner)
         self.forwarded_reads.replica = replica
         replica.application.hooks._replog_follow_role(lambda: (replica.core.term, replica.core.is_leader))
         self.owner.propose_again = self._retry_each
@@ -683,10 +685,11 @@ class Group:
         return PageOfEpoch.of(page, self.started().replica.core.membership.history, self.history_id())
 
     async def query_until_true(self, request: bytes, seconds: float) -> object:
-        """See `NodeObjects.wait_for`. Returns None if the group has no replicated objects."""
-        if self.objects is None:
-            return None
+        """See `NodeObjects.wait_for`. Without objects it waits as a long poll, and returns None."""
         self.running()
+        if self.objects is None:
+            await self.long_polls.wait(request, seconds)
+            return None
         return await self.objects.wait_for(seconds, request)
 
     async def check_objects(self, names: Sequence[str]) -> None:

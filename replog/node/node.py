@@ -19,7 +19,7 @@ from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
-from replog.client.requests import Consistency
+from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
@@ -394,6 +394,18 @@ class Node(ObjectAccess):
             joined = queries.join(request) if queries is not None else None
             return await (joined if joined is not None else first_query(self._group, request))
         return await query(self._group, request, consistency, max_age, timeout)
+
+    async def long_poll(self, request: bytes) -> bytes:
+        """Like a linearizable `query`, but wait for a condition first, for two seconds at most.
+
+        A state machine with `LongPolling` defines the condition. The response may come before it is
+        met, so repeat the call in a loop.
+        """
+        check_bytes("request", request)
+        self._group.running()
+        if not self._group.forwarded_reads.are_needed():
+            await self._group.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
+        return await self.query(request)
 
     # -- replicated objects -----------------------------------------------------------------------
 

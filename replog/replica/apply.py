@@ -292,7 +292,7 @@ class Applier:
                 self.sessions.end_all()
                 self.restored_at = index
             elif payload.startswith(CLOCK_RECORD):
-                self.application.hooks._replog_set_clock(*decode_clock_record(payload), self.sessions.time)
+                self.application.set_wall_clock(*decode_clock_record(payload), index)
             elif payload.startswith(VERSIONS):
                 self.application.announce(payload[len(VERSIONS) :])
             else:

@@ -112,7 +112,7 @@ class Replica:
         self.space = space = SpaceGuard(context, memory, state)
         self._proposals = Proposals(context, state, space)
         self.peers = peers = Peers(context, state, self._proposals, random_bits)
-        if unix_ms is not None and application.hooks._replog_needs_clock():
+        if unix_ms is not None and application.needs_wall_clock:
             self._proposals.clock_records = records = ClockRecords(unix_ms, random_bits)
             records.cluster_version = peers.announcer.required_version
         self.admission, space.understands = peers.admission, peers.knows_version_4

@@ -109,6 +109,8 @@ class Owner:
         """
         self.after_turn: Callable[[], None] | None = None
         """Called after each turn and at the end, while the change feed has waiting readers."""
+        self.check_long_polls: Callable[[], None] | None = None
+        """Called after each turn and at the end, while queries wait for their conditions."""
         self.after_restore: Callable[[], None] = lambda: None
         """Called when a snapshot has replaced the state."""
         self.gate = Gate(self)
@@ -309,6 +311,8 @@ class Owner:
         self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
         if self.after_turn is not None:
             self.after_turn()
+        if self.check_long_polls is not None:
+            self.check_long_polls()
         return None
 
     async def _carry_out_slowly(self, effect: SlowEffect) -> None:
@@ -383,3 +387,5 @@ class Owner:
         self.gate.poll()
         if self.after_turn is not None:
             self.after_turn()
+        if self.check_long_polls is not None:
+            self.check_long_polls()

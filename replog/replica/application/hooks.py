@@ -34,7 +34,9 @@ from replog.statemachine import (
     CommandError,
     Digest,
     DiskStateMachine,
+    HasMetrics,
     StateMachine,
+    UsesWallClock,
     VersionedStateMachine,
     apply_each,
     finish,
@@ -58,7 +60,7 @@ _SLOW_SECONDS: Final = 0.25
 """Slower calls are logged."""
 _READ_BUFFER_BYTES: Final = 1 << 16
 _ONLY_BYTES: Final = {bytes}
-_CHANGE_STATE: Final = frozenset({"advance", "begin_term", "set_cluster_version", "after_recovery"})
+_CHANGE_STATE: Final = frozenset({"advance", "wall_clock_set", "begin_term", "set_cluster_version", "after_recovery"})
 """The hooks that apply a log entry, so that the node cannot continue after a `LocalFailure`."""
 _STOP_NODE: Final = _CHANGE_STATE | {"open", "checkpoint", "needs_checkpoint"}
 """With those of a `DiskStateMachine`, whose durable state is in doubt after one."""
@@ -282,6 +284,17 @@ class Application:
         if type(machine).advance is not StateMachine.advance:
             self._try("advance", index, lambda: machine.advance(time))
 
+    @property
+    def needs_wall_clock(self) -> bool:
+        """Whether a leader must log its clock (`replog.replica.log.clock_records`)."""
+        return isinstance(self.state_machine, UsesWallClock) or self.hooks._replog_needs_clock()
+
+    def set_wall_clock(self, offset_ms: int, seed: bytes, index: Index) -> None:
+        """Apply the leader's record of its clock, at the entry `index`."""
+        self.hooks._replog_set_clock(offset_ms, seed, self.sessions.time)
+        if isinstance(machine := self.state_machine, UsesWallClock):
+            self._try("wall_clock_set", index, lambda: machine.wall_clock_set(offset_ms))
+
     def begin_term(self, term: Term, index: Index) -> None:
         """A new leader's term starts at the entry `index`."""
         self.sessions.begin_term(term)
@@ -379,6 +392,13 @@ class Application:
             return int(found)
         self.failures.add("checkpoint_space_needed", None, wrong_type("it", found, "a number of bytes"))
         return 0
+
+    def metrics(self) -> list[Any]:
+        """The state machine's own metric families; none if the hook fails."""
+        if not isinstance(machine := self.state_machine, HasMetrics):
+            return []
+        found: list[Any] = self._try("state_metrics", None, lambda: list(machine.state_metrics()), [])
+        return found
 
     def frees_space(self, command: bytes) -> bool:
         """False if the hook fails."""
