@@ -1,5 +1,5 @@
 # A three-node cluster with one volume per node. docs/deployment.md is the guide. Settings go in .env, where
-# REPLOG_APP selects what the nodes host: kv (the default), sql, or module:Class from the directory `app`.
+# REPLOG_APP selects what the nodes host: kv (the default), sql, events, or module:Class from the directory `app`.
 #
 #     docker compose up --build --detach                     (the older docker-compose works too)
 #     docker compose exec node1 replog kv put greeting hello

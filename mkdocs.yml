@@ -29,6 +29,7 @@ nav:
       - Key-value client: key-value.md
       - Key-value store and etcd API: etcd.md
       - Storage engines: engines.md
+      - Event log: events.md
       - SQL service: sql.md
       - SQLite and state on disk: state-on-disk.md
       - State machines: state-machines.md

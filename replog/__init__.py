@@ -28,6 +28,7 @@ The public API is what `__all__` lists here and in these packages. All other mod
 ==================  ==========================================================
 `replog.objects`    replicated objects, collections, queues, locks, elections
 `replog.kv`         the key-value store, its client and its etcd API
+`replog.events`     the event log: append, read, subscribe, named consumers
 `replog.blocking`   the node and the client for programs with threads
 `replog.client`     the asyncio client and the admin client
 `replog.sqlite`     replicated SQLite
@@ -65,7 +66,7 @@ from replog.errors import (
 from replog.version import __version__ as __version__
 
 if TYPE_CHECKING:
-    from replog import backup, blocking, client, errors, kv, objects, raft, restore, testing, tracing, wal
+    from replog import backup, blocking, client, errors, events, kv, objects, raft, restore, testing, tracing, wal
     from replog import sqlite as sqlite
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
@@ -172,6 +173,7 @@ __all__ = [
     "client",
     "command",
     "errors",
+    "events",
     "kv",
     "migration",
     "named",

@@ -23,6 +23,7 @@ STEPS = {
             "simulation/audit/test_routine.py",
             "simulation/rollout/test_applications.py",
             "simulation/rollout/test_remedies.py",
+            "simulation/events/test_exactly_once.py::test_nothing_is_lost_or_repeated[1]",
             # Crashes at each disk operation.
             "unit/storage/test_storage_crashes.py",
             "unit/wal/recovery/test_torn_write.py",

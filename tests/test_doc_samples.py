@@ -19,6 +19,7 @@ from types import SimpleNamespace
 import pytest
 
 import replog
+from replog.events import EventLogService
 from replog.server import config_file
 from replog.server.local import LocalCluster
 from replog.server.local_files import free_ports
@@ -269,3 +270,29 @@ def test_the_locks_of_the_guide_expire():
     locks.advance(locks.wakes_at())
 
     assert locks.apply(entry) == b"yours"
+
+
+def test_the_event_log_samples_run():
+    async def main():
+        async with VirtualCluster(EventLogService, count=1) as cluster, cluster.client() as client:
+            first, *others = samples("docs/events.md")
+            handled = []
+            names = {
+                "saved_cursor": None,
+                "update_view": lambda data, cursor: handled.append(data),
+                "send_mail": lambda data: asyncio.sleep(0, handled.append(data)),
+                "invoice_for": bytes.upper,
+            }
+            for source in (first.replace("127.0.0.1:7000", cluster.addresses["n1"]), *others):
+                with contextlib.suppress(TimeoutError):  # subscriptions never end
+                    async with asyncio.timeout(8):
+                        await eval(compile(source, "sample", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
+                names["log"] = log = names["EventLog"](client)
+                if not await log.version("orders"):
+                    await log.append("orders", b"teapot")
+
+            assert handled == [b"teapot"] * 2
+            assert [each.data async for each in log.read("invoices")] == [b"17", b"TEAPOT"]
+            assert await log.version("order-17") == 3
+
+    run(main(), seed=1)

@@ -30,6 +30,7 @@ from prometheus_client.metrics_core import Metric
 import replog
 from replog.cli.main import make_app
 from replog.deprecated import settings as deprecated_settings
+from replog.events import EventLogService
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.etcd.options import EtcdOptions
 from replog.node.metrics.collector import NodeCollector
@@ -43,6 +44,7 @@ PACKAGES: Final = (
     "replog",
     "replog.objects",
     "replog.kv",
+    "replog.events",
     "replog.blocking",
     "replog.client",
     "replog.backup",
@@ -60,12 +62,14 @@ TASKS: Final = {
     "Connect to a cluster": "ReplogClient",
     "Replicate objects": "Replicated command query named Change register_type renamed_from removed migration",
     "Write a state machine": "StateMachine Entry CommandError BytesSnapshot SnapshotWriter DiskStateMachine Checkpoint",
+    "Extend a state machine": "LongPolling UsesWallClock HasMetrics",
     "Change the members": "Membership Member AddLearner AddVoter RemoveNode UpdateMember",
     "Inspect a node": "NodeStatus Role EntryId EntryKind SnapshotMeta",
 }
 """The exports of `replog`. Each other package serves one task."""
 ENTRY_POINTS: Final = (
     "KeyValueClient KeyValueLock KeyValueStore Catalog cluster check_state_machine SQLiteStateMachine open Log RaftCore"
+    " EventLog"
 )
 """These come first in their packages."""
 COMMON_SETTINGS: Final = """
@@ -174,7 +178,8 @@ async def _node_metrics() -> str:
         # Some metrics exist only with TLS, or on a leader with continuous backup.
         backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0, verified_age_seconds=0)
         status = dataclasses.replace(status, certificate_seconds_left=1, backup=backup)
-        NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), node._endpoints._service_metrics)
+        more = [*node._endpoints._service_metrics(), *EventLogService().state_metrics()]
+        NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), lambda: more)
         return metrics_of(registry)
 
 

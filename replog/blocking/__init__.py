@@ -11,15 +11,29 @@ from replog._exports import lazy
 from replog.blocking.client import ReplogClient
 
 if TYPE_CHECKING:
+    from replog.blocking.events import Consumer, EventLog
     from replog.blocking.node import Node
     from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock, ReadWriteLock
 else:  # a client does not need the server, nor a `StateMachine` the objects
     __getattr__, __dir__ = lazy(
         __name__,
         {
+            "events": ["Consumer", "EventLog"],
             "node": ["Node"],
             "recipes": ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "ReadWriteLock"],
         },
     )
 
-__all__ = ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "Node", "ReadWriteLock", "ReplogClient"]
+__all__ = [
+    "Barrier",
+    "Changes",
+    "Consumer",
+    "DoubleBarrier",
+    "Election",
+    "EventLog",
+    "Lease",
+    "Lock",
+    "Node",
+    "ReadWriteLock",
+    "ReplogClient",
+]

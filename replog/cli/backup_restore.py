@@ -200,7 +200,8 @@ def _lacks_machine(plan: RestorePlan, machine: str) -> bool:
 def require_machine(plan: RestorePlan, machine: str) -> None:
     """Raise `ConfigError` if the backup needs an `--app`, and `machine` is the default."""
     if _lacks_machine(plan, machine):
-        needed = "sql" if plan.state_machine == "SQLService" else f"{plan.state_machine}, as module:Class"
+        services = {"SQLService": "sql", "EventLogService": "events"}
+        needed = services.get(plan.state_machine, f"{plan.state_machine}, as module:Class")
         raise ConfigError("--app", machine, f"the backup's state machine, {needed}")
 
 

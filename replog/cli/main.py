@@ -38,6 +38,7 @@ MODULES: Final = (
     "replog.cli.kv",
     "replog.cli.alarm",
     "replog.cli.sql",
+    "replog.cli.events",
     "replog.cli.etcd",
     "replog.cli.cluster.commands",
     "replog.cli.backup",

@@ -42,7 +42,7 @@ from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables, load
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
-from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine
+from replog.server.state_machine import EVENTS, KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine
 from replog.system import platform
 from replog.system.directories import relative_path
 from replog.system.ownership import keeping_owner
@@ -230,6 +230,9 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
     if machine == SQL:
         say(f"  {program} sql{where}")
         say(f"  in SQLAlchemy: sqlite+replog://?endpoints={','.join(cluster.addresses)}")
+    elif machine == EVENTS:
+        say(f"  {program} events append greetings hello{where}")
+        say(f"  {program} events tail{where}")
     elif machine == KEY_VALUE:
         say(f"  {program} kv put greeting hello{where}")
         say(f"  {program} kv get greeting{where}")

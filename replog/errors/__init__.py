@@ -4,6 +4,7 @@
       TryElsewhere      NotLeader
       TryLater          Busy, Unavailable, DeadlineExceeded, UpgradePending
       OutcomeUnknown, LeaseLost, SessionExpired, HistoryCompacted, IndexUnknown
+      VersionConflict, AlreadyCommitted, RecordsRemoved, PositionUnknown
       CallerError       ConfigError, ProposalTooLarge, MembershipRefused, CommandFailed, ...
       PeerError         MalformedMessage, PeerRefused
       OperatorError     PortTaken, ApplicationOutdated, LocalFailure, StateCorrupt
@@ -17,6 +18,7 @@
 """
 
 from replog.errors.backups import BackupCorrupt, BackupError, BackupKeyMismatch, BackupNotFound, BackupStoreFailed
+from replog.errors.events import AlreadyCommitted, PositionUnknown, RecordsRemoved, VersionConflict
 from replog.errors.operators import (
     ApplicationOutdated,
     CommittedEntriesLost,
@@ -102,6 +104,7 @@ WalHeaderDamaged = WalHeaderCorrupt
 WalLengthDamaged = WalLengthCorrupt
 
 __all__ = [
+    "AlreadyCommitted",
     "ApplicationOutdated",
     "BackupCorrupt",
     "BackupError",
@@ -139,8 +142,10 @@ __all__ = [
     "PeerRefused",
     "PermissionDenied",
     "PortTaken",
+    "PositionUnknown",
     "ProposalTooLarge",
     "QueryFailed",
+    "RecordsRemoved",
     "ReplayDiverged",
     "ReplogError",
     "SessionExpired",
@@ -156,6 +161,7 @@ __all__ = [
     "UnknownCall",
     "UnknownNode",
     "UpgradePending",
+    "VersionConflict",
     "WalAppendDiscarded",
     "WalClosed",
     "WalCorrupt",

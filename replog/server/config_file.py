@@ -50,7 +50,7 @@ from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.etcd.options import EtcdOptions
-from replog.server.state_machine import KEY_VALUE, SQL, check_machine
+from replog.server.state_machine import KEY_VALUE, SERVICES, check_machine
 from replog.system.permissions import writers_of_open
 from replog.validation import parsing
 
@@ -65,7 +65,7 @@ class ProcessConfig:
     """Settings of the `replog serve` process."""
 
     app: str = "kv"
-    """State machine: kv (the key-value store), sql (the SQL service), or module:Class of yours."""
+    """State machine: kv (key-value store), sql, events (event log), or module:Class of yours."""
     storage: str = "memory"
     """Engine of the key-value store: memory, or disk for more data than fits in memory.
 
@@ -158,7 +158,7 @@ _Parser = Callable[[str, object], object]
 
 def _app(source: str, value: object) -> str:
     name = parsing.string(source, value)
-    return name.lower() if name.lower() in (KEY_VALUE, SQL) else name
+    return name.lower() if name.lower() in SERVICES else name
 
 
 def _code_version(source: str, value: object) -> object:

@@ -33,7 +33,7 @@ from replog.security.authority import KEY_FILE, Authority
 from replog.security.discovery import CLUSTER_FILE
 from replog.security.identity import ClientRole
 from replog.server.config_file import load, render
-from replog.server.state_machine import KEY_VALUE, SQL
+from replog.server.state_machine import EVENTS, KEY_VALUE, SQL
 from replog.system import platform
 from replog.system.ownership import inherit
 from replog.text.escaping import quote
@@ -125,7 +125,7 @@ def write_node(
 def change_app(local: LocalNode, app: str) -> None:
     """Make a node that has data run `app`, which may have other objects. Raises `ConfigError`."""
     old = load(local.config_path, {}).process.app
-    if old == KEY_VALUE or (old != app and SQL in (old, app)):
+    if old == KEY_VALUE or (old != app and {SQL, EVENTS} & {old, app}):
         error = ConfigError("MACHINE", app, f"{old}, or another --dir")
         remedy = f"Run `replog up {quote(old)}`, or choose another directory with --dir"
         error.args = (f"cannot run {app}: {local.data_dir} holds the data of {old}. {remedy}",)

@@ -1,6 +1,6 @@
 """The state machine that a configuration names: the key-value store, or code of the user.
 
-A name is `kv`, `sql`, or a comma-separated list of `[name=]module:attribute[types]`::
+A name is `kv`, `sql`, `events`, or a comma-separated list of `[name=]module:attribute[types]`::
 
     shop:Orders
     shop:make_objects
@@ -31,13 +31,15 @@ if TYPE_CHECKING:
 
 KEY_VALUE: Final = "kv"
 SQL: Final = "sql"
+EVENTS: Final = "events"
+SERVICES: Final = (KEY_VALUE, SQL, EVENTS)
 MACHINE_HELP: Final = (
-    "sql for the SQL service, or"
+    "sql for the SQL service, events for the event log, or"
     " module:attribute of a state machine, a replicated class or object, or a function that returns objects. Repeat"
     " it for several objects, with names and types as in 'mails=replog.objects:Queue[str]'. The current directory"
     " is on the import path."
 )
-_ALLOWED: Final = "module:Class of your state machine, or kv or sql"
+_ALLOWED: Final = "module:Class of your state machine, or kv or sql or events"
 _PART: Final = re.compile(r"(?:(?P<name>\w+)\s*=\s*)?(?P<module>[\w.]+):(?P<path>[\w.]+)(?:\[(?P<types>.+)\])?")
 
 
@@ -47,7 +49,7 @@ class _Unusable(Exception):
 
 def check_machine(field: str, name: str) -> None:
     """Raise `ConfigError` unless `name` may name a state machine; nothing is imported."""
-    if name not in (KEY_VALUE, SQL) and name not in old_settings.APPS and not _parts(name):
+    if name not in SERVICES and name not in old_settings.APPS and not _parts(name):
         raise ConfigError(field, name, _ALLOWED)
 
 
@@ -66,7 +68,7 @@ def _parts(name: str) -> list[re.Match[str]]:
 
 
 def module_names(name: str) -> list[str]:
-    """The modules that `name` refers to; none for `kv` and `sql`."""
+    """The modules that `name` refers to; none for the built-in `SERVICES`."""
     return [part["module"] for part in _parts(old_settings.current_app(name))]
 
 
@@ -94,6 +96,10 @@ def load_application(name: str) -> StateMachine | Objects:
         from replog.sqlite import SQLService
 
         return SQLService()
+    if name == EVENTS:
+        from replog.events import EventLogService
+
+        return EventLogService()
     if os.getcwd() not in sys.path and "" not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:

@@ -24,6 +24,7 @@ import replog
 from cluster import cli as cluster_cli
 from replog.cli.main import make_app
 from replog.client.cluster_report import report_of
+from replog.events import EventLogService
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
@@ -42,6 +43,7 @@ PUBLIC_PACKAGES = (
     "blocking",
     "client",
     "errors",
+    "events",
     "kv",
     "objects",
     "raft",
@@ -66,6 +68,7 @@ def collect():
         *argparse_names(testing_cli._parser(), "python -m replog.testing"),
         *settings(),
         *packaging(),
+        *(f"metric {each.name} {each.type}" for each in EventLogService().state_metrics()),
         *run(of_a_running_node()),
     }
 

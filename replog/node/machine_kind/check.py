@@ -38,6 +38,7 @@ _READ_BYTES: Final = 1 << 16
 _HOW_TO_START: Final = {
     MachineKind.KEY_VALUE: "`replog serve kv`, or pass KeyValueStore() or DiskKeyValueStore() to the Node",
     MachineKind.SQL_SERVICE: "`replog serve sql`, or pass SQLService() to the Node",
+    MachineKind.EVENT_LOG: "`replog serve events`, or pass EventLogService() to the Node",
 }
 _HOW_TO_START_A_CLASS: Final = "`replog serve MODULE:CLASS`, or pass an instance of that class to the Node"
 

@@ -18,6 +18,8 @@ from replog.statemachine import MachineKind
 _COMMANDS: Final = (
     # `replog.sqlite.protocol`: the format, a connection, and an array that begins with its tag.
     (MachineKind.SQL_SERVICE, re.compile(rb"(?s)\x01.{16}(\x91\x00\Z|[\x92-\x96][\x01-\x03][\x90-\x9f\xc4\xdc\xdd])")),
+    # `replog.events.protocol`: the prefix, and an array that begins with its tag.
+    (MachineKind.EVENT_LOG, re.compile(rb"EV\x01[\x91-\x9f][\x01-\x0f]")),
     # `replog.kv.commands`: the kind of command.
     (MachineKind.KEY_VALUE, re.compile(rb"[\x01-\x03]")),
     # `replog.objects.calls`: an array that begins with a string such as "Flags.put:1f0c3a".
@@ -44,6 +46,8 @@ def kinds_of_snapshot(body: BinaryIO) -> set[MachineKind]:
     start, head = body.tell(), body.read(32)
     if head.startswith(_SQLITE_MAGIC):
         return _kinds_of_database(body, start)
+    if head.startswith(b"REVL\x01"):
+        return {MachineKind.EVENT_LOG}
     if head.startswith(b"RKV"):
         return {MachineKind.KEY_VALUE}
     return {MachineKind.OBJECTS if _OBJECTS_SNAPSHOT.match(head) else MachineKind.CUSTOM}
@@ -58,6 +62,8 @@ def kinds_of_files(directory: str) -> set[MachineKind]:
     with suppress(OSError):
         if any(Path(directory).glob("kv-[0-9]*")):
             kinds.add(MachineKind.KEY_VALUE)
+        if any(Path(directory).glob("events-[0-9]*/records")):
+            kinds.add(MachineKind.EVENT_LOG)
         with Path(directory, "state.sqlite3").open("rb") as file:
             kinds |= _kinds_of_database(file, 0)
     return kinds

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import replog
-from replog import blocking
+from replog import blocking, events
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
 from replog.deprecated.aliases import is_deprecated
@@ -24,6 +24,8 @@ PAIRS = [
     (replog.Node, replog.ThreadedNode),
     (replog.ReplogClient, blocking.ReplogClient),
     (access.Caller, Caller),
+    (events.EventLog, blocking.EventLog),
+    (events.Consumer, blocking.Consumer),
     (lock.Lock, blocking.Lock),
     (lock.ReadWriteLock, blocking.ReadWriteLock),
     (lease.Lease, blocking.Lease),

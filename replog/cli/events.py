@@ -1,0 +1,239 @@
+"""`replog events`: append to the event log, read it, follow it and manage it."""
+
+from __future__ import annotations
+
+import base64
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+from msgspec.structs import asdict
+
+from replog.cli import values
+from replog.cli.exit_codes import NegativeAnswer
+from replog.cli.groups import Commands
+from replog.cli.options import Request
+from replog.cli.output import Form, emit, format_size, print_result, write_data
+from replog.errors import CommandFailed, QueryFailed
+
+if TYPE_CHECKING:
+    from replog.blocking import EventLog
+    from replog.events import LogInfo, Record
+
+_LINES_BYTES: Final = 256 << 10
+_LINES_MAX: Final = 4096
+
+app = Commands()
+events = Commands(help="Append to, read and follow the event log (`replog up events`).")
+app.add_typer(events, name="events")
+
+Stream = Annotated[str | None, typer.Argument(help="Default: the whole log.", show_default=False)]
+Start = Annotated[
+    int | None, typer.Option("--start", min=0, help="Begin at this version of the stream, or position of the log.")
+]
+After = Annotated[str | None, typer.Option("--after", metavar="CURSOR", help="Begin after this cursor, from --json.")]
+Since = Annotated[
+    str | None,
+    typer.Option("--since", metavar="TIME", help="Begin at a time, such as 2030-01-31T12:00Z or '15m ago'."),
+]
+DataOnly = Annotated[bool, typer.Option("--data-only", help="Print only the data of each record.")]
+
+
+@contextmanager
+def _connected(request: Request) -> Iterator[EventLog]:
+    from replog.blocking import EventLog, ReplogClient
+
+    addresses, cluster_id, tls = request.find()
+    with ReplogClient(addresses, cluster_id=cluster_id, timeout=request.timeout, tls=tls) as client:
+        try:
+            yield EventLog(client)
+        except (CommandFailed, QueryFailed) as error:
+            raise NegativeAnswer(
+                f"the cluster does not host the event log; `replog up events` does ({error})"
+            ) from None
+
+
+@events.command()
+def append(
+    stream: Annotated[str, typer.Argument(help="The stream, which need not exist.")],
+    data: Annotated[list[str] | None, typer.Argument(help="Records to append atomically.", show_default=False)] = None,
+    expected_version: Annotated[
+        int | None, typer.Option("--expected-version", min=0, help="Fail unless the stream is at this version.")
+    ] = None,
+    whole: Annotated[bool, typer.Option("--whole", help="Append all of standard input as one record.")] = False,
+    request: Request = Request(),
+) -> None:
+    """Append records to a stream, and print their positions.
+
+    Without DATA, each line of standard input is a record, and is appended as it arrives.
+    """
+    if data and whole:
+        raise typer.BadParameter("give either DATA or --whole")
+    with _connected(request) as log:
+        for batch in [list(map(os.fsencode, data))] if data else [[sys.stdin.buffer.read()]] if whole else _lines():
+            expected = {} if expected_version is None else {stream: expected_version}
+            positions = log.append_batch([(stream, each) for each in batch], expected_versions=expected)
+            if expected_version is not None:
+                expected_version += len(batch)
+            _print(request, (({"position": each}, [str(each).encode()]) for each in positions))
+
+
+def _lines() -> Iterator[list[bytes]]:
+    """The lines of standard input, in batches of those that have arrived."""
+    rest = b""
+    while piece := sys.stdin.buffer.read1(_LINES_BYTES):  # type: ignore[union-attr]
+        *lines, rest = (rest + piece).split(b"\n")
+        for first in range(0, len(lines), _LINES_MAX):
+            yield [line.removesuffix(b"\r") for line in lines[first : first + _LINES_MAX]]
+    if rest:
+        yield [rest]
+
+
+@events.command()
+def read(
+    stream: Stream = None,
+    start: Start = None,
+    after: After = None,
+    since: Since = None,
+    backwards: Annotated[bool, typer.Option("--backwards", help="Print the newest record first.")] = False,
+    limit: Annotated[int | None, typer.Option("--limit", "-n", min=0, help="Print at most this many records.")] = None,
+    data_only: DataOnly = False,
+    request: Request = Request(),
+) -> None:
+    """Print records: position, time, stream, version and data, separated by tabs."""
+    with _connected(request) as log:
+        records = log.read(stream, start=start, after=after, since=_time(since), backwards=backwards, limit=limit)
+        _print(request, (_shown(each, data_only) for each in records))
+
+
+@events.command()
+def tail(
+    stream: Stream = None,
+    last: Annotated[int, typer.Option("--last", "-n", min=0, help="Begin with this many existing records.")] = 10,
+    start: Start = None,
+    after: After = None,
+    since: Since = None,
+    data_only: DataOnly = False,
+    request: Request = Request(),
+) -> None:
+    """Print the last records, and then new ones as they arrive, until Ctrl-C."""
+    with _connected(request) as log:
+        newest = log.info().last_position if stream is None else log.version(stream)  # fails if no node answers
+        if start is None and after is None and since is None:
+            oldest = next(log.read(stream, limit=1), None)
+            first = newest + 1 if oldest is None else oldest.position if stream is None else oldest.version
+            start = max(first, newest + 1 - last)
+        for record in log.subscribe(stream, start=start, after=after, since=_time(since)):
+            _print(request, [_shown(record, data_only)])
+
+
+@events.command("list")
+def list_streams(
+    prefix: Annotated[str, typer.Argument(help="List only the streams that begin with this.")] = "",
+    request: Request = Request(),
+) -> None:
+    """List the streams, each with its version."""
+    with _connected(request) as log:
+        rows = ({"stream": name, "version": version} for name, version in log.streams(prefix))
+        _print(request, ((row, [str(each).encode() for each in row.values()]) for row in rows))
+
+
+@events.command()
+def consumers(request: Request = Request()) -> None:
+    """List the named consumers, each with its stream, progress and lag."""
+    with _connected(request) as log:
+        for each in log.consumers():
+            state = "held" if each.is_held else "free"
+            fields = each.name, each.stream or "(whole log)", f"committed {each.committed}", f"lag {each.lag}", state
+            _print(request, [(asdict(each), [field.encode() for field in fields])])
+
+
+@events.command("delete-consumer")
+def delete_consumer(
+    name: Annotated[str, typer.Argument(help="The consumer's name.")], request: Request = Request()
+) -> None:
+    """Forget a named consumer and its position."""
+    with _connected(request) as log:
+        if not log.delete_consumer(name):
+            raise NegativeAnswer(f"there is no consumer {name!r}")
+    print_result(request.as_json, {"deleted": name}, f"deleted the consumer {name}")
+
+
+@events.command()
+def info(request: Request = Request()) -> None:
+    """Show the positions, the size and the retention of the log."""
+    with _connected(request) as log:
+        _print_info(request, log.info())
+
+
+@events.command()
+def retention(
+    max_age: Annotated[
+        str | None, typer.Option("--max-age", metavar="DURATION", help="Remove older records: 12h, 7d, or unlimited.")
+    ] = None,
+    max_size: Annotated[
+        str | None,
+        typer.Option("--max-size", metavar="SIZE", help="Remove the oldest records beyond it: 10GiB, or unlimited."),
+    ] = None,
+    request: Request = Request(),
+) -> None:
+    """Limit the log by age or size. A limit that is not given stays as it is."""
+    limits: dict[str, Any] = {}
+    for name, text, parse in (("max_age", max_age, values.duration(0.001)), ("max_bytes", max_size, values.size(1))):
+        if text is not None:
+            limits[name] = None if text.strip().lower() == "unlimited" else parse(text)
+    with _connected(request) as log:
+        if limits:
+            before = log.info()
+            log.set_retention(**{"max_age": before.max_age, "max_bytes": before.max_bytes, **limits})
+        _print_info(request, log.info())
+
+
+def _print_info(request: Request, found: LogInfo) -> None:
+    count = found.last_position - found.first_position + 1
+    print_result(
+        request.as_json,
+        asdict(found),
+        f"records: {count:,} ({format_size(found.size_bytes)})",
+        f"first position: {found.first_position}",
+        f"last position: {found.last_position}",
+        f"max age: {'unlimited' if found.max_age is None else f'{found.max_age:.15g} s'}",
+        f"max size: {'unlimited' if found.max_bytes is None else format_size(found.max_bytes)}",
+    )
+
+
+def _time(text: str | None) -> datetime | None:
+    from replog.restore.times import parse_time
+
+    return None if text is None else parse_time("--since", text)
+
+
+def _shown(record: Record, data_only: bool) -> tuple[dict[str, Any], list[bytes]]:
+    """A record for --json, and its fields for a line of text."""
+    time = record.time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    row: dict[str, Any] = {
+        "position": record.position,
+        "time": time,
+        "stream": record.stream,
+        "version": record.version,
+    }
+    fields = [] if data_only else [str(each).encode() for each in row.values()]
+    row["cursor"] = record.cursor
+    try:
+        row["data"] = record.data.decode()
+    except UnicodeDecodeError:
+        row["data_base64"] = base64.b64encode(record.data).decode()
+    return row, [*fields, record.data]
+
+
+def _print(request: Request, rows: Iterable[tuple[dict[str, Any], list[bytes]]]) -> None:
+    if request.as_json:
+        emit(Form.JSON, (row for row, _ in rows))
+    else:
+        for _, fields in rows:
+            write_data(*fields)
+    sys.stdout.flush()

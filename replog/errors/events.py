@@ -1,0 +1,57 @@
+"""Errors of the event log (`replog.events`)."""
+
+from __future__ import annotations
+
+from replog.errors.root import ReplogError
+
+
+class VersionConflict(ReplogError):
+    """An append expected `stream` at the version `expected`, but it is at `actual`.
+
+    Nothing was stored. Read the newer records of the stream, and decide again.
+    """
+
+    def __init__(self, stream: str, expected: int, actual: int) -> None:
+        self.stream, self.expected, self.actual = stream, expected, actual
+        super().__init__(
+            f"version conflict: stream {stream!r} is at version {actual}, not {expected}; nothing was stored"
+        )
+
+
+class AlreadyCommitted(ReplogError):
+    """The `consumer` has already committed the record at `position`, or a later one.
+
+    The records that came with this commit were not stored, since they would be a second output for
+    one input. Pass all outputs of a record to one commit.
+    """
+
+    def __init__(self, consumer: str, position: int) -> None:
+        self.consumer, self.position = consumer, position
+        super().__init__(f"consumer {consumer!r} has already committed position {position}; nothing was stored")
+
+
+class RecordsRemoved(ReplogError):
+    """Retention has removed records that the reader has not seen.
+
+    The log now begins at `first_position`. For a read of one stream, `first_version` is the version
+    at which that stream now begins; otherwise it is `None`. To accept the loss, read from there.
+    """
+
+    def __init__(self, first_position: int, first_version: int | None = None) -> None:
+        self.first_position, self.first_version = first_position, first_version
+        stream = "" if first_version is None else f", and the stream at version {first_version}"
+        super().__init__(
+            f"retention has removed the next record: the log now begins at position {first_position}{stream}"
+        )
+
+
+class PositionUnknown(ReplogError):
+    """A cursor, position or version is not from this event log.
+
+    The cluster was recreated, or restored to an earlier point, or it is another cluster. Rebuild
+    what you derived from the records, by reading from the beginning.
+    """
+
+    def __init__(self, what: str) -> None:
+        self.what = what
+        super().__init__(f"{what}: the cluster was recreated or restored to an earlier point, or it is another cluster")

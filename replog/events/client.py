@@ -1,0 +1,192 @@
+"""`EventLog`: the asyncio API of the event log."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from msgspec.msgpack import Decoder
+
+from replog.events import protocol
+from replog.events.consumer import Consumer
+from replog.events.protocol import NAME_LENGTH_MAX, pack, result_of
+from replog.events.reader import Reader, Subscriber, first_read
+from replog.events.requests import Access, answer_of, check_name, check_optional, checked_append
+from replog.events.values import ConsumerInfo, LogInfo, Record
+from replog.system.wall_clock import unix_ms
+from replog.types import Consistency
+from replog.validation.arguments import WrongArgument, check_bytes, check_type
+
+_STREAMS: Final = Decoder(list[tuple[str, int]])
+_INFO: Final = Decoder(LogInfo)
+_CONSUMERS: Final = Decoder(list[ConsumerInfo])
+
+
+class EventLog:
+    """The event log of a cluster whose nodes host an `EventLogService`.
+
+    The log is one ordered sequence of records. Each record belongs to a named stream, which exists
+    from its first record on. Methods also raise the errors of the client's `propose` and `query`.
+    """
+
+    def __init__(self, access: Access) -> None:
+        """`access` is a `ReplogClient`, a `Node` or a `ThreadedNode`, which the caller closes."""
+        if not inspect.iscoroutinefunction(getattr(access, "long_poll", None)):
+            raise WrongArgument("access", access, "an asyncio client or node; threads use replog.blocking.EventLog")
+        self._access = access
+
+    # -- appending --------------------------------------------------------------------------------
+
+    async def append(
+        self, stream: str, data: bytes, *, expected_version: int | None = None, timeout: float | None = None
+    ) -> int:
+        """Append one record, and return its position once it is durable on a majority.
+
+        The record is stored exactly once, however often the client retries. `expected_version`
+        stores it only if the stream is at that version, which is 0 for a new stream.
+
+        Raises `VersionConflict` or `ProposalTooLarge`, and then stores nothing.
+        """
+        if type(stream) is not str or type(data) is not bytes or not 0 < len(stream) <= NAME_LENGTH_MAX:
+            check_name("stream", stream)
+            check_bytes("data", data)
+        expected = {}
+        if expected_version is not None:
+            check_optional("expected_version", expected_version)
+            expected[stream] = expected_version
+        command = pack(protocol.Append([(stream, data)], expected, None, unix_ms()))
+        position: int = result_of(await self._access.propose(command, timeout=timeout))
+        return position
+
+    async def append_batch(
+        self,
+        records: Iterable[tuple[str, bytes]],
+        *,
+        expected_versions: Mapping[str, int] | None = None,
+        timeout: float | None = None,
+    ) -> range:
+        """Append `(stream, data)` pairs atomically, and return their consecutive positions.
+
+        `expected_versions` maps streams to the versions that they must have before the batch. It
+        may name streams to which the batch appends nothing. Errors are those of `append`.
+        """
+        command = checked_append(records, expected_versions)
+        first = result_of(await self._access.propose(pack(command), timeout=timeout))
+        return range(first, first + len(command.records))
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    def read(
+        self,
+        stream: str | None = None,
+        *,
+        start: int | None = None,
+        after: str | None = None,
+        since: datetime | None = None,
+        backwards: bool = False,
+        limit: int | None = None,
+        consistency: Consistency = "linearizable",
+    ) -> AsyncIterator[Record]:
+        """Iterate over the records that `stream` has now, or without one over the whole log.
+
+        By default it begins with the oldest retained record, or `backwards` with the newest. One of
+        these arguments can select others:
+
+        - `start`: begin with this version of the stream, or this position of the whole log.
+        - `after`: begin with the record that follows the one with this `Record.cursor`.
+        - `since`: leave out the records before this time. A naive time is local.
+
+        Records are fetched in small pages, at most `limit` in all. `consistency` is as in `query`.
+        Raises `RecordsRemoved` if retention has removed the next record, and `PositionUnknown` for
+        a cursor of another history or a `start` beyond the next record.
+        """
+        read = first_read(stream, start, after, since, backwards=backwards, limit=limit)
+        return Reader(self._access, read, consistency).records()
+
+    def subscribe(
+        self,
+        stream: str | None = None,
+        *,
+        start: int | None = None,
+        after: str | None = None,
+        since: datetime | None = None,
+        idle_timeout: float | None = None,
+    ) -> AsyncIterator[Record]:
+        """Like `read`, but continue with new records as they are committed, each exactly once.
+
+        The iteration waits through outages of any length. It ends only with `idle_timeout`, once it
+        has caught up and has then received no record for that many seconds.
+        """
+        return Subscriber(self._access, first_read(stream, start, after, since), idle_timeout).records()
+
+    async def version(self, stream: str) -> int:
+        """Return the number of records that were ever appended to `stream`."""
+        check_name("stream", stream)
+        version: int = await self._ask(protocol.GetVersion(stream))
+        return version
+
+    async def streams(self, prefix: str = "") -> AsyncIterator[tuple[str, int]]:
+        """Iterate over the name and version of each stream that begins with `prefix`, by name."""
+        after = ""
+        while page := await self._streams(prefix, after):
+            for pair in page:
+                yield pair
+            after = page[-1][0]
+
+    async def _streams(self, prefix: str, after: str) -> list[tuple[str, int]]:
+        check_type("prefix", prefix, str)
+        return list(await self._ask(protocol.ListStreams(prefix, after), _STREAMS))
+
+    async def info(self) -> LogInfo:
+        """Return the first and last position, the size and the retention of the log."""
+        info: LogInfo = await self._ask(protocol.GetInfo(), _INFO)
+        return info
+
+    async def _ask(self, query: protocol.Query, decoder: Decoder[Any] | None = None) -> Any:
+        return await answer_of(self._access.query(pack(query)), decoder)
+
+    # -- named consumers --------------------------------------------------------------------------
+
+    def consumer(
+        self,
+        name: str,
+        stream: str | None = None,
+        *,
+        start: int | None = None,
+        ttl: float = 10.0,
+        idle_timeout: float | None = None,
+    ) -> Consumer:
+        """Return the consumer `name` of `stream`, or without one of the whole log.
+
+        Its first use creates it, at the version or position `start`, by default the oldest. Later
+        uses ignore `start`. If its holder dies, another client can take it after `ttl` seconds.
+        `idle_timeout` is as in `subscribe`.
+        """
+        return Consumer(self._access, name, stream, start, ttl, idle_timeout)
+
+    async def consumers(self) -> list[ConsumerInfo]:
+        """Return the progress of all named consumers, by name."""
+        return list(await self._ask(protocol.ListConsumers(), _CONSUMERS))
+
+    async def delete_consumer(self, name: str) -> bool:
+        """Forget a consumer and its position, and return whether it existed. A holder loses it."""
+        check_name("name", name)
+        return bool(result_of(await self._access.propose(pack(protocol.DeleteConsumer(name)))))
+
+    # -- retention --------------------------------------------------------------------------------
+
+    async def set_retention(self, *, max_age: float | timedelta | None = None, max_bytes: int | None = None) -> None:
+        """Replace both limits of the log, on all nodes. `None` means no limit, as at first.
+
+        The oldest records are removed for good once they are older than `max_age` seconds, or the
+        log is larger than `max_bytes`, even if a consumer has not read them.
+        """
+        seconds = max_age.total_seconds() if isinstance(max_age, timedelta) else max_age
+        # Other systems take 0 for "unlimited", so it must not remove everything here.
+        if seconds is not None and (type(seconds) not in (int, float) or not 0.001 <= seconds <= 1e12):
+            raise WrongArgument("max_age", seconds, "a positive number of seconds, or None for no limit")
+        check_optional("max_bytes", max_bytes, 1)
+        command = protocol.SetRetention(None if seconds is None else round(seconds * 1000), max_bytes)
+        result_of(await self._access.propose(pack(command)))

@@ -1,0 +1,175 @@
+"""The client's side of a named consumer."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections import deque
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from types import TracebackType
+from typing import Any, Final, Self
+
+from replog.errors import AlreadyCommitted, ConfigError, LeaseLost, OutcomeUnknown, ReplogError, SessionExpired
+from replog.events import protocol
+from replog.events.protocol import pack, result_of
+from replog.events.reader import Subscriber, first_read
+from replog.events.requests import PAUSE_SECONDS_MIN, Access, answer_of, check_name, checked_append, through_outages
+from replog.events.values import Record
+from replog.validation.arguments import check_seconds, check_timeout, check_type
+
+_TTL_SECONDS_MIN: Final = 0.1
+_RELEASE_SECONDS: Final = 2.0
+
+
+class Consumer:
+    """A subscription whose position is kept in the cluster. `EventLog.consumer` creates it.
+
+    ::
+
+        async with log.consumer("mailer", "orders") as consumer:
+            async for record in consumer:
+                await send_mail(record.data)
+                await consumer.commit(record)
+
+    Entering the block waits until no other client holds the consumer. The records then begin after
+    the last commit. The hold is renewed in the background. If it is lost, iterating and committing
+    raise `LeaseLost`; enter the block again to continue. All calls wait through outages.
+    """
+
+    def __init__(
+        self, access: Access, name: str, stream: str | None, start: int | None, ttl: float, idle_timeout: float | None
+    ) -> None:
+        check_name("name", name)
+        check_seconds("ttl", ttl)
+        check_timeout(idle_timeout)
+        if ttl < _TTL_SECONDS_MIN:
+            raise ConfigError("ttl", ttl, f"at least {_TTL_SECONDS_MIN} seconds")
+        self.name = name
+        self._access, self._ttl, self._idle_timeout = access, ttl, idle_timeout
+        self._read = first_read(stream, start, None, None)
+        self._holder: int | None = None
+        """The random number that identifies this hold; None outside of the block."""
+        self._held_until = 0.0
+        """The loop's time until which no other client can have the consumer."""
+        self._is_lost = False
+        self._fetched: deque[Record] = deque()
+
+    async def __aenter__(self) -> Self:
+        if self._holder is not None:
+            raise RuntimeError(f"the consumer {self.name!r} is in use; call `consumer` again for a second client")
+        self._holder, self._is_lost = secrets.randbelow(protocol.NUMBER_MAX), False
+        stream, is_free = self._read.stream, pack(protocol.IsFree(self.name))
+        claim = protocol.Claim(self.name, self._holder, round(self._ttl * 1000), stream, self._read.start)
+        try:
+            while (start := await through_outages(lambda: self._hold(claim))) is None:
+                while not await through_outages(lambda: answer_of(self._access.long_poll(is_free))):  # noqa: ASYNC110
+                    await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
+        except BaseException:
+            self._holder = None  # a claim that was granted all the same expires
+            raise
+        self._fetched.clear()
+        self._subscriber = Subscriber(
+            self._access, first_read(stream, start, None, None), self._idle_timeout, self._held
+        )
+        self._renewals = asyncio.create_task(self._keep_renewing(), name=f"replog-consumer-{self.name}")
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        holder, self._holder = self._holder, None
+        if holder is not None:
+            self._renewals.cancel()
+            await asyncio.wait([self._renewals])
+            with suppress(ReplogError):  # the hold then expires
+                await self._access.propose(pack(protocol.Release(self.name, holder)), timeout=_RELEASE_SECONDS)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Record:
+        if (record := await self._next()) is None:
+            raise StopAsyncIteration
+        return record
+
+    async def _next(self) -> Record | None:
+        self._held()
+        if not self._fetched:
+            self._fetched += await self._subscriber.next_page()
+        # After a pause of this process, another client may be working on these records.
+        while self._fetched and asyncio.get_running_loop().time() >= self._held_until:
+            await self._renew()
+        return self._fetched.popleft() if self._fetched else None
+
+    async def commit(
+        self,
+        record: Record,
+        *,
+        append: Iterable[tuple[str, bytes]] = (),
+        expected_versions: Mapping[str, int] | None = None,
+    ) -> None:
+        """Store that `record` and all records before it have been processed.
+
+        The `(stream, data)` pairs in `append` are stored atomically with the commit, so each input
+        produces its output exactly once. `expected_versions` is as in `EventLog.append_batch`.
+
+        Raises `LeaseLost` if this client no longer holds the consumer, `VersionConflict`, or
+        `AlreadyCommitted` for an `append` with a record that was committed before.
+        """
+        check_type("record", record, Record)
+        stream = self._read.stream
+        if stream not in (None, record.stream):
+            raise ConfigError("record.stream", record.stream, f"{stream!r}, which the consumer reads")
+        number, anchor = record.version if stream else record.position, protocol.Anchor(record.position, record.history)
+        command = pack(
+            checked_append(append, expected_versions, protocol.Commit(self.name, self._held(), number, anchor))
+        )
+        may_be_stored = False
+
+        async def attempt() -> None:
+            nonlocal may_be_stored
+            try:
+                await self._send(command)
+            except (OutcomeUnknown, SessionExpired):
+                may_be_stored = True
+                raise
+            except AlreadyCommitted:
+                if not may_be_stored:  # otherwise an earlier attempt has committed it
+                    raise
+
+        await through_outages(attempt)
+
+    # -- holding --
+
+    def _held(self) -> int:
+        """The number of this hold. Raises unless it is still believed to last."""
+        if self._holder is None:
+            raise RuntimeError(f"the consumer {self.name!r} can be used only inside its `with` block")
+        if self._is_lost:
+            raise LeaseLost(f"the consumer {self.name!r}")
+        return self._holder
+
+    async def _send(self, command: bytes) -> Any:
+        holder = self._holder
+        try:
+            return result_of(await self._access.propose(command))
+        except LeaseLost:
+            self._is_lost |= holder == self._holder
+            raise
+
+    async def _hold(self, command: protocol.Claim | protocol.Renew) -> Any:
+        """Cluster time never runs faster than ours, so the hold lasts `ttl` from the sending."""
+        sent_at = asyncio.get_running_loop().time()
+        result = await self._send(pack(command))
+        self._held_until = max(self._held_until, sent_at + self._ttl)
+        return result
+
+    async def _renew(self) -> None:
+        await through_outages(lambda: self._hold(protocol.Renew(self.name, self._held())))
+
+    async def _keep_renewing(self) -> None:
+        while not self._is_lost:
+            await asyncio.sleep(self._ttl / 3)
+            with suppress(ReplogError):  # the holder's next call meets the same error
+                await self._renew()

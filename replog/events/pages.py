@@ -1,0 +1,135 @@
+"""Answers a `Read` with one page of records.
+
+Pages are small, since they are read on the event loop. Their limits depend only on the records, so
+every node gives the same page. Records are sent as they are stored, without being encoded again.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from itertools import accumulate, islice
+from typing import Final
+
+from msgspec import Raw
+from msgspec.msgpack import Decoder
+
+from replog.errors import PositionUnknown, RecordsRemoved, StateCorrupt
+from replog.events.head import BLOCK_BYTES, Head
+from replog.events.protocol import Read, Refusal, encode
+from replog.events.values import Record
+from replog.events.view import View
+
+PAGE_BYTES: Final = 256 << 10
+"""A page ends with the record that reaches this size."""
+PAGE_RECORDS: Final = 4096
+_SEEKS_MAX: Final = 128
+_NEAR_RECORDS: Final = 32
+"""A record of a stream counts as a seek if it is further than this from the one before."""
+_RECORD: Final = Decoder(Record)
+
+
+class Pager:
+    """One read of a stream or of the whole log, whose newest record has the number `newest`."""
+
+    def __init__(self, read: Read, head: Head, view: View, newest: int) -> None:
+        self._read, self._head, self._view, self._newest = read, head, view, newest
+
+    def start(self) -> int:
+        """The number of the first record to return. Raises `Refusal`."""
+        read, head = self._read, self._head
+        if read.anchor is not None:
+            head.check_anchor(read.anchor)
+        if read.start is None:
+            return self._newest if read.backwards else self._earliest()
+        start = min(read.start, self._newest) if read.backwards else max(read.start, 1)
+        if start > self._newest + 1:
+            what = "position" if read.stream is None else "version"
+            raise Refusal(PositionUnknown, f"cannot start at {what} {start}, since the newest is {self._newest}")
+        if start and start < (oldest := self._number_at(head.oldest.position)):
+            raise Refusal(RecordsRemoved, head.oldest.position, None if read.stream is None else oldest)
+        return start
+
+    def page(self) -> bytes:
+        read, start = self._read, self.start()
+        step, last = (-1, self._earliest()) if read.backwards else (1, self._newest)
+        count = min(read.limit, PAGE_RECORDS, (last - start) * step + 1)
+        if count <= 0:
+            entries = []
+        elif read.stream is not None:
+            entries = self._of_stream(read.stream, start, count)
+        else:
+            entries = self._backwards(start, count) if read.backwards else self._forwards(start, count, PAGE_BYTES)
+        records = Raw(b"".join([b"\xdc", len(entries).to_bytes(2), *entries]))  # a MessagePack array
+        return encode((records, start + step * len(entries), last))
+
+    # -- finding the start --
+
+    def _earliest(self) -> int:
+        """The number of the oldest record that is retained, and not older than `since_ms`."""
+        position, since_ms = self._head.oldest.position, self._read.since_ms
+        if since_ms is not None:
+            block = self._view.first_block("time_ms", since_ms)
+            end = self._head.last_position + 1 if block is None else block.position
+            if end > position:  # the block before may end with such records
+                position = self._view.block_of(end - 1).position
+                entries = self._forwards(position, end - position, BLOCK_BYTES)
+                position += sum(_RECORD.decode(each).time_ms < since_ms for each in entries)
+        return self._number_at(position)
+
+    def _number_at(self, position: int) -> int:
+        """The number of the first record from the retained `position` on."""
+        if self._read.stream is None or position == 1:
+            return position
+        return next(self._view.positions(self._read.stream, 1, position), (self._newest + 1, 0))[0]
+
+    # -- reading --
+
+    def _forwards(self, position: int, count: int, bytes_max: int) -> list[bytes]:
+        entries: list[bytes] = []
+        while len(entries) < count and bytes_max > 0:
+            more = self._view.entries(position + len(entries), count - len(entries), min(bytes_max, count * 512))
+            sizes = list(accumulate(map(len, more)))
+            entries += more[: bisect_left(sizes, bytes_max) + 1]
+            bytes_max -= sizes[-1]
+        return entries
+
+    def _backwards(self, position: int, count: int) -> list[bytes]:
+        block = self._view.first_block("offset", self._view.block_of(position).offset - PAGE_BYTES)
+        assert block is not None
+        first = max(block.position, position - count + 1)
+        return self._forwards(first, position - first + 1, PAGE_BYTES + BLOCK_BYTES)[::-1]
+
+    def _of_stream(self, stream: str, start: int, count: int) -> list[bytes]:
+        read, first_position = self._read, self._head.oldest.position
+        found: Iterable[tuple[int, int]]
+        if read.backwards:
+            count = min(count, _SEEKS_MAX)
+            found = list(islice(self._view.positions(stream, start - count + 1, first_position), count))[::-1]
+        else:
+            # Searching from the anchor skips old buckets, but a client may have sent any anchor.
+            after = max(first_position, read.anchor.position if read.anchor is not None else 0)
+            is_before = next(self._view.positions(stream, start, after), (0, 0))[0] == start
+            found = islice(self._view.positions(stream, start, after if is_before else first_position), count)
+        entries: list[bytes] = []
+        window: list[bytes] = []
+        window_start = size_bytes = seeks = previous = bytes_ahead = 0
+        for _, position in found:
+            if not 0 <= position - window_start < len(window):
+                is_dense = 0 < position - previous <= _NEAR_RECORDS
+                bytes_ahead = min(2 * bytes_ahead + BLOCK_BYTES, PAGE_BYTES // 4) if is_dense else 0
+                window_start, window = position, self._view.entries(position, 1 + bytes_ahead // 64, bytes_ahead)
+            entry = window[position - window_start]
+            record = _RECORD.decode(entry)
+            # SQLite has no checksums, so the index is checked against the record, which has one.
+            if record.stream != stream or abs(record.version - start) != len(entries):
+                raise StateCorrupt(f"{self._view.index.path} has a wrong position for stream {stream!r}")
+            entries.append(entry)
+            size_bytes += len(entry)
+            seeks += abs(position - previous) > _NEAR_RECORDS
+            previous = position
+            if size_bytes >= PAGE_BYTES or seeks >= _SEEKS_MAX:
+                break
+        if not entries:
+            raise StateCorrupt(f"{self._view.index.path} lacks version {start} of stream {stream!r}")
+        return entries

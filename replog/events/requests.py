@@ -1,0 +1,94 @@
+"""What the client's classes share: the checks of arguments, and the sending of requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final, Protocol, TypeVar
+
+from msgspec.msgpack import Decoder
+
+from replog.errors import (
+    ClientClosed,
+    ConfigError,
+    OutcomeUnknown,
+    QueryFailed,
+    SessionExpired,
+    TryElsewhere,
+    TryLater,
+    Unavailable,
+)
+from replog.events.protocol import BATCH_RECORDS_MAX, NAME_LENGTH_MAX, NUMBER_MAX, Append, Commit, result_of
+from replog.system.wall_clock import unix_ms
+from replog.types import Consistency
+from replog.validation.arguments import WrongArgument, check_bytes, check_number, check_type
+
+_T = TypeVar("_T")
+PAUSE_SECONDS_MIN: Final = 0.05
+_PAUSE_SECONDS_MAX: Final = 1.0
+_FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
+
+
+class Access(Protocol):
+    """A `ReplogClient`, a `Node` or a `ThreadedNode`."""
+
+    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
+
+    async def query(self, request: bytes, consistency: Consistency = "linearizable") -> bytes: ...
+
+    async def long_poll(self, request: bytes) -> bytes: ...
+
+
+def check_name(what: str, name: object) -> None:
+    if not isinstance(name, str):
+        raise WrongArgument(what, name, "str")
+    if not 0 < len(name) <= NAME_LENGTH_MAX:
+        raise ConfigError(what, name, f"a name of 1 to {NAME_LENGTH_MAX} characters")
+
+
+def check_optional(what: str, number: int | None, least: int = 0) -> None:
+    if number is not None:
+        check_number(what, number, least, NUMBER_MAX)
+
+
+def checked_append(
+    records: Iterable[tuple[str, bytes]], expected_versions: Mapping[str, int] | None, commit: Commit | None = None
+) -> Append:
+    pairs: list[Any] = list(records)
+    for pair in pairs:
+        if not isinstance(pair, tuple | list) or len(pair) != 2:
+            raise WrongArgument("a record", pair, "a pair of stream and data")
+        check_name("stream", pair[0])
+        check_bytes("data", pair[1])
+    if expected_versions is not None:
+        check_type("expected_versions", expected_versions, Mapping)
+    expected = dict(expected_versions or {})
+    for stream, version in expected.items():
+        check_name("stream", stream)
+        check_number("expected version", version, 0, NUMBER_MAX)
+    if (count := max(len(pairs), len(expected))) > BATCH_RECORDS_MAX:
+        raise ConfigError("the size of an atomic batch", count, f"at most {BATCH_RECORDS_MAX} records")
+    return Append(pairs, expected, commit, unix_ms())
+
+
+async def answer_of(query: Awaitable[bytes], decoder: Decoder[Any] | None = None) -> Any:
+    """The decoded response. A node whose disk has failed stops, so another can answer later."""
+    try:
+        return result_of(await query, decoder)
+    except QueryFailed as failure:
+        if failure.kind in _FAILURES_OF_A_NODE:
+            raise Unavailable(f"a node could not read its files ({failure.detail}); try again") from failure
+        raise
+
+
+async def through_outages(attempt: Callable[[], Awaitable[_T]]) -> _T:
+    """Repeat an idempotent request with exponential backoff, until the cluster answers."""
+    pause = PAUSE_SECONDS_MIN
+    while True:
+        try:
+            return await attempt()
+        except ClientClosed:
+            raise
+        except (TryLater, TryElsewhere, OutcomeUnknown, SessionExpired):
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _PAUSE_SECONDS_MAX)

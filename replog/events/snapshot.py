@@ -1,0 +1,102 @@
+"""The snapshot of the event log. Equal states give equal bytes, and neither side holds them all.
+
+::
+
+    "REVL", and the format 1 as a byte
+    a chunk with the `Head`
+    chunks with lists of blocks, and then one with an empty list
+    chunks with lists of (stream, version), and then one with an empty list
+    the retained records, as frames of `replog.wal`
+
+A chunk is a little-endian 32-bit length and a MessagePack value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, BinaryIO, Final
+
+from msgspec.msgpack import Decoder, decode
+
+from replog.errors import FormatUnknown
+from replog.events.head import Block, Head
+from replog.events.protocol import encode
+from replog.events.segments import CODEC, Place
+from replog.events.store import Store
+from replog.events.values import Record
+
+MAGIC: Final = b"REVL"
+FORMAT: Final = 1
+_CHUNK_ITEMS: Final = 8192
+_PIECE_BYTES: Final = 1 << 20
+_PIECE_RECORDS: Final = 8192
+_RECORD: Final = Decoder(Record)
+
+
+class Snapshot:
+    """A `SnapshotWriter` of the state at its creation."""
+
+    def __init__(self, head: Head, store: Store) -> None:
+        self._head = encode(head)
+        self._last_position = head.last_position
+        self._frozen = store.frozen_view(head.oldest.position)
+
+    def write(self, sink: BinaryIO) -> None:
+        view, position = self._frozen.view, self._frozen.first_position
+        try:
+            sink.write(MAGIC + bytes([FORMAT]))
+            _write_chunk(sink, self._head)
+            for items in (view.blocks(position), view.streams("")):
+                while some := list(islice(items, _CHUNK_ITEMS)):
+                    _write_chunk(sink, encode(some))
+                _write_chunk(sink, encode([]))
+            while position <= self._last_position:
+                entries = view.entries(position, min(_PIECE_RECORDS, self._last_position + 1 - position), _PIECE_BYTES)
+                sink.write(CODEC.encode_frames(entries)[0])
+                position += len(entries)
+        finally:
+            self._frozen.close()
+
+
+def restore(source: BinaryIO, store: Store) -> Head:
+    """Replace the contents of `store`, and return the head that belongs to them."""
+    if source.read(len(MAGIC)) != MAGIC:
+        raise ValueError("the snapshot is not from the event log")
+    if (found := int.from_bytes(source.read(1))) != FORMAT:
+        raise FormatUnknown("the snapshot", found, FORMAT, "event log format")
+    head: Head = _read_chunk(source, Head)
+    store.clear(Place(head.oldest.position, head.oldest.offset))
+    while blocks := _read_chunk(source, list[Block]):
+        store.load(blocks=blocks)
+    while streams := _read_chunk(source, list[tuple[str, int]]):
+        store.load(streams=streams)
+    for entry in _read_entries(source):
+        record = _RECORD.decode(entry)
+        store.add(record.position, record.stream, record.version, entry)
+        if store.is_buffer_full:
+            store.load()
+    store.load()
+    if store.view.segments.end != (head.last_position + 1, head.end_offset):
+        raise ValueError(f"the snapshot's records are not complete up to position {head.last_position}")
+    return head
+
+
+def _write_chunk(sink: BinaryIO, chunk: bytes) -> None:
+    sink.write(len(chunk).to_bytes(4, "little") + chunk)
+
+
+def _read_chunk(source: BinaryIO, kind: Any) -> Any:
+    return decode(source.read(int.from_bytes(source.read(4), "little")), type=kind)
+
+
+def _read_entries(source: BinaryIO) -> Iterator[bytes]:
+    rest = b""
+    while piece := source.read(_PIECE_BYTES):
+        entries: list[bytes] = []
+        rest += piece
+        scan = CODEC.scan(rest, 0, len(rest), [], entries)
+        yield from entries
+        rest = rest[scan.position :]
+        if rest and not scan.needed:
+            raise ValueError("a record of the snapshot does not match its checksum")

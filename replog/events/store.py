@@ -1,0 +1,226 @@
+"""Buffers new records, and moves them to the files at checkpoints.
+
+The state machine's directory holds one *generation*, which a restore replaces with the next::
+
+    events-1/index.sqlite3                        `replog.events.index`
+    events-1/records/00000000000000000001.wal     `replog.events.segments`
+
+Only the event loop changes the list of buffers. A flush reads the buffers that are frozen, and
+marks them when they are durable. The event loop drops them later, so the threads need no lock.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import weakref
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+from zlib import crc32
+
+from msgspec.msgpack import decode
+
+from replog.errors import StateCorrupt
+from replog.events.failures import translated
+from replog.events.head import Block, Head
+from replog.events.index import Index
+from replog.events.protocol import encode
+from replog.events.segments import Place, Segments
+from replog.events.view import Buffer, View
+from replog.filesystem import OS_FILE_SYSTEM as FILES
+from replog.filesystem import join, list_if_present
+
+BUFFER_BYTES = 16 << 20
+"""A buffer that takes this much memory asks for a checkpoint."""
+_RECORD_OVERHEAD_BYTES: Final = 100
+_STREAM_OVERHEAD_BYTES: Final = 200
+_GENERATION: Final = re.compile(r"events-([0-9]+)")
+
+
+class FrozenView:
+    """A view that later flushes and restores leave alone, until `close` or garbage collection."""
+
+    def __init__(self, view: View, first_position: int) -> None:
+        self.view = view
+        self.first_position = first_position
+        self.close = weakref.finalize(self, view.index.close)
+
+
+class Store:
+    """The records of one node. `open` or `clear` must be called first."""
+
+    view: View
+    """The current state, for the event loop."""
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._generation = max(self._generations(), default=0)
+        self._connections: list[Index] = []
+        self._frozen_views = weakref.WeakSet[FrozenView]()
+
+    # -- opening and closing --
+
+    def open(self) -> tuple[bytes, Head] | None:
+        """The node's record and the head, as of the last checkpoint. None: the store is empty."""
+        with translated(self._directory):
+            stored = self._read_checkpoint() if self._generation else None
+            if stored is None:
+                self.clear(Place(1, 0))
+                return None
+            record, head, places = stored
+            *starts, end = decode(places, type=list[Place])
+            segments = Segments(self._path("records"), tuple(starts), end)
+            segments.recover()
+            self._begin(segments)
+            self._remove_older_generations()
+        return record, decode(head, type=Head)
+
+    def _read_checkpoint(self) -> tuple[bytes, bytes, bytes] | None:
+        index = self._connect()
+        if not index.exists():
+            if list_if_present(FILES, self._path("records")):
+                raise StateCorrupt(f"{index.path} is missing or empty")
+            return None
+        if (row := index.checkpoint()) is None:
+            return None
+        if crc32(encode(row[:3])) != row[3]:
+            raise StateCorrupt(f"{index.path}: the checkpoint does not match its checksum")
+        return row[:3]
+
+    def clear(self, first: Place) -> None:
+        """Durably begin a generation without records and without a checkpoint."""
+        self.close()
+        self._generation += 1
+        with translated(self._directory):
+            FILES.make_dirs(self._path("records"))
+            self._begin(Segments(self._path("records"), (), first))
+            FILES.sync_dir(self._path(""))
+            if not self._views_in_use():
+                self._remove_older_generations()
+
+    def _begin(self, segments: Segments) -> None:
+        self.close()
+        self._writer = self._connect()
+        self._writer.prepare_to_write()
+        self._buffer = Buffer(segments.end.position)
+        self.view = View(self._connect(), segments, [self._buffer])
+
+    def _connect(self) -> Index:
+        self._connections.append(Index(self._path("index.sqlite3")))
+        return self._connections[-1]
+
+    def close(self) -> None:
+        """Release the files. What is buffered is lost, and the node replays it from its log."""
+        while self._connections:
+            self._connections.pop().close()
+
+    def _path(self, name: str) -> str:
+        return join(self._directory, f"events-{self._generation}/{name}")
+
+    def _generations(self) -> list[int]:
+        return [int(found[1]) for name in FILES.list(self._directory) if (found := _GENERATION.fullmatch(name))]
+
+    def _remove_older_generations(self) -> None:
+        for generation in self._generations():
+            if generation < self._generation:
+                shutil.rmtree(join(self._directory, f"events-{generation}"), ignore_errors=True)
+
+    # -- appending --
+
+    def add_block(self, block: Block) -> None:
+        self._buffer.blocks.append(block)
+
+    def add(self, position: int, stream: str, version: int, entry: bytes) -> None:
+        buffer = self._buffer
+        buffer.entries.append(entry)
+        buffer.versions[stream] = version
+        buffer.memory_bytes += len(entry) + _RECORD_OVERHEAD_BYTES
+        if stream in buffer.positions:
+            buffer.positions[stream].append(position)
+        else:
+            buffer.positions[stream] = [position]
+            buffer.memory_bytes += _STREAM_OVERHEAD_BYTES
+
+    @property
+    def is_buffer_full(self) -> bool:
+        return self._buffer.memory_bytes >= BUFFER_BYTES
+
+    @property
+    def buffered_bytes(self) -> int:
+        return sum(each.memory_bytes for each in self.view.buffers if not each.is_flushed)
+
+    # -- checkpoints --
+
+    def drop_flushed_buffers(self) -> None:
+        self.view.buffers = [each for each in self.view.buffers if not each.is_flushed]
+
+    def has_files_to_remove(self, first_position: int) -> bool:
+        return self.view.segments.count_before(self._first_needed(first_position)) > 0
+
+    def _views_in_use(self) -> list[FrozenView]:
+        return [each for each in self._frozen_views if each.close.alive]
+
+    def _first_needed(self, first_position: int) -> int:
+        return min([first_position, *(each.first_position for each in self._views_in_use())])
+
+    def _freeze_buffers(self) -> list[Buffer]:
+        """Begin a new buffer. Returns the earlier ones, including any whose flush has failed."""
+        self.drop_flushed_buffers()
+        if self._buffer.entries:
+            self._buffer = Buffer(self._buffer.end)
+            self.view.buffers.append(self._buffer)
+        return self.view.buffers[:-1]
+
+    def checkpoint(self, head: Head, encode_record: Callable[[], bytes]) -> Callable[[], None]:
+        """Freeze the state, and return the function that stores it with the node's record."""
+        assert self._buffer.end == head.last_position + 1, "a restore has failed halfway"
+        buffers, frozen_head = self._freeze_buffers(), encode(head)
+        first_needed, has_views = self._first_needed(head.oldest.position), bool(self._views_in_use())
+
+        def flush() -> None:
+            self._write(buffers, first_needed, (encode_record(), frozen_head))
+            # Only now would a restart no longer look for the files that retention has emptied.
+            with translated(self._directory):
+                self.view.segments.remove_other_files()
+                if not has_views:
+                    self._remove_older_generations()
+
+        return flush
+
+    def _write(self, buffers: Sequence[Buffer], first_needed: int, checkpoint: tuple[bytes, bytes] | None) -> None:
+        buffers = [each for each in buffers if not each.is_flushed]
+        segments = self.view.segments
+        with translated(segments.directory, writes=True):
+            for buffer in buffers:
+                segments = segments.append(buffer.entries)
+        segments = segments.without_before(first_needed)
+        with self._writer.transaction():
+            for buffer in buffers:
+                self._writer.add_blocks(buffer.blocks)
+                self._writer.add_runs(buffer.versions, buffer.positions)
+            self._writer.remove_before(first_needed)
+            if checkpoint is not None:
+                row = (*checkpoint, encode([*segments.starts, segments.end]))
+                self._writer.set_checkpoint(*row, crc32(encode(row)))
+        self.view.segments = segments
+        for buffer in buffers:
+            buffer.is_flushed = True
+
+    # -- snapshots --
+
+    def frozen_view(self, first_position: int) -> FrozenView:
+        """A view for another thread, which keeps the files from `first_position` on."""
+        buffers = [*self._freeze_buffers(), Buffer(self._buffer.first)]
+        view = replace(self.view, index=Index(self._writer.path), buffers=buffers)
+        frozen = FrozenView(view, first_position)
+        view.index.freeze()
+        self._frozen_views.add(frozen)
+        return frozen
+
+    def load(self, blocks: Sequence[Block] = (), streams: Sequence[tuple[str, int]] = ()) -> None:
+        """During a restore, write these rows and the buffer. Only a checkpoint makes them count."""
+        with self._writer.transaction():
+            self._writer.add_blocks(blocks)
+            self._writer.add_streams([(name, version, None) for name, version in streams])
+        self._write(self._freeze_buffers(), 0, None)

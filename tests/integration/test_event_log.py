@@ -1,0 +1,159 @@
+"""The event log with processes, backups, roles, repair, full disks and the wrong service."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from replog import blocking, restore
+from replog.errors import DiskFull, PermissionDenied, ReplogError
+from replog.events import EventLog, EventLogService, PositionUnknown
+from replog.kv import KeyValueStore
+from replog.kv.commands import encode_put
+from replog.security.identity import ClientRole
+from replog.server.local import LocalCluster
+from replog.testing.shell import VirtualCluster, run
+from tests.certificates import Authority
+from tests.unit.events.support import embedded_node, shrink
+
+pytestmark = pytest.mark.long
+
+
+def test_a_restore_keeps_earlier_cursors_and_refuses_those_beyond_its_point(tmp_path):
+    with embedded_node(tmp_path / "old") as node:
+        log = blocking.EventLog(node)
+        log.append("a", b"saved")
+        with log.consumer("c") as consumer:
+            consumer.commit(next(consumer))
+        node.create_backup(backup := tmp_path / "backup")
+        log.append("a", b"lost")
+        saved, lost = log.read()
+
+    node = embedded_node(tmp_path / "new")
+    restore.restore_node(restore.plan_restore(backup), node.cluster, node.config)
+    with node:
+        log = blocking.EventLog(node)
+        assert log.append_batch([("a", b"new"), ("a", b"newer")]) == range(2, 4)
+
+        assert [each.data for each in log.read(after=saved.cursor)] == [b"new", b"newer"]
+        with pytest.raises(PositionUnknown):
+            next(log.subscribe(after=lost.cursor))
+        with log.consumer("c") as consumer:
+            assert next(consumer).data == b"new"
+
+
+def test_a_reader_can_read_and_subscribe_but_changes_nothing(tmp_path):
+    authority = Authority(tmp_path)
+    with embedded_node(tmp_path / "data", certificates=str(Path(authority.node("n1").certificate).parent)) as node:
+        blocking.EventLog(node).append("a", b"1")
+        with blocking.ReplogClient([node.bound_address], tls=authority.client("ann", ClientRole.READER)) as client:
+            log = blocking.EventLog(client)
+
+            assert [each.data for each in log.subscribe(idle_timeout=0.1)] == [b"1"]
+            for write in (lambda: log.append("a", b""), log.set_retention, log.consumer("c").__enter__):
+                with pytest.raises(PermissionDenied):
+                    write()
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "remedy"),
+    [(EventLogService, KeyValueStore, "replog serve events"), (KeyValueStore, EventLogService, "replog serve kv")],
+)
+def test_a_start_with_the_wrong_service_is_refused_and_loses_nothing(tmp_path, first, second, remedy):
+    with embedded_node(tmp_path, first) as node:
+        if first is EventLogService:
+            blocking.EventLog(node).append("a", b"1")
+        else:
+            node.propose(encode_put(b"k", b"v"))
+
+    with pytest.raises(ReplogError, match=remedy):
+        embedded_node(tmp_path, second).start()
+    with embedded_node(tmp_path, first) as node:
+        assert first is KeyValueStore or blocking.EventLog(node).version("a") == 1
+
+
+def test_a_node_with_a_corrupt_record_stops_and_is_rebuilt_while_a_subscriber_continues(monkeypatch):
+    async def main():
+        async with (
+            VirtualCluster(EventLogService, node_options={"trailing_entries": 0}) as cluster,
+            cluster.client() as client,
+        ):
+            log = EventLog(client)
+            for number in range(30):
+                await log.append("a", b"%1000d" % number)
+            await asyncio.sleep(2)
+            victim = await cluster.leader()
+            path = min(Path(cluster.state_directory(victim)).glob("*/records/*.wal"))
+            path.write_bytes(path.read_bytes().replace(b"  1", b"  7"))
+
+            assert [int(each.data) async for each in log.subscribe(idle_timeout=1)] == list(range(30))
+            assert "corrupt" in str(cluster.nodes[victim].failure)
+            await cluster.stop(victim)
+            await cluster.start(victim)
+            await asyncio.sleep(10)
+            assert [int(each.data) async for each in EventLog(cluster.nodes[victim]).read()] == list(range(30))
+
+    shrink(monkeypatch)
+    run(main(), seed=1)
+
+
+def test_a_node_that_stored_other_bytes_is_found_and_repaired():
+    async def main():
+        options = {"state_digest_entries": 5}
+        async with VirtualCluster(EventLogService, cluster_options=options) as cluster, cluster.client() as client:
+            log = EventLog(client)
+            await log.append("a", b"right")
+            victim = next(node for node in cluster.nodes.values() if not node.is_leader)
+            machine, apply = victim.state_machine, victim.state_machine.apply
+            machine.apply = lambda entry: apply(entry._replace(payload=entry.payload.replace(b"right", b"wrong")))
+            await log.append("a", b"right")
+            await asyncio.sleep(1)
+            del machine.apply
+            for _ in range(30):
+                await log.append("a", b"right")
+                await asyncio.sleep(0.5)
+
+            assert victim.status().divergences == 1
+            assert [each.data async for each in EventLog(victim).read()] == [b"right"] * 32
+
+    run(main(), seed=1)
+
+
+def test_a_full_cluster_refuses_appends_but_serves_consumers_and_accepts_lower_retention():
+    async def main():
+        async with VirtualCluster(EventLogService, count=1) as cluster, cluster.client() as client:
+            log = EventLog(client)
+            await log.append_batch([("a", bytes(100_000))] * 8)
+            needed = cluster.nodes["n1"].state_machine.checkpoint_space_needed
+            cluster.disks["n1"].free_bytes = 1 << 30
+            cluster.nodes["n1"].state_machine.checkpoint_space_needed = lambda: needed() * 2000
+            await asyncio.sleep(3)
+            with pytest.raises(DiskFull):
+                await log.append("a", b"")
+            async with log.consumer("c") as consumer:
+                await consumer.commit(await anext(consumer))
+            await log.set_retention(max_bytes=1000)
+            await asyncio.sleep(10)
+            assert await log.append("a", b"") == 9
+
+    run(main(), seed=1)
+
+
+async def test_processes_host_it_and_a_killed_leader_costs_no_record(tmp_path):
+    with LocalCluster.create(str(tmp_path), process={"app": "events"}) as cluster:
+        cluster.start_all()
+        await cluster.wait_serving()
+        async with cluster.client() as client:
+            log = EventLog(client)
+            appends = asyncio.gather(*(log.append("a", b"%d" % number, timeout=120) for number in range(2000)))
+            records = log.subscribe()
+            seen = [await anext(records)]
+            cluster.kill(await cluster.wait_leader())
+            positions = await appends
+            await log.append("a", b"end", timeout=120)
+            while seen[-1].data != b"end":
+                seen.append(await anext(records))
+        await cluster.disconnect()
+
+    assert len(seen) == 2001
+    assert [int(seen[position - 1].data) for position in positions] == list(range(2000))

@@ -1,0 +1,76 @@
+"""`replog events`, and with it the blocking API, against a node in this process."""
+
+import io
+import json
+from itertools import islice
+
+import pytest
+
+from replog import blocking
+from replog.kv import KeyValueStore
+from tests.unit.events.support import embedded_node
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    with embedded_node(tmp_path) as node:
+        monkeypatch.setenv("REPLOG_ENDPOINTS", node.bound_address)
+        monkeypatch.setenv("REPLOG_CERTIFICATES", "")
+        yield node
+
+
+def test_append_read_list_and_tail(replog, node, monkeypatch):
+    def events(*arguments, stdin=b""):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
+        outcome = replog("events", *arguments)
+        assert (outcome.code, outcome.err) == (0, "")
+        return outcome.out.splitlines()
+
+    assert events("append", "a", "one", "two", "--expected-version", 0) == ["1", "2"]
+    assert events("append", "b", "--expected-version", 0, stdin=b"three\r\n\nfive") == ["3", "4", "5"]
+    assert events("append", "c", "--whole", "--json", stdin=b"\xff\n") == ['{"position":6}']
+    assert events("list") == ["a\t2", "b\t3", "c\t1"]
+    assert events("read", "b", "--data-only", "--since", "5m ago") == ["three", "", "five"]
+    assert events("read", "a", "--backwards", "-n", 1)[0].split("\t")[2:] == ["a", "2", "two"]
+    rows = [json.loads(line) for line in events("read", "--json")]
+    assert (rows[0]["data"], rows[5]["data_base64"]) == ("one", "/wo=")
+    assert events("read", "--after", rows[0]["cursor"], "-n", 1, "--data-only") == ["two"]
+
+    subscribe = blocking.EventLog.subscribe
+
+    def with_one_live_record(log, stream, **options):
+        records = subscribe(log, stream, **options)
+        yield from islice(records, 1)
+        log.append("b", b"live")
+        yield next(records)
+
+    monkeypatch.setattr(blocking.EventLog, "subscribe", with_one_live_record)
+    assert events("tail", "b", "-n", 1, "--data-only") == ["five", "live"]
+    conflict = replog("events", "append", "a", "x", "--expected-version", 0)
+    assert (conflict.code, "is at version 2, not 0" in conflict.err) == (1, True)
+
+
+def test_retention_and_consumers(replog, node):
+    log = blocking.EventLog(node)
+    log.append_batch([("in", b"1"), ("in", b"2")])
+    with log.consumer("copier", "in", idle_timeout=0) as consumer:
+        consumer.commit(next(consumer), append=[("out", b"1")])
+        assert [each.data for each in consumer] == [b"2"]
+
+    assert replog("events", "consumers").out == "copier\tin\tcommitted 1\tlag 1\tfree\n"
+    assert [replog("events", "delete-consumer", "copier").code for _ in range(2)] == [0, 1]
+    assert "max age: 604800 s" in replog("events", "retention", "--max-age", "7d").out
+    assert "max age: 604800 s\nmax size: 1" in replog("events", "retention", "--max-size", "1GiB").out
+    assert replog("events", "retention", "--max-age", "0").code == 2
+    replog("events", "retention", "--max-age", "unlimited")
+    info = json.loads(replog("events", "info", "--json").out)
+    assert (info["last_position"], info["max_age"], info["max_bytes"]) == (3, None, 1 << 30)
+
+
+def test_a_cluster_with_another_service_is_named_as_the_cause(replog, tmp_path):
+    with embedded_node(tmp_path, KeyValueStore) as node:
+        for arguments in (["append", "a", "x"], ["read"]):
+            outcome = replog("events", *arguments, "-e", node.bound_address, "--certificates", "")
+            assert (outcome.code, "does not host the event log" in outcome.err) == (1, True)
