@@ -52,8 +52,13 @@ MEMBERSHIP = {  # the role of n2 before and after
 }
 SERVERS = ("serve", "up")
 APPLICATIONS = ("sql", "check")
+EVENTS = ("events append", "events consumers", "events info", "events retention")
 MIGRATION = ("etcd import", "etcd export")
-ELSEWHERE = {"accept": "integration/programs/test_accept.py", "wal bench": "unit/cli/test_wal_bench.py"}
+ELSEWHERE = {
+    "events tail": "unit/cli/test_events.py",
+    "accept": "integration/programs/test_accept.py",
+    "wal bench": "unit/cli/test_wal_bench.py",
+}
 COMPLETED = [
     "kv lock job -- true",
     "snapshot list DIR",
@@ -87,7 +92,7 @@ def advised():
 
 
 def test_every_advised_subcommand_is_run():
-    here = {*ONLINE, *OFFLINE, *CERTIFICATES, *MEMBERSHIP, *SERVERS, *APPLICATIONS, *MIGRATION}
+    here = {*ONLINE, *OFFLINE, *CERTIFICATES, *MEMBERSHIP, *SERVERS, *APPLICATIONS, *EVENTS, *MIGRATION}
     assert advised().keys() - ELSEWHERE.keys() == here
     assert [name for name in here if not advised()[name]] == []
     for name, path in ELSEWHERE.items():
@@ -274,6 +279,13 @@ def test_commands_for_other_state_machines(name, run, tmp_path, monkeypatch):
     ):
         monkeypatch.setattr(sys, "stdin", stdin)
         for line in advised()[name]:
+            run(line)
+
+
+def test_commands_for_the_event_log(run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with serving(["up", "events", "--nodes", "1"], {}):
+        for line in (line for name in EVENTS for line in advised()[name]):
             run(line)
 
 

@@ -22,21 +22,21 @@ def node(tmp_path, monkeypatch):
 
 
 def test_append_read_list_and_tail(replog, node, monkeypatch):
-    def events(*arguments, stdin=b""):
+    def run(*arguments, stdin=b""):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        outcome = replog("events", *arguments)
+        outcome = replog(*arguments)
         assert (outcome.code, outcome.err) == (0, "")
         return outcome.out.splitlines()
 
-    assert events("append", "a", "one", "two", "--expected-version", 0) == ["1", "2"]
-    assert events("append", "b", "--expected-version", 0, stdin=b"three\r\n\nfive") == ["3", "4", "5"]
-    assert events("append", "c", "--whole", "--json", stdin=b"\xff\n") == ['{"position":6}']
-    assert events("list") == ["a\t2", "b\t3", "c\t1"]
-    assert events("read", "b", "--data-only", "--since", "5m ago") == ["three", "", "five"]
-    assert events("read", "a", "--backwards", "-n", 1)[0].split("\t")[2:] == ["a", "2", "two"]
-    rows = [json.loads(line) for line in events("read", "--json")]
+    assert run("events", "append", "a", "one", "two", "--expected-version", 0) == ["1", "2"]
+    assert run("events", "append", "b", "--expected-version", 0, stdin=b"three\r\n\nfive") == ["3", "4", "5"]
+    assert run("events", "append", "c", "--whole", "--json", stdin=b"\xff\n") == ['{"position":6}']
+    assert run("events", "list") == ["a\t2", "b\t3", "c\t1"]
+    assert run("events", "read", "b", "--data-only", "--since", "5m ago") == ["three", "", "five"]
+    assert run("events", "read", "a", "--backwards", "-n", 1)[0].split("\t")[2:] == ["a", "2", "two"]
+    rows = [json.loads(line) for line in run("events", "read", "--json")]
     assert (rows[0]["data"], rows[5]["data_base64"]) == ("one", "/wo=")
-    assert events("read", "--after", rows[0]["cursor"], "-n", 1, "--data-only") == ["two"]
+    assert run("events", "read", "--after", rows[0]["cursor"], "-n", 1, "--data-only") == ["two"]
 
     subscribe = blocking.EventLog.subscribe
 
@@ -47,7 +47,7 @@ def test_append_read_list_and_tail(replog, node, monkeypatch):
         yield next(records)
 
     monkeypatch.setattr(blocking.EventLog, "subscribe", with_one_live_record)
-    assert events("tail", "b", "-n", 1, "--data-only") == ["five", "live"]
+    assert run("events", "tail", "b", "-n", 1, "--data-only") == ["five", "live"]
     conflict = replog("events", "append", "a", "x", "--expected-version", 0)
     assert (conflict.code, "is at version 2, not 0" in conflict.err) == (1, True)
 
