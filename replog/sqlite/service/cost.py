@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 import re
 import sqlite3
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Callable, Iterator, Sequence, Sized
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -45,6 +45,7 @@ _GROWS: Final = re.compile(
 """Each may make a value eight times as large. Adding a parameter to a value does not count."""
 _CHANGES_ROWS: Final = re.compile(r"(?<!\bon )(?<!before )(?<!after )\b(?:update|delete|replace)\b")
 _WHERE: Final = re.compile(r"\bwhere (?!.*\bor\b)(.*?)(?: returning .*|[ ;]*)$")
+_ASSIGNED: Final = re.compile(r"(?:\bset |, ?)(\w+) ?=")
 _KEY: Final = re.compile(r"(?:\w+\.)?(\w+) ?(?:= ?\?|in ?\([?, ]+\))")
 
 
@@ -52,6 +53,20 @@ _KEY: Final = re.compile(r"(?:\w+\.)?(\w+) ?(?:= ?\?|in ?\([?, ]+\))")
 def shape_of(sql: str) -> str:
     """The statement in lower case, without comments and needless quotes, with `?` for values."""
     return _TOKENS.sub(lambda found: " " if found[1] else "?" if found[2] else found[3] or found[0], sql.lower())
+
+
+class _Definition(NamedTuple):
+    table: str
+    kind: str
+    sql: str
+
+
+class _Scan(NamedTuple):
+    """A search that a foreign key or a trigger may make for each row of a write."""
+
+    table: str
+    change: str
+    """`update` or `delete`, or empty if the rows that it finds stay as they are."""
 
 
 class Resources(NamedTuple):
@@ -88,33 +103,73 @@ class Allowance(NamedTuple):
 
 
 def allowance(shape: str, connection: sqlite3.Connection) -> Allowance:
-    verb = write_verb(keywords(shape))
-    definitions, has_children = _definitions(shape, connection) if verb else ("", False)
+    if not (verb := write_verb(keywords(shape))):
+        return Allowance()
+    sql = "SELECT lower(tbl_name), type, sql FROM main.sqlite_master WHERE sql NOT NULL"
+    schema = [_Definition(*row) for row in connection.execute(sql)]
+    tables, triggers = _involved(shape, schema)
+    definitions = " ".join([shape_of(each.sql) for each in schema if each.table in tables])
     text = f"{shape} {definitions}"
     growths, changes_rows = len(_GROWS.findall(text)), _CHANGES_ROWS.search(text)
     if not definitions or _COSTLY.search(text) or (growths and changes_rows):  # stored values may have any size
         return Allowance()
     rows = 1 + shape.replace(" ", "").count("),(") if verb == "INSERT" else _count_keys(shape, connection)
-    if has_children or _CHANGES_ROWS.search(definitions):
-        if rows > _FEW_ROWS:
+    children = [*_children(f"{shape} {triggers}", tables, schema, connection)] if changes_rows else []
+    if children or _CHANGES_ROWS.search(definitions):
+        if rows > _FEW_ROWS or any(_scans_again(*each, schema) for each in (*children, *_scans(triggers, connection))):
             return Allowance()
         rows = math.inf
     return Allowance(_VALUE_BYTES_MAX >> 3 * growths, rows if changes_rows else 0, "returning" in shape)
 
 
-def _definitions(shape: str, connection: sqlite3.Connection) -> tuple[str, bool]:
-    """The shapes of what a write may involve, and whether it may delete rows that have children."""
-    sql = "SELECT lower(tbl_name), type, sql FROM main.sqlite_master WHERE sql NOT NULL"
-    schema, tables, statements = connection.execute(sql).fetchall(), set[str](), shape
-    while found := {table for table, _, _ in schema if table not in tables and _names(statements, table)}:
+def _involved(shape: str, schema: list[_Definition]) -> tuple[set[str], str]:
+    """The tables that a write or its triggers name, and the shapes of those triggers."""
+    tables, triggers = set[str](), ""
+    while found := {table for table, _, _ in schema if table not in tables and _names(shape + triggers, table)}:
         tables |= found
-        statements += "".join(
-            f" {shape_of(sql)}" for table, kind, sql in schema if table in found and kind == "trigger"
-        )
-    has_children = {"delete", "replace"} & {*_CHANGES_ROWS.findall(statements)} and any(
-        _names(shape_of(sql), table, "references ") for _, _, sql in schema for table in tables if table in sql.lower()
-    )
-    return " ".join([shape_of(sql) for table, _, sql in schema if table in tables]), bool(has_children)
+        triggers += "".join(f" {shape_of(sql)};" for table, kind, sql in schema if table in found and kind == "trigger")
+    return tables, triggers
+
+
+def _referring_to(table: str, schema: list[_Definition]) -> list[str]:
+    mentions = [each for each in schema if each.kind == "table" and table in each.sql.lower()]
+    return [each.table for each in mentions if _names(shape_of(each.sql), table, "references ")]
+
+
+def _children(
+    statements: str, tables: set[str], schema: list[_Definition], connection: sqlite3.Connection
+) -> Iterator[_Scan]:
+    """The scans for the children of rows that the statements may delete, or give another key."""
+    deletes = not {"delete", "replace"}.isdisjoint(_CHANGES_ROWS.findall(statements))
+    assigned = {*_ASSIGNED.findall(statements)}
+    for table in tables:
+        for child in _referring_to(table, schema):
+            keys = connection.execute(f"PRAGMA foreign_key_list({quoted(child)})").fetchall()
+            for _, _, parent, _, key, on_update, on_delete, _ in keys:
+                if parent.lower() != table:
+                    continue
+                if deletes:
+                    yield _Scan(child, "delete" if on_delete == "CASCADE" else "update" * on_delete.startswith("SET"))
+                if assigned & ({key.lower()} if key else _primary_key(table, connection)):
+                    yield _Scan(child, "update" * on_update.startswith(("SET", "CASCADE")))
+
+
+def _scans(triggers: str, connection: sqlite3.Connection) -> Iterator[_Scan]:
+    """The steps of triggers that may change many rows."""
+    for step in re.split(r";|\bbegin\b", re.sub(r"\b(?:new|old)\.\w+", "?", triggers)):
+        if (table := target_table(step)) and _count_keys(step, connection) > _FEW_ROWS:
+            yield _Scan(table, step.split()[0])
+
+
+def _scans_again(table: str, change: str, schema: list[_Definition]) -> bool:
+    """Whether a trigger or a foreign key may do further work for each row that a scan changes."""
+    has_trigger = any(each[:2] == (table, "trigger") for each in schema)
+    return bool(change and has_trigger) or (change == "delete" and bool(_referring_to(table, schema)))
+
+
+def _primary_key(table: str, connection: sqlite3.Connection) -> set[str]:
+    columns = connection.execute(f"PRAGMA table_info({quoted(table)})")
+    return {name.lower() for _, name, *_, in_key in columns if in_key}
 
 
 def _names(shape: str, table: str, prefix: str = "") -> bool:
@@ -123,11 +178,10 @@ def _names(shape: str, table: str, prefix: str = "") -> bool:
 
 def _count_keys(shape: str, connection: sqlite3.Connection) -> float:
     """How many rows the `WHERE` of an UPDATE or DELETE names by a unique key; else infinity."""
-    table, where = quoted(target_table(shape)), _WHERE.search(shape)
+    table, where = target_table(shape), _WHERE.search(shape)
     terms = [*filter(None, map(_KEY.fullmatch, where[1].split(" and ")))] if where else []
-    primary = {name.lower() for _, name, *_, in_key in connection.execute(f"PRAGMA table_info({table})") if in_key}
-    keys = [{"rowid"}, primary or {"rowid"}]
-    for _, index, is_unique, _, is_partial in connection.execute(f"PRAGMA index_list({table})").fetchall():
+    keys = [{"rowid"}, _primary_key(table, connection) or {"rowid"}]
+    for _, index, is_unique, _, is_partial in connection.execute(f"PRAGMA index_list({quoted(table)})").fetchall():
         if is_unique and not is_partial:
             keys.append(
                 {(name or "").lower() for *_, name in connection.execute(f"PRAGMA index_info({quoted(index)})")}

@@ -93,6 +93,45 @@ def test_the_leader_finds_the_cost_in_the_schema(schema, sql, runs, auto, statem
     assert len(statements_run) == runs
 
 
+BLOG = """
+    CREATE TABLE users (id INTEGER PRIMARY KEY, name UNIQUE, v);
+    CREATE TABLE posts (id INTEGER PRIMARY KEY, user REFERENCES users {}, v);
+"""
+COMMENTS = "CREATE TABLE comments (post REFERENCES posts ON DELETE CASCADE);"
+COUNTS = "CREATE TRIGGER counts AFTER {} ON posts BEGIN UPDATE other SET v = (SELECT count(*) FROM posts); END;"
+TOUCHES = "CREATE TRIGGER touches AFTER UPDATE ON users BEGIN UPDATE posts SET v = 1 WHERE {} = new.id; END;"
+SCANS = "CREATE TRIGGER scans AFTER UPDATE ON posts BEGIN DELETE FROM other WHERE v = new.v; END;"
+DELETE_USER, UPDATE_USER = "DELETE FROM users WHERE id = 1", "UPDATE users SET v = 1 WHERE id = 1"
+
+
+@pytest.mark.parametrize(
+    ("action", "further", "sql", "is_cheap"),
+    [
+        ("ON DELETE CASCADE", "", DELETE_USER, True),
+        ("ON DELETE CASCADE", COMMENTS, DELETE_USER, False),
+        ("ON DELETE CASCADE", COMMENTS, "REPLACE INTO users (id) VALUES (1)", False),
+        ("ON DELETE CASCADE", COMMENTS, "UPDATE users SET v = 1 WHERE id > 1", True),
+        ("ON DELETE CASCADE", COMMENTS, "INSERT INTO users (id) VALUES (1)", True),
+        ("ON DELETE CASCADE", COUNTS.format("DELETE"), DELETE_USER, False),
+        ("ON DELETE SET NULL", COUNTS.format("UPDATE"), DELETE_USER, False),
+        ("ON DELETE SET NULL", COMMENTS, DELETE_USER, True),
+        ("", COMMENTS + COUNTS.format("DELETE"), DELETE_USER, True),
+        (", reply REFERENCES posts ON DELETE CASCADE", "", "DELETE FROM posts WHERE id = 1", False),
+        ("ON UPDATE CASCADE", "", "UPDATE users SET id = id + 1000 WHERE v", False),
+        ("(name)", "", 'UPDATE users SET v = 1, "name" = lower(name) WHERE v', False),
+        ("(name)", "", "UPDATE users SET name = 1 WHERE id = 1", True),
+        ("", TOUCHES.format("user"), UPDATE_USER, True),
+        ("", TOUCHES.format("user") + SCANS, UPDATE_USER, False),
+        ("", TOUCHES.format("id") + SCANS, UPDATE_USER, True),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_a_scan_that_may_repeat_for_each_dependent_row_is_costly(action, further, sql, is_cheap):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.executescript(f"CREATE TABLE other (v); {BLOG.format(action)} {further}")
+        assert cost.allowance(cost.shape_of(sql), connection).covers(0, [b""], lambda: AMPLE) is is_cheap
+
+
 AMPLE = cost.Resources(10**7, 10**9, 10**9, 10**9)
 NOTHING = cost.Resources(10**12, 0, 0, 0)
 
