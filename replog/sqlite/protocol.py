@@ -203,12 +203,21 @@ class _Versioned(Struct, array_like=True, tag=1):
 _VERSIONED: Final = msgpack.Decoder(_Versioned)
 
 
+def _version_of_write(data: bytes) -> str | None:
+    try:
+        return _VERSIONED.decode(memoryview(data)[17:]).version if is_write(data) else None
+    except (DecodeError, ValueError, RecursionError):
+        return None
+
+
 def is_commit(data: bytes) -> bool:
     """Whether this is the write that ends a transaction."""
-    try:
-        return is_write(data) and bool(_VERSIONED.decode(memoryview(data)[17:]).version)
-    except (DecodeError, ValueError, RecursionError):
-        return False
+    return bool(_version_of_write(data))
+
+
+def is_single_write(data: bytes) -> bool:
+    """Whether this is certainly a write outside of a transaction."""
+    return _version_of_write(data) == ""
 
 
 def is_stage(data: bytes) -> bool:

@@ -334,9 +334,10 @@ class SQLService(SQLiteStateMachine):
         def apply() -> list[bytes | CommandError]:
             if rehearsal := speculation.keep(entries, version):
                 return transaction.adopt(entries[0], version, partial(rehearsal.finish, entries[0]), rehearsal.budget)
-            if len(entries) == 1 or any(protocol.is_commit(each.payload) for each in entries):
-                return transaction.apply(entries, version)
-            return self._apply_single_statements(transaction, entries, version)
+            payloads = (each.payload for each in entries)
+            if len(entries) > 1 and all(protocol.is_single_write(each) or protocol.is_hello(each) for each in payloads):
+                return self._apply_single_statements(transaction, entries, version)
+            return transaction.apply(entries, version)
 
         return super()._submit(apply)
 

@@ -18,6 +18,13 @@ SCHEMA, INSERT = write("CREATE TABLE t (v UNIQUE)"), write("INSERT INTO t VALUES
 OTHER = write("INSERT INTO t VALUES (2)")
 COMMIT = write("INSERT INTO t VALUES (3)", commands.version_after(2, INSERT))
 ABORTS = write("abort")
+
+
+def with_long_tag(payload):
+    """MessagePack also allows two bytes for the tag, so a check of the first misses this write."""
+    return payload[:18] + b"\xcc" + payload[18:]
+
+
 HELLO = protocol.pack(bytes(16), protocol.Hello())
 
 
@@ -30,8 +37,10 @@ HELLO = protocol.pack(bytes(16), protocol.Hello())
         [[INSERT, COMMIT, OTHER]],
         [[INSERT], [COMMIT], [OTHER, ABORTS, INSERT]],
         [[INSERT, write("PRAGMA foreign_keys = OFF")]],
+        [[INSERT, with_long_tag(OTHER)]],
+        [[INSERT, with_long_tag(COMMIT)]],
     ],
-    ids=["inserts", "a failure", "a commit", "a redo", "a pragma"],
+    ids=["inserts", "a failure", "a commit", "a redo", "a pragma", "a long tag", "a commit with a long tag"],
 )
 def test_a_batch_has_the_effect_of_its_commands(batches, fails, tmp_path, monkeypatch):
     set_version, run = commands.set_version, commands.run
