@@ -99,7 +99,7 @@ def sql(
                 transfer.export_file(connection, Path(target))
                 say(f"exported the database to {target}")
             elif statements is not None:
-                _run(connection, [statements], printer)
+                _run(connection, io.StringIO(statements, newline=""), printer)
             elif script is None and sys.stdin.isatty():
                 _shell(connection, printer)
             else:

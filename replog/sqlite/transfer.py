@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from graphlib import CycleError, TopologicalSorter
 from io import BufferedReader, TextIOWrapper
-from itertools import pairwise
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +26,8 @@ from replog.sqlite.statements import split, tokens
 
 _CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
 _DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
+_LEFT_OPEN: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|/\*.*?\*/|(['"`\[]|/\*).*""", re.DOTALL)
+"""Its group is the start of a string, a name or a comment that continues in the next line."""
 
 
 def text_of(file: BufferedReader) -> TextIOWrapper:
@@ -34,10 +36,25 @@ def text_of(file: BufferedReader) -> TextIOWrapper:
     return TextIOWrapper(file, "utf-16" if is_wide else "utf-8-sig", newline="")
 
 
+def _with_line_feeds(lines: Iterable[str]) -> Iterator[str]:
+    """SQLite ends a `--` comment only at LF, so convert a script whose lines end with CR alone.
+
+    The first line decides. A CR in a string or a quoted name stays.
+    """
+    lines, opener = iter(lines), ""
+    first = next(lines, "")
+    if not first.endswith("\r"):
+        yield from chain([first], lines)
+        return
+    for line in chain([first], lines):
+        opener = "".join(_LEFT_OPEN.findall(opener + line))
+        yield f"{line[:-1]}\n" if line.endswith("\r") and opener in ("", "/*") else line
+
+
 def statements_in(lines: Iterable[str]) -> Iterator[str]:
     """The statements of a script that may not fit in memory."""
     pending = ""
-    for line in lines:
+    for line in _with_line_feeds(lines):
         if "\0" in line:
             raise sqlite3.DataError("the file is not SQL text: it contains a null character")
         pending += line

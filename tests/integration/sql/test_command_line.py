@@ -54,6 +54,24 @@ def test_csv_can_distinguish_null_and_keep_formulas_as_text(sql):
     assert sql(query, "--null", "x")[0] == sql(query, "--csv", "--null", ",")[0] == 2
 
 
+OLD_MAC = "-- it's old\rCREATE TABLE m (v); /* a '\r*/ -- one;\rINSERT INTO m VALUES ('a\r-- b\r'), -- two\r(2);\r"
+
+
+@pytest.mark.parametrize("option", ["--file", "--import", "as an argument"])
+def test_a_comment_ends_with_its_line_if_lines_end_with_cr(option, sql, connect, tmp_path):
+    (script := tmp_path / "script.sql").write_bytes(OLD_MAC.encode())
+    assert (sql(option, script) if option.startswith("-") else sql("--", OLD_MAC))[0] == 0
+    assert column(connect(), "SELECT v FROM m") == ["a\r-- b\r", 2]
+
+
+def test_an_error_has_its_line_if_lines_end_with_cr(sql):
+    assert sql("--", f"{OLD_MAC}oops")[2].endswith("in line 6: oops;\n")
+
+
+def test_a_stray_cr_does_not_end_a_comment(sql):
+    assert sql("--csv", "SELECT 1 AS a\n-- not\r, 2 AS b\n")[1] == "a\n1\n"
+
+
 def test_a_script_stops_at_its_first_error(sql, auto, tmp_path, monkeypatch):
     script = tmp_path / "script.sql"
     script.write_bytes(codecs.BOM_UTF8 + b"INSERT INTO t VALUES (1, 1);\r\nBEGIN; DELETE FROM t; oops; COMMIT")
