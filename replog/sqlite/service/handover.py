@@ -24,7 +24,10 @@ from replog.sqlite.protocol import connection_of, is_commit, is_hello, is_stage,
 from replog.types import Term
 
 RESUME_SECONDS: Final = 5.0
-"""The longest wait of a new leader. A transaction may be idle this long on any leader."""
+"""How long a new leader waits, also after each part of a candidate's upload.
+
+A transaction may be idle this long on any leader.
+"""
 _ANNOUNCED_SECONDS: Final = 5.0
 """How long a `Hello` or a commit entitles its connection to the lock."""
 _CANDIDATE_SECONDS: Final = 60.0
