@@ -39,7 +39,7 @@ class Profile:
     pledged_to: NodeId = ""
     """The node whose proposal binds it, which may be itself; otherwise empty."""
     member_of: str = ""
-    """Empty unless it asks to return with its data. See `replog.node.joining.returning`."""
+    """Empty unless it has data and looks for its leader. See `replog.node.joining.returning`."""
 
     def is_same_node(self, other: Profile) -> bool:
         return (self.node_id, self.incarnation) == (other.node_id, other.incarnation)

@@ -12,6 +12,8 @@ would fence this one if it became a member.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from replog.cluster_version import VERSION_10
@@ -38,6 +40,15 @@ async def ask_to_return(seeds: Seeds, view: View, own: Profile, admission: Admis
         except ReplogError as error:
             refusal = str(error)
     return refusal
+
+
+async def tell_address(seeds: Seeds, leaders: Sequence[str], own: Profile, admission: Admission) -> None:
+    """Tell the leaders where this member has moved. One that it does not know gets no hello."""
+    if admission.history is not None:
+        own = replace(own, member_of=_encode(admission.history.id, admission.committed()))
+        for address in leaders:
+            with suppress(ReplogError):
+                await seeds.call(address, methods.DISCOVER, own)
 
 
 def _encode(history_id: str, committed: Stamp) -> str:

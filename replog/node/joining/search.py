@@ -1,7 +1,7 @@
 """A node that has data but no leader asks its seeds for the members that cannot find it.
 
-Either both sides have moved, and the answers give this node the members' new addresses. Or the
-leader has removed this node as dead, and it asks to return (`replog.node.joining.returning`).
+If this node has moved, it learns the members' addresses, and tells the leader its own. If the
+leader has removed this node as dead, it asks to return (`replog.node.joining.returning`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 from replog.node.group import Group
 from replog.node.joining.profile import Profile, View
-from replog.node.joining.returning import ask_to_return
+from replog.node.joining.returning import ask_to_return, tell_address
 from replog.node.joining.seeds import Seeds
 from replog.replica.admission.routes import Standing
 from replog.replica.replica import Replica
@@ -52,11 +52,14 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
         pause, logged = _PAUSE_SECONDS_MIN, ""
         if replica.core.is_cut_off and routes.new_address():
             # `Routes` decides whether to use these addresses.
-            for found in (await discover(*edited, *routes.others().values())).profiles.values():
+            view = await discover(*edited, *routes.others().values())
+            for found in view.profiles.values():
                 if found.leader_address:
                     seeds.add(found.leader_address)
                 if not replica.peers.announcer.is_connected(found.node_id):
                     routes.offer(found.node_id, found.address, Standing.UNKNOWN)
+            if not routes.is_duplicate and replica.admission.fence is None:
+                await tell_address(seeds, await seeds.leaders(profile(), view), profile(), replica.admission)
 
 
 def _may_return(replica: Replica) -> bool:

@@ -19,6 +19,7 @@ from replog.node.joining.returning import decode_member_of
 from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.admission import Admission
+from replog.replica.admission.routes import Standing
 from replog.replica.peers.replacement import MEMBERS_MAX
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
@@ -76,6 +77,19 @@ class JoinService:
 
     async def _discover(self, sender: Profile, _audit: Callable[[str], None]) -> None:
         self._joiner.called_by(sender)
+        if sender.member_of:
+            self._note_address(sender)
+
+    def _note_address(self, member: Profile) -> None:
+        """Treat the call of a member with data like its hello, which offers its address."""
+        replica = self._group.running().replica
+        admission, (history_id, committed) = replica.admission, decode_member_of(member.member_of)
+        recorded = replica.core.membership.members.get(member.node_id)
+        if recorded is None or admission.history is None or admission.history.id != history_id:
+            return
+        is_former = member.incarnation != recorded.incarnation and member.incarnation in admission.directories.known
+        if not (is_former or replica.peers.announcer.is_connected(member.node_id)) and admission.holds(committed):
+            admission.routes.offer(member.node_id, member.address, Standing.BEHIND)
 
     async def _pledge(self, proposer: Profile, audit: Callable[[str], None]) -> None:
         if not proposer.proposal:

@@ -422,7 +422,7 @@ class Admission:
         is_other_directory = contact.expected not in (0, peer.incarnation) and not (own.is_leader or is_readmitted)
         is_related = rule is None and not (peer.is_duplicate or is_other_directory)
         if is_answer:
-            self.routes.answered(peer.node, is_related=is_related)
+            self.routes.answered(peer.node, is_related=is_related, is_duplicate=peer.is_duplicate)
         if is_offered and not is_related:
             # This node has dialled a copy on its own word. That does not prove a duplicate: the
             # member may have been moved with `cp`, and the next leader must be able to readmit it.

@@ -233,9 +233,13 @@ class Routes:
         if node in self._offers:
             self._offers[node].standing = Standing.LEADER
 
-    def answered(self, node: NodeId, *, is_related: bool) -> None:
-        """A process with the id `node` has answered. `is_related`: it can be the member."""
-        self._offers.pop(node, None)
+    def answered(self, node: NodeId, *, is_related: bool, is_duplicate: bool) -> None:
+        """A process with the id `node` has answered. `is_related`: it can be the member.
+
+        `is_duplicate`: it knows that it is a copy, so it must not hide the leader with its id.
+        """
+        if node in self._offers and not (is_duplicate and self._offers[node].standing is Standing.LEADER):
+            del self._offers[node]
         if self.is_offered(node):
             # A failed trial ends at the next tick, which redirects the transport too. Until then
             # the same process may answer again, and must not pass for the one at the old address.

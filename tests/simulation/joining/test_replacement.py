@@ -503,6 +503,27 @@ async def test_a_removed_member_at_another_address_names_the_command_that_adds_i
         await fleet.settles()
 
 
+async def member_moves_under_a_leader_that_it_does_not_know():
+    async with Fleet(5, dead_member_seconds=600) as fleet:
+        await fleet.replace("n1", "n4", "n4", starts_first=False)
+        await fleet.nodes[await fleet.leader()].transfer_leadership("n4")
+        fleet.disks["n5"], fleet.options["n5"]["node_id"] = fleet.disks["n1"], "n1"
+
+        await fleet.start("n5")
+
+        await fleet.settles()
+
+
+def test_a_member_that_has_moved_finds_a_leader_that_joined_in_its_absence():
+    run(member_moves_under_a_leader_that_it_does_not_know())
+
+
+def test_mutant_that_ignores_the_address_in_a_members_call():
+    mutant = edit(service.JoinService._discover, "if sender.member_of:", "if False:")
+    with edited(mutant), pytest.raises(AssertionError, match="never: the membership is"):
+        run(member_moves_under_a_leader_that_it_does_not_know())
+
+
 async def images_of_replaced_machines_run_for_a_while():
     async with Fleet(9) as fleet:
         drill = dict(zip(THREE, ("n7", "n8", "n9"), strict=True))

@@ -64,6 +64,7 @@ REGRESSIONS = {
     "a moved directory is never readmitted": "3: move n2",
     "a directory that is moved while there is no leader stays out": "3: crash n1, move n2",
     "the same, during a partition": "3: partition n2, move n1",
+    "a moved member dials only its leader's former address": "3: partition n2, move n1, clone n3",
     "clones stop their originals": "3: clone n1 n2",
     "a recovered copy fences its original": "3: recover-copy n2",
     "the second replacement loses the quorum": "3: replace n1 n2",
