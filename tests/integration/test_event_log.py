@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.bench.events import tables
 from replog import blocking, restore
 from replog.errors import DiskFull, PermissionDenied, ReplogError
 from replog.events import EventLog, EventLogService, PositionUnknown
@@ -157,3 +158,10 @@ async def test_processes_host_it_and_a_killed_leader_costs_no_record(tmp_path):
 
     assert len(seen) == 2001
     assert [int(seen[position - 1].data) for position in positions] == list(range(2000))
+
+
+async def test_the_benchmark_measures_every_figure(tmp_path):
+    rows = [line.strip("| ").split(" | ") for line in (await tables(tmp_path, 0.05, "", [5000])).splitlines()]
+
+    assert [(row[0], len(row)) for row in (rows[2], rows[-1])] == [("replog", 5), ("5,000", 4)]
+    assert "0" not in rows[2]

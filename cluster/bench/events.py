@@ -1,0 +1,163 @@
+"""The event log on three local nodes, beside NATS JetStream with three replicas.
+
+Run `python -m cluster.bench.events`. `--nats-server PATH` adds JetStream, which needs `nats-py`.
+Both sync before every acknowledgement, and each is used through its Python client, without TLS.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import subprocess
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cluster.bench.processes import cpu_seconds, rss_bytes
+from replog.events import EventLog
+from replog.server.local import LocalCluster
+from replog.server.local_files import free_ports
+
+_DATA: Final = bytes(100)
+_IN_FLIGHT: Final = (1, 64, 1024)
+_STREAMS: Final = 100_000
+
+
+class _System(NamedTuple):
+    append: Callable[[], Awaitable[object]]
+    replay: Callable[[int], Awaitable[None]]
+    """Reads this many records from the beginning."""
+
+
+@asynccontextmanager
+async def _cluster(directory: Path, count: int = 3) -> AsyncIterator[tuple[LocalCluster, EventLog]]:
+    with LocalCluster.create(str(directory), count, process={"app": "events"}) as cluster:
+        cluster.start_all()
+        await cluster.wait_serving()
+        await cluster.wait_leader()
+        await cluster.disconnect()
+        async with cluster.client() as client:
+            client.timeout = 120
+            yield cluster, EventLog(client)
+
+
+@asynccontextmanager
+async def _replog(directory: Path) -> AsyncIterator[_System]:
+    async with _cluster(directory) as (_, log):
+
+        async def replay(count: int) -> None:
+            async for record in log.read(limit=count):
+                assert record.data == _DATA
+
+        yield _System(lambda: log.append("bench", _DATA), replay)
+
+
+@asynccontextmanager
+async def _jetstream(directory: Path, program: str) -> AsyncIterator[_System]:
+    import nats
+    from nats.js.api import AckPolicy, ConsumerConfig
+
+    ports = free_ports(6)
+    routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in ports[3:])
+    async with AsyncExitStack() as stack:
+        for number in range(3):
+            (config := directory / f"nats{number}.conf").write_text(
+                f'server_name: n{number}\nlisten: "127.0.0.1:{ports[number]}"\n'
+                f'jetstream {{ store_dir: "{directory}/nats{number}", sync_interval: always }}\n'
+                f'cluster {{ name: bench, listen: "127.0.0.1:{ports[3 + number]}", routes: [{routes}] }}\n'
+            )
+            process = await asyncio.create_subprocess_exec(program, "-c", str(config), stderr=subprocess.DEVNULL)
+            stack.push_async_callback(process.wait)
+            stack.callback(process.kill)
+        await asyncio.sleep(1)
+        first = await nats.connect(f"nats://127.0.0.1:{ports[0]}")
+        stack.push_async_callback(first.close)
+        leader = None
+        async with asyncio.timeout(120):
+            while not leader:  # the servers first elect a leader of their own
+                await asyncio.sleep(0.5)
+                with suppress(nats.errors.Error, TimeoutError):
+                    info = await first.jetstream().add_stream(name="bench", subjects=["bench"], num_replicas=3)
+                    leader = info.cluster and info.cluster.leader
+        client = await nats.connect(f"nats://127.0.0.1:{ports[int(leader[1:])]}")  # as replog's client does
+        stack.push_async_callback(client.close)
+        stream = client.jetstream(timeout=120)
+
+        async def replay(count: int) -> None:
+            settings = ConsumerConfig(ack_policy=AckPolicy.NONE, num_replicas=1, mem_storage=True)
+            consumer = await stream.pull_subscribe("bench", config=settings)
+            while count:
+                count -= len(await consumer.fetch(min(count, 2000), timeout=60))
+
+        yield _System(lambda: stream.publish("bench", _DATA), replay)
+
+
+async def _rates(system: _System, seconds: float) -> list[float]:
+    async def repeat(end: float) -> int:
+        count = 0
+        while not count or time.monotonic() < end:
+            await system.append()
+            count += 1
+        return count
+
+    rates, total = [], await repeat(time.monotonic() + seconds / 4)
+    for tasks in _IN_FLIGHT:
+        began = time.monotonic()
+        count = sum(await asyncio.gather(*(repeat(began + seconds) for _ in range(tasks))))
+        rates.append(count / (time.monotonic() - began))
+        total += count
+    began = time.monotonic()
+    await system.replay(total)
+    return [*rates, total / (time.monotonic() - began)]
+
+
+async def _growth(directory: Path, sizes: list[int]) -> AsyncIterator[str]:
+    """One node, filled round-robin. A start after a kill also replays the unflushed records."""
+    async with _cluster(directory, 1) as (cluster, log):
+        (name,), count = cluster.nodes, 0
+        for size in sizes:
+            for first in range(count, size, 5000):
+                await log.append_batch((f"stream-{each % _STREAMS}", _DATA) for each in range(first, first + 5000))
+            count, peak_bytes = size, rss_bytes(cluster.process(name).pid, "VmHWM")
+            restarts = []
+            for end in (cluster.kill, cluster.stop, cluster.stop, cluster.stop):
+                end(name)
+                cluster.start(name)
+                await cluster.wait_serving()
+                restarts.append(cpu_seconds(cluster.process(name).pid))
+                await cluster.disconnect()
+            assert len([each async for each in log.read("stream-7")]) == await log.version("stream-7")
+            yield f"| {size:,} | {peak_bytes >> 20} MiB | {min(restarts[1:]):.2f} s | {restarts[0]:.2f} s |"
+
+
+async def tables(directory: Path, seconds: float, nats_server: str, sizes: list[int]) -> str:
+    """Run the benchmark in an empty directory, and return its Markdown tables."""
+    lines = []
+    if seconds:
+        lines += ["| Records per second | 1 in flight | 64 | 1,024 | Replay |", "|---|--:|--:|--:|--:|"]
+        systems = {"replog": _replog(directory / "replog")}
+        if nats_server:
+            systems["JetStream"] = _jetstream(directory, nats_server)
+        for name, started in systems.items():
+            async with started as system:
+                lines.append(
+                    f"| {name} | " + " | ".join(f"{rate:,.0f}" for rate in await _rates(system, seconds)) + " |"
+                )
+    if sizes:
+        lines += ["", "| Records | Peak memory | CPU of a start | After a kill |", "|--:|--:|--:|--:|"]
+        lines += [row async for row in _growth(directory / "growth", sizes)]
+    return "\n".join(lines).strip()
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=float, default=3, help="of each rate; 0 skips them")
+    parser.add_argument("--nats-server", default="", help="the path of the program, version 2.10 or later")
+    parser.add_argument("--sizes", type=int, nargs="*", default=[1_000_000, 10_000_000], help="none skips them")
+    parser.add_argument("--dir", help="for the data; default: the temporary directory")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory(dir=arguments.dir) as temporary:
+        print(asyncio.run(tables(Path(temporary), arguments.seconds, arguments.nats_server, arguments.sizes)))
