@@ -6,7 +6,9 @@ this is the ordinary driver, with a channel that awaits each request instead of 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, Self
 
@@ -25,6 +27,11 @@ class _AwaitingChannel(SQLChannel):
         request: Callable[[], Any] = partial(getattr(self._client._inner, method), *arguments, timeout=timeout)
         reply: bytes = await_only(self._client._loop_thread.arun(request, timeout, reads=method == "query"))
         return reply
+
+    def _wait(self, future: Future[Any], timeout: float) -> None:
+        awaited = asyncio.wrap_future(future)
+        awaited.add_done_callback(lambda done: done.cancelled() or done.exception())  # or asyncio logs it
+        await_only(asyncio.wait([awaited], timeout=timeout))
 
 
 class _StreamingCursor(Cursor):

@@ -25,6 +25,8 @@ FORMAT: Final = b"\x01"
 PART_BYTES: Final = 1 << 20
 """Statements and rows travel in parts of about this size."""
 OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts")
+AWAITS_HANDOVER: Final = "handover"
+"""A new leader holds the query back. This wait does not count towards the client's timeout."""
 Bindings = list[Any] | dict[str, Any]
 encode: Final = msgpack.Encoder().encode
 
@@ -113,12 +115,22 @@ class Speculate(Query, tag=1):
     """The serial of the preceding steps and the version that they ran on. None begins anew."""
 
 
+def renewal(serial: int, holder: str) -> Speculate:
+    """Takes or keeps the write lock. No steps have the serial -1, so every release runs nothing."""
+    return Speculate(serial, [], (-1, holder))
+
+
+def holder_in(query: Query) -> str:
+    """The description of the client in a `renewal`; empty for any other query."""
+    return query.after[1] if isinstance(query, Speculate) and query.after and query.after[0] == -1 else ""
+
+
 class Share(Query, tag=2):
     """Takes the write lock for one command, along with other such commands."""
 
 
 class Unlock(Query, tag=3):
-    pass
+    """Also cancels the requests for the lock that have a lower serial, and are still in flight."""
 
 
 class ExportFile(Query, tag=4):
@@ -134,13 +146,13 @@ class Fetch(Query, tag=5):
 class Status(IntEnum):
     DONE = 0
     LOCKED = 1
-    """Another connection has the write lock."""
+    """Another connection has the write lock. From version 11 on, `error` may describe it."""
     STALE = 2
     """The transaction's steps must run again."""
     CONFLICT = 3
     """A step has had another result than the application saw."""
     RUNNING = 4
-    """Repeat the query."""
+    """Repeat the query. From cluster version 11 on, `error` may be `AWAITS_HANDOVER`."""
     UNKNOWN_WRITER = 5
     """Propose `Hello`, and repeat the query."""
 

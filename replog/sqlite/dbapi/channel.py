@@ -8,7 +8,7 @@ import os
 import sqlite3
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -22,6 +22,7 @@ from replog.blocking.client import ReplogClient
 from replog.client.requests import Consistency
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.parsing import needs_dry_run
+from replog.sqlite.dbapi.renewal import LockRenewal
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
 
 if TYPE_CHECKING:
@@ -98,6 +99,11 @@ class SQLChannel:
         self._secret = os.urandom(16)
         self._name = protocol.public_name(self._secret)
         self.serial = count(1).__next__
+        self.renewal = LockRenewal(self._client, self._secret, self.serial)
+        self._handover_seconds = 0.0
+        """How long new leaders have held this connection back."""
+        self._holder = ""
+        """Describes the transaction for which this connection has last waited."""
         self._abandoned: list[bytes] = []
         """Spools to delete later, because the garbage collector must not block."""
 
@@ -123,16 +129,24 @@ class SQLChannel:
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(request).result()
 
+    def _wait(self, future: Future[Any], timeout: float) -> None:
+        """Wait for work of the client's event loop, which continues if this call is interrupted."""
+        wait([future], timeout)
+
     def _request(self, timeout: float, method: str, *arguments: object) -> SQLReply:
         """A client waits for a leader by itself, but an embedded node does not."""
         deadline = time.monotonic() + timeout
         while True:
             try:
+                if (renewal := self.renewal.pause()) and not renewal.done():
+                    self._wait(renewal, timeout)
                 return _decoded(self._send(method, arguments, timeout))
             except (errors.Unavailable, errors.Busy):  # nothing was appended
                 timeout = deadline - time.monotonic() - _RETRY_SECONDS
                 if timeout < _RETRY_SECONDS or not self._is_embedded:
                     raise
+            finally:
+                self.renewal.resume()
             time.sleep(_RETRY_SECONDS)
 
     def _query(self, query: protocol.Query, consistency: Consistency, timeout: float) -> SQLReply:
@@ -151,13 +165,18 @@ class SQLChannel:
         except errors.ReplogError as error:
             raise _translated(error, may_commit=isinstance(command, protocol.RunStatements)) from error
 
+    def _now(self) -> float:
+        """The clock of all deadlines. It stands still while a new leader holds writes back."""
+        return time.monotonic() - self._handover_seconds
+
     def deadline(self) -> float:
-        return time.monotonic() + self._timeout
+        return self._now() + self._timeout
 
     def check(self, deadline: float) -> None:
-        if time.monotonic() > deadline:
+        if self._now() > deadline:
+            message = f"database is locked: {self._holder}" if self._holder else "database is locked"
             self.unlock()
-            raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY database is locked")
+            raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY {message}")
 
     def query(
         self, query: protocol.Query, consistency: Consistency = "linearizable", *, seconds: float = math.inf
@@ -166,12 +185,16 @@ class SQLChannel:
         self.delete_spools()
         deadline = self.deadline()
         while True:
+            began = time.monotonic()
             reply = self._query(query, consistency, self._timeout)
+            self._holder = reply.error if reply.status is Status.LOCKED else ""
             if reply.status in (Status.LOCKED, Status.UNKNOWN_WRITER):
                 self.check(deadline)
             elif reply.status is not Status.RUNNING:
                 return reply
-            elif time.monotonic() > deadline + seconds:
+            elif reply.error == protocol.AWAITS_HANDOVER:
+                self._handover_seconds += time.monotonic() - began
+            elif self._now() > deadline + seconds:
                 raise sqlite3.OperationalError(
                     f"the statement timed out after {self._timeout + seconds:g} s, and nothing was changed;"
                     " raise the timeout, or run it in a transaction"
@@ -222,7 +245,7 @@ class SQLChannel:
             raise
 
     def _dry_run(self, statement: Statement) -> None:
-        steps, deadline = [SQLStep(StepKind.WRITE, statement)], time.monotonic() + 2 * self._timeout
+        steps, deadline = [SQLStep(StepKind.WRITE, statement)], self.deadline() + self._timeout
         reply = SQLReply(Status.STALE)
         while reply.status is Status.STALE:
             self.check(deadline)
@@ -273,19 +296,24 @@ class SQLChannel:
 
     def delete_spools(self) -> None:
         while self._abandoned:
-            self._clean_up(protocol.Fetch(self.serial(), self._abandoned.pop(), None))
+            self._clean_up(protocol.Fetch(self.serial(), self._abandoned.pop(), None), _CLEANUP_SECONDS)
 
     def end_snapshot(self, name: bytes) -> None:
         """Without waiting, since that would add a round trip to each transaction that reads."""
-        request = protocol.pack(self._secret, protocol.Fetch(self.serial(), name, None))
-        with suppress(errors.ReplogError, RuntimeError):  # it also expires
-            self._client._loop_thread.submit(
-                partial(self._client._inner.query, request, "stale", timeout=self._timeout)
-            )
+        self._clean_up(protocol.Fetch(self.serial(), name, None), 0)
 
     def unlock(self) -> None:
-        self._clean_up(protocol.Unlock(0))
+        self.renewal.stop()
+        self._clean_up(protocol.Unlock(self.serial()), _CLEANUP_SECONDS)
 
-    def _clean_up(self, query: protocol.Query) -> None:
-        with suppress(sqlite3.Error):  # locks and spools also expire
-            self._query(query, "stale", _CLEANUP_SECONDS)
+    def _clean_up(self, query: protocol.Query, wait_seconds: float) -> None:
+        """Send a query in the background, so that it survives the cancellation of the caller."""
+        request, timeout = protocol.pack(self._secret, query), wait_seconds or self._timeout
+        try:
+            sent = self._client._loop_thread.submit(
+                partial(self._client._inner.query, request, "stale", timeout=timeout)
+            )
+        except (errors.ReplogError, RuntimeError):  # locks, snapshots and spools also expire
+            return
+        if wait_seconds:
+            self._wait(sent, wait_seconds)

@@ -192,12 +192,13 @@ class Connection:
 
     def rollback(self) -> None:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
-        self._open().delete_spools()
+        channel = self._open()
         transaction, self._transaction = self._transaction, None
         if not self._is_in_script:
             self._definitions = []
         if transaction is not None:
-            transaction.unlock()
+            transaction.unlock()  # first, since a cancelled task may not get past one request
+        channel.delete_spools()
 
     def close(self) -> None:
         """Roll back, and close the connection. Closing twice is harmless."""

@@ -143,7 +143,8 @@ class ClientTransaction:
             raise
         if reply.status is Status.CONFLICT:
             self._fail(
-                "the transaction's snapshot is gone, as after a failover or ten minutes, and a result has changed;"
+                "the transaction's snapshot is gone, and a result has changed; a snapshot ends at a failover, after ten"
+                " minutes, after about 128 MiB of writes, or when 128 newer ones are open;"
                 " a connection that polls needs isolation_level='READ COMMITTED'"
             )
         self._version = reply.version
@@ -178,6 +179,7 @@ class ClientTransaction:
                 after = query.serial, reply.version
             else:
                 self._after, self._snapshot = after, b""  # the node has ended it
+                self._channel.renewal.start(self)
                 self._seconds += time.monotonic() - began
                 return reply
             after, deadline = None, deadline or self._channel.deadline()
@@ -204,6 +206,7 @@ class ClientTransaction:
         while True:
             version = self._after[1] if self._after else self.speculate([]).version
             if self._channel.write(self._writes, version, int(2 * self._seconds)).status is Status.DONE:
+                self._channel.renewal.stop()
                 return
             self._after = None
             self._channel.check(deadline)

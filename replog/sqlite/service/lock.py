@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 IDLE_SECONDS_MAX: Final = 5.0
+"""The driver renews the lock of an open transaction, so only a dead client is this idle."""
 _SHARED_SECONDS_MAX: Final = 1.5
 """A command may never be applied, for example if it is a duplicate."""
 _WRITERS_MAX: Final = 65_536
@@ -26,15 +27,49 @@ class _Claim:
     seen_at: float
     wake: Callable[[], None] | None = None
     is_granted: bool = False
+    granted_at: float = 0.0
+    client: str = "another connection"
+
+
+@dataclass(slots=True)
+class _Writer:
+    expires_at: float = 0.0
+    lock_serial: int = 0
+    """The highest serial of the connection's requests for the lock."""
+    unlock_serial: int = 0
 
 
 class WriteLock:
     def __init__(self) -> None:
         self._queue: dict[bytes, _Claim] = {}
-        self._writers: OrderedDict[bytes, float] = OrderedDict()
+        self._writers: OrderedDict[bytes, _Writer] = OrderedDict()
 
     def is_writer(self, connection: bytes) -> bool:
-        return time.monotonic() < self._writers.get(connection, 0)
+        return connection in self._writers and time.monotonic() < self._writers[connection].expires_at
+
+    def is_overtaken(self, connection: bytes, serial: int, *, unlocks: bool) -> bool:
+        """Record a request, and return whether a later one of the opposite kind has arrived first.
+
+        A request for the lock waits for a read barrier, so the unlock of a cancelled call can
+        overtake it. Drivers before 0.13.0 unlock with the serial 0.
+        """
+        if not serial or (writer := self._writers.get(connection)) is None:
+            return False
+        if unlocks:
+            writer.unlock_serial = max(writer.unlock_serial, serial)
+            return serial < writer.lock_serial
+        writer.lock_serial = max(writer.lock_serial, serial)
+        return serial < writer.unlock_serial
+
+    def name_client(self, connection: bytes, client: str) -> None:
+        if client and connection in self._queue:
+            self._queue[connection].client = "".join(filter(str.isprintable, client[:200]))
+
+    def describe_holder(self) -> str:
+        claim = next(iter(self._queue.values()), None)
+        if claim is None or not claim.is_exclusive:
+            return ""
+        return f"{claim.client} has held the write lock for {time.monotonic() - claim.granted_at:.0f} s"
 
     @property
     def is_contended(self) -> bool:
@@ -62,7 +97,9 @@ class WriteLock:
             self._grant()
 
     def on_applied(self, connection: bytes, *, ends_transaction: bool) -> None:
-        self._writers[connection] = time.monotonic() + _WRITER_SECONDS_MAX
+        if (writer := self._writers.get(connection)) is None:
+            writer = self._writers[connection] = _Writer()
+        writer.expires_at = time.monotonic() + _WRITER_SECONDS_MAX
         self._writers.move_to_end(connection)
         if len(self._writers) > _WRITERS_MAX:
             self._writers.popitem(last=False)
@@ -81,6 +118,7 @@ class WriteLock:
         for position, claim in enumerate(self._queue.values()):
             if claim.is_exclusive and position:
                 return
+            claim.granted_at = claim.granted_at or time.monotonic()
             wake, claim.wake, claim.is_granted = claim.wake, None, True
             if wake:
                 wake()

@@ -24,7 +24,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, final
 
-from replog.cluster_version import VERSION_8
+from replog.cluster_version import VERSION_8, VERSION_11
 from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
@@ -138,9 +138,9 @@ class _DeferredWrite:
         return bool((work := self.job.work) and work.done() and work.exception() is not None)
 
 
-def _resolve(reply: Future[bytes], status: Status) -> None:
+def _resolve(reply: Future[bytes], status: Status, cause: str = "") -> None:
     with suppress(InvalidStateError):
-        reply.set_result(encode(SQLReply(status)))
+        reply.set_result(encode(SQLReply(status, cause)))
 
 
 def _in_place_of(command: bytes) -> bytes:
@@ -382,6 +382,10 @@ class SQLService(SQLiteStateMachine):
         query = protocol.unpack(protocol.QUERIES, request)
         connection, reply = protocol.public_name(connection_of(request)), Future[bytes]()
         self._lock.touch(connection)
+        if isinstance(query, protocol.Unlock | protocol.Speculate | protocol.Share) and self._lock.is_overtaken(
+            connection, query.serial, unlocks=isinstance(query, protocol.Unlock)
+        ):
+            return encode(SQLReply(Status.STALE))
         if isinstance(query, protocol.Unlock):
             if self._lock.is_held_by(connection) and self._speculation is not None:
                 self._submit_query(self._speculation.end, connection)
@@ -401,23 +405,21 @@ class SQLService(SQLiteStateMachine):
             if not self._lock.is_writer(connection) or (is_exclusive and self._handover.redirects(connection)):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
             if not self._may_queue(connection, query):
-                self._waiters.append((clock.monotonic(), reply, Status.RUNNING))
-                return reply
+                return self._hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
             if not is_exclusive and self._is_deferred(connection):
                 is_granted = (job := self._try_deferred(connection, wake)) is not None
             else:
                 self._deferred.pop(connection, None)
                 is_granted = self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake)
+                self._lock.name_client(connection, protocol.holder_in(query))
             if not is_granted:
-                self._waiters.append((clock.monotonic(), reply, Status.LOCKED))
-                return reply
+                return self._hold(reply, Status.LOCKED, self._lock.describe_holder())
             if not (is_exclusive or job):
                 return encode(SQLReply())
             if is_exclusive and not self._handover.is_announced(connection):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
         if job is None and isinstance(query, protocol.Read) and not self._may_hold(len(request)):
-            self._waiters.append((clock.monotonic(), reply, Status.RUNNING))
-            return reply
+            return self._hold(reply, Status.RUNNING)
         job = self._jobs[connection, query.serial] = job or self._start(connection, query)
         _resolve(job.reply, Status.RUNNING)
         job.reply, job.polled_at, job.size_bytes = reply, clock.monotonic(), len(request)
@@ -425,6 +427,11 @@ class SQLService(SQLiteStateMachine):
             work.add_done_callback(job.deliver)
         elif job.reader:
             self._advance(job, job.reader)
+        return reply
+
+    def _hold(self, reply: Future[bytes], status: Status, cause: str = "") -> Future[bytes]:
+        """Delay a reply after which the client repeats its query."""
+        self._waiters.append((clock.monotonic(), reply, status, cause if self._cluster_version >= VERSION_11 else ""))
         return reply
 
     def _may_queue(self, connection: bytes, query: protocol.Speculate | protocol.Share) -> bool:
@@ -600,7 +607,7 @@ class SQLService(SQLiteStateMachine):
         self._speculation: Speculation | None = None
         self._lock, self._handover = WriteLock(), Handover(self._role)
         self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
-        self._waiters: deque[tuple[float, Future[bytes], Status]] = deque()
+        self._waiters: deque[tuple[float, Future[bytes], Status, str]] = deque()
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
         self._snapshots = snapshots.Snapshots(Path(directory, FILE_NAME).absolute())

@@ -139,7 +139,7 @@ def test_an_overtaken_commit_fails_if_a_result_has_changed(auto, connect, no_loc
 def test_writers_wait_for_a_transaction_until_it_is_abandoned(auto, connect, monkeypatch):
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 1000)
     monkeypatch.setattr(machine, "_HOLD_SECONDS", 0.01)
-    connect().execute(INSERT, ["abandoned"])
+    connect().execute(INSERT, ["abandoned"]).connection._channel.renewal.stop()
     for level in (None, "DEFERRED"):
         impatient = connect(isolation_level=level)
         impatient._channel.deadline = lambda: time.monotonic() + 0.05

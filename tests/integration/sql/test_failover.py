@@ -57,7 +57,7 @@ def begin_rival(cluster, db, monkeypatch):
 
     def counted(*arguments):
         reply = request(*arguments)
-        refusals.extend([reply] * (reply.status is protocol.Status.RUNNING))
+        refusals.extend([reply] * (reply.status in (protocol.Status.RUNNING, protocol.Status.LOCKED)))
         if len(refusals) > 1:
             has_tried.set()
         return reply
@@ -157,3 +157,16 @@ def test_the_repetition_of_an_earlier_commit_does_not_end_the_wait(monkeypatch):
     assert not subject.admits(B, resumes=False)
     subject.on_applied(protocol.pack(A, COMMIT), 2)
     assert subject.admits(B, resumes=False)
+
+
+@pytest.mark.long
+def test_an_idle_transaction_claims_the_lock_from_the_new_leader(cluster):
+    db = cluster.connect()
+    db.execute(INSERT, ["idle"])
+    cluster.stop_leader()
+    deadline = time.monotonic() + 30
+    while not cluster.nodes[cluster.leader()]._inner.state_machine._lock.is_held_by(db._channel._name):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+    db.commit()
+    assert column(db) == ["first", "idle"]
