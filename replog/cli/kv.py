@@ -24,7 +24,7 @@ from replog.cli.options import (
 from replog.cli.output import JSON_OPTION, Form, Json, emit_one, print_result, say, write_data
 from replog.client.client import ReplogClient
 from replog.client.requests import Consistency
-from replog.errors import ConfigError
+from replog.errors import CommandFailed, ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import (
     HISTORY_BYTES_MAX,
@@ -41,6 +41,7 @@ from replog.kv.commands import (
     check_key,
     end_of,
 )
+from replog.kv.errors import RevisionCompacted
 from replog.kv.lock import KeyValueLock
 from replog.system import platform
 from replog.validation import parsing
@@ -277,11 +278,23 @@ def watch(
 
 @app.command()
 def compact(
-    revision: Annotated[int, typer.Argument(min=1, help="The oldest revision to keep.")], request: Request = Request()
+    revision: Annotated[
+        int | None, typer.Argument(min=1, help="The oldest revision to keep. Default: the current one.")
+    ] = None,
+    request: Request = Request(),
 ) -> None:
     """Discard the history before REVISION."""
-    ask(request, lambda client: client.compact(revision, timeout=request.timeout))
-    print_result(request.as_json, {"revision": revision})
+
+    async def run(client: KeyValueClient) -> int:
+        oldest = revision or (await client.range(Range(b"\0"), timeout=request.timeout)).revision
+        try:
+            await client.compact(oldest, timeout=request.timeout)
+        except CommandFailed as failure:
+            if revision or failure.kind != RevisionCompacted.__name__:
+                raise
+        return oldest
+
+    print_result(request.as_json, {"revision": ask(request, run)})
 
 
 @app.command(short_help="Configure automatic compaction.")

@@ -9,7 +9,7 @@ from replog.statemachine import ActiveAlarm
 
 _NO_SPACE: Final = (
     "the store has exceeded quota_bytes, and refuses etcd writes that add data: delete keys and run "
-    "`replog kv compact REVISION`, or raise quota_bytes; then run `replog alarm disarm`"
+    "`replog kv compact`, or raise quota_bytes; then run `replog alarm disarm`"
 )
 _CORRUPT: Final = (
     "an operator or a tool has raised it, and the store refuses all etcd writes: find out why, and then run "

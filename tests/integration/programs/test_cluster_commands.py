@@ -196,6 +196,14 @@ def test_the_operators_commands_find_the_cluster_by_its_directory(up: Up) -> Non
     assert up("snapshot", "take").count("127.0.0.1:") == 3
 
 
+def test_the_store_is_compacted_at_its_current_revision_by_default(up: Up) -> None:
+    put = json.loads(up("kv", "put", "compacted", "1", "--json"))
+
+    for _ in range(2):
+        assert json.loads(up("kv", "compact", "--json")) == {"revision": put["revision"]}
+    assert "compacted" in up("kv", "compact", str(put["revision"]), code=1)
+
+
 def test_alarms_are_listed_and_disarmed(up: Up) -> None:
     assert up("alarm", "list") == up("alarm", "disarm") == "no alarm is active"
     kv.ask(Request(directory=str(up.directory)), lambda client: client._execute_as_admin(Alarm(7, 2, True), 10))

@@ -33,6 +33,7 @@ pytestmark = [pytest.mark.long, pytest.mark.xdist_group("manual")]
 ONLINE = (
     "kv put", "kv get", "kv scan", "kv keep", "kv lock", "status", "scrub", "transfer-leader", "member list",
     "snapshot take", "backup create", "backup list", "backup verify", "backup log", "backup restore",
+    "alarm list", "alarm disarm", "kv compact",
 )  # fmt: skip
 OFFLINE = (
     "recover", "reset", "moved", "config check", "snapshot list", "snapshot export", "snapshot import",
@@ -204,10 +205,10 @@ def test_commands_for_a_stopped_node(name, backup, lines, run, monkeypatch):
         make_log(Path("old"), first=990)
         values = {
             "data|(?<=dump )DIR": "new" if name == "wal init" else "old",
-            "DIR|DATA_DIR|/var/lib/replog": "node",
+            "DIR|DATA_DIR|/var/lib/replog|/srv/copy": "node",
             r"/etc/replog/replog\.toml": "node.toml",
         }
-        run(re.sub(r"10\.1\.0\.\d:7000", lambda _: f"127.0.0.1:{free_ports(1)[0]}", line), values)
+        run(re.sub(r"10\.(1\.0|0\.9)\.\d:7000", lambda _: f"127.0.0.1:{free_ports(1)[0]}", line), values)
 
 
 @pytest.mark.parametrize("name", CERTIFICATES)
