@@ -27,7 +27,7 @@ from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
 from replog.validation.arguments import WrongArgument, check_number
 
 _T = TypeVar("_T")
-_POSITION: Final = re.compile(r"(?:([0-9a-f]{32}):)?([0-9]{1,19})")
+_POSITION: Final = re.compile(r"([0-9a-f]{32})?:([0-9]{1,19})")
 _RETRY_SECONDS: Final = 0.2
 
 
@@ -57,7 +57,7 @@ class Change:
 
         Unlike `index`, it is refused by a cluster that was recreated, recovered or restored since.
         """
-        return f"{self.history_id}:{self.index}" if self.history_id else str(self.index)
+        return f"{self.history_id}:{self.index}"
 
     def __str__(self) -> str:
         given = ", ".join(f"{name}={value!r}" for name, value in self.arguments.items())

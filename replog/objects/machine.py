@@ -402,10 +402,10 @@ class ObjectMachine(VersionedStateMachine):
             return hosted.runner(method, arguments)._replace(function=partial(_refuse, method.name))
         if method.undo and self._checked.get(method.name, 0) < CHECKED_CALLS:
             runner = hosted.runner(method, arguments, partial(self._check_call, hosted, method))
-            return runner._replace(function=partial(self._run_checked, hosted, method))
+            return runner._replace(function=partial(self._replog_run_checked, hosted, method))
         return hosted.runner(method, arguments)
 
-    def _run_checked(self, hosted: Hosted, method: ObjectMethod, *arguments: Any) -> Any:
+    def _replog_run_checked(self, hosted: Hosted, method: ObjectMethod, *arguments: Any) -> Any:
         hosted.prepare_check(method, self._checked.get(method.name, 0) + 1)
         return method.run(*arguments)
 

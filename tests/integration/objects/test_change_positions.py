@@ -29,7 +29,7 @@ def test_a_saved_position_resumes_in_its_own_cluster_and_in_no_other(is_embedded
             reader = cluster.nodes["n1"] if is_embedded else client
             changes = await take(reader.changes(since=since), 3)
             assert await take(reader.changes(since=f"{changes[0].position}\n"), 2) == changes[1:]
-            assert await take(reader.changes(since=str(changes[0].index)), 2) == changes[1:]
+            assert await take(reader.changes(since=changes[0].index), 2) == changes[1:]
             with pytest.raises(TypeError, match="the `position` of a change"):
                 reader.changes(since="latest")
             return changes[-1].position

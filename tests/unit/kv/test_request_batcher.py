@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -81,6 +82,9 @@ class FakeApi:
     def spawn(self, work: Any) -> Any:
         self.task = asyncio.get_running_loop().create_task(work)
         return self.task
+
+    def awaiting_commits(self) -> Any:
+        return nullcontext()
 
     async def until_known(self, revision: int) -> None:
         assert revision == 9
