@@ -286,7 +286,7 @@ def compact(
     """Discard the history before REVISION."""
 
     async def run(client: KeyValueClient) -> int:
-        oldest = revision or (await client.range(Range(b"\0"), timeout=request.timeout)).revision
+        oldest = revision or (await client.range(Range(key=b"\0"), timeout=request.timeout)).revision
         try:
             await client.compact(oldest, timeout=request.timeout)
         except CommandFailed as failure:

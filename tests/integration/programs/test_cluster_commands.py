@@ -201,7 +201,7 @@ def test_the_store_is_compacted_at_its_current_revision_by_default(up: Up) -> No
 
     for _ in range(2):
         assert json.loads(up("kv", "compact", "--json")) == {"revision": put["revision"]}
-    assert "compacted" in up("kv", "compact", str(put["revision"]), code=1)
+    assert "RevisionCompacted" in up("kv", "compact", str(put["revision"]), code=2)
 
 
 def test_alarms_are_listed_and_disarmed(up: Up) -> None:
