@@ -10,7 +10,6 @@ of memory for an absurd size. In doubt the node is short, so the error becomes n
 from __future__ import annotations
 
 import os
-import shutil
 import sqlite3
 import tempfile
 import time
@@ -21,6 +20,7 @@ from threading import Event, Thread
 from typing import Final
 
 from replog.errors import LocalFailure, StateCorrupt
+from replog.filesystem import free_bytes
 from replog.sqlite.budget import TICK_STEPS
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.rowids import quoted
@@ -172,7 +172,7 @@ class DiskWatch:
 
 def free_bytes_in(directory: Path) -> int:
     try:
-        return shutil.disk_usage(directory).free
+        return free_bytes(str(directory))
     except OSError:
         return 0
 

@@ -6,12 +6,12 @@ Free pages are returned by an incremental vacuum, since VACUUM may change rowids
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from replog.errors import DiskFull
+from replog.filesystem import free_bytes
 
 _MARGIN_BYTES_MAX: Final = 128 << 20
 
@@ -62,9 +62,8 @@ def is_full(error: BaseException | None) -> bool:
 
 
 def _require(path: Path, size_bytes: int, purpose: str) -> None:
-    free_bytes = shutil.disk_usage(path.parent).free
-    if free_bytes < size_bytes:
-        raise DiskFull(f"{path}: {purpose} needs {size_bytes:,} bytes, but only {free_bytes:,} are free")
+    if (left_bytes := free_bytes(str(path.parent))) < size_bytes:
+        raise DiskFull(f"{path}: {purpose} needs {size_bytes:,} bytes, but only {left_bytes:,} are free")
 
 
 def _size(path: Path) -> int:

@@ -22,12 +22,12 @@ from functools import partial
 from hashlib import sha256
 from operator import length_hint
 from pathlib import Path
-from shutil import disk_usage
 from threading import Lock, RLock
 from typing import IO, Any, Final
 
 from msgspec import msgpack
 
+from replog.filesystem import free_bytes
 from replog.sqlite.catalog import compiled
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
@@ -162,7 +162,7 @@ class Spools:
     def check_space(self, added_bytes: int) -> None:
         """The log may be on the same disk, so results must never fill it."""
         used = sum(spool.size for spool in [*self._spools.values()])
-        if 4 * (used + added_bytes) > used + disk_usage(tempfile.gettempdir()).free:
+        if 4 * (used + added_bytes) > used + free_bytes(tempfile.gettempdir()):
             raise OSError("results would take over a quarter of the free space in the node's temporary directory")
 
     def append(self, name: bytes, data: bytes | bytearray) -> None:

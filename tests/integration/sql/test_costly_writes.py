@@ -297,7 +297,7 @@ def test_a_statement_ends_before_the_disk_is_full(auto, connect, has_started, mo
 
 @pytest.mark.parametrize("level", [None, "DEFERRED"])
 def test_a_write_that_no_checkpoint_could_store_is_refused(level, auto, connect, monkeypatch):
-    monkeypatch.setattr(space, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=10**7)))
+    monkeypatch.setattr(space, "free_bytes", lambda _: 10**7)
     with connect(isolation_level=level) as db:
         db.execute("INSERT INTO other VALUES (zeroblob(2e6))")
         with pytest.raises(sqlite3.OperationalError, match="disk is full"):

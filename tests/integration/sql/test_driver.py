@@ -10,7 +10,6 @@ import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -228,7 +227,7 @@ def test_a_lost_result_never_seems_complete(auto, monkeypatch):
 
 
 def test_results_do_not_fill_the_disk(auto, monkeypatch):
-    monkeypatch.setattr(reads, "disk_usage", lambda _: SimpleNamespace(free=4 << 20))
+    monkeypatch.setattr(reads, "free_bytes", lambda _: 4 << 20)
     with pytest.raises(sqlite3.OperationalError, match="free space"):
         auto.execute(LARGE)
 
