@@ -75,6 +75,11 @@ _RTREE_SUFFIXES: Final = ("_node", "_parent", "_rowid")
 _SCHEMA_PRAGMAS: Final = {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"}
 _INTERNAL_PRAGMAS: Final = {"data_version", "page_size"}
 """Full-text and R*Tree indexes read these."""
+_DIAGNOSTIC_PRAGMAS: Final = {
+    *("quick_check", "integrity_check", "table_list", "compile_options"),
+    *("page_count", "freelist_count", "schema_version"),
+}
+"""These describe one node's file or SQLite, so only a query may read them."""
 _PHYSICAL_TABLES: Final = {RECORD_TABLE, "dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_memstat"}
 _TRANSACTIONS: Final = "each command is one transaction; raise an exception to roll it back"
 _TOKENIZER: Final = "fts3_tokenizer(): it reads and sets memory addresses"
@@ -647,6 +652,8 @@ class Database:
         return is_drop and action == sqlite3.SQLITE_READ and not first.startswith("sqlite_")
 
     def _allows_pragma(self, name: str, value: str) -> bool:
+        if self._mode == "query" and name in _DIAGNOSTIC_PRAGMAS:
+            return not (value and name == "schema_version")
         if name == "quick_check":  # ADD COLUMN uses it to check a new constraint
             return has_keyword(self._sql, r"^[\s;]*ALTER\b")
         if self._mode == "query" or self._cluster_version >= VERSION_6:

@@ -8,9 +8,11 @@ from typing import Any, Final
 
 from sqlalchemy import exc
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine import URL, Connection
 
 from replog.sqlite import dbapi
+from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import OWN_TABLES
 
 _LEVELS: Final = {
@@ -19,9 +21,11 @@ _LEVELS: Final = {
     "READ COMMITTED": "READ COMMITTED",
     "AUTOCOMMIT": None,
 }
+_WITHOUT_EFFECT: Final = ("check_same_thread", "cached_statements", "uri")
+"""Applications pass these arguments of `sqlite3.connect`, which change no result."""
 _USAGE: Final = (
     "write sqlite+replog://host:port?endpoints=host:port,host:port&isolation_level=READ+COMMITTED"
-    "&tls=DIRECTORY&timeout=30&cluster_id=ID"
+    "&foreign_keys=off&tls=DIRECTORY&timeout=30&cluster_id=ID"
 )
 
 
@@ -32,6 +36,7 @@ class ReplogDialect(SQLiteDialect):
     default_paramstyle = "qmark"
     supports_statement_cache = True
     returns_native_bytes = True
+    colspecs = SQLiteDialect_pysqlite.colspecs  # they honour `native_datetime`
     _url_autocommits = False
 
     @classmethod
@@ -48,7 +53,7 @@ class ReplogDialect(SQLiteDialect):
         if url.host:
             host = f"[{url.host}]" if ":" in url.host else url.host
             addresses.insert(0, f"{host}:{url.port}" if url.port else host)
-        if unknown := sorted(options.keys() - {"tls", "timeout", "cluster_id", "isolation_level"}):
+        if unknown := sorted(options.keys() - {"tls", "timeout", "cluster_id", "isolation_level", "foreign_keys"}):
             raise exc.ArgumentError(f"unknown option {unknown[0]!r} in the URL; {_USAGE}")
         if url.username or url.password or url.database or not addresses:
             raise exc.ArgumentError(f"the URL needs an address, and has no user or database name; {_USAGE}")
@@ -57,6 +62,8 @@ class ReplogDialect(SQLiteDialect):
                 options["timeout"] = float(options["timeout"])
             except ValueError:
                 raise exc.ArgumentError(f"timeout is {options['timeout']!r}; it must be in seconds") from None
+        if options.get("foreign_keys", "on").lower() not in BOOLEANS:
+            raise exc.ArgumentError(f"foreign_keys is {options['foreign_keys']!r}; it must be on or off")
         if "isolation_level" in options:
             level = options["isolation_level"].upper().replace("_", " ")
             if level not in _LEVELS:
@@ -65,7 +72,16 @@ class ReplogDialect(SQLiteDialect):
         return [",".join(addresses)], options
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
-        options.pop("check_same_thread", None)  # many applications pass it for `sqlite3`
+        options = {name: value for name, value in options.items() if name not in _WITHOUT_EFFECT}
+        foreign_keys = options.pop("foreign_keys", None)
+        if not options.get("detect_types"):
+            self.native_datetime = False  # without converters, the driver returns dates as text
+        connection = self._connect(*arguments, **options)
+        if foreign_keys is not None:
+            connection._settings.pragma("foreign_keys", str(foreign_keys).lower())
+        return connection
+
+    def _connect(self, *arguments: Any, **options: Any) -> dbapi.Connection:
         return dbapi.connect(*arguments, **options)
 
     def on_connect(self) -> Callable[[Any], None]:

@@ -252,10 +252,16 @@ def describe(error: sqlite3.Error) -> str:
 _KINDS: Final[list[type[sqlite3.Error]]] = [RefusedSQL, sqlite3.InterfaceError, sqlite3.DatabaseError]
 ERRORS: Final = {each.__name__: each for each in _KINDS + sqlite3.DatabaseError.__subclasses__()}
 _REMEDY_FOR_SUBCLASSES: Final = re.compile(r", (?:or|and) call Database\.(?:allow_steps|set_clock)[a-z ]*$")
+_ROLLBACK_REMEDIES: Final = (
+    "use ABORT; each command is one transaction; raise an exception to roll it back",
+    "use ABORT, and call rollback() when the statement fails",
+)
+"""The advice for a state machine's author, which is part of a frozen result, and for a client."""
 
 
 def error_of(description: str) -> sqlite3.Error:
     kind, code, name, message = description.split(" ", 3)
-    error = ERRORS.get(kind, sqlite3.DatabaseError)(_REMEDY_FOR_SUBCLASSES.sub("", message))
+    message = _REMEDY_FOR_SUBCLASSES.sub("", message).replace(*_ROLLBACK_REMEDIES)
+    error = ERRORS.get(kind, sqlite3.DatabaseError)(message)
     error.sqlite_errorcode, error.sqlite_errorname = int(code), name
     return error

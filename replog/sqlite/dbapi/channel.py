@@ -104,6 +104,9 @@ class SQLChannel:
         """How long new leaders have held this connection back."""
         self._holder = ""
         """Describes the transaction for which this connection has last waited."""
+        self.is_interrupted = False
+        """Any thread may set this, to end the query that is waiting."""
+        self.progress_handler: Callable[[], object] | None = None
         self._abandoned: list[bytes] = []
         """Spools to delete later, because the garbage collector must not block."""
 
@@ -183,7 +186,7 @@ class SQLChannel:
     ) -> SQLReply:
         """Wait for the lock until the timeout, and `seconds` longer for the statement."""
         self.delete_spools()
-        deadline = self.deadline()
+        deadline, self.is_interrupted = self.deadline(), False
         while True:
             began = time.monotonic()
             reply = self._query(query, consistency, self._timeout)
@@ -199,6 +202,10 @@ class SQLChannel:
                     f"the statement timed out after {self._timeout + seconds:g} s, and nothing was changed;"
                     " raise the timeout, or run it in a transaction"
                 )
+            if self.is_interrupted or (self.progress_handler and self.progress_handler()):
+                if not isinstance(query, protocol.Read | protocol.Fetch):
+                    self.unlock()  # the node then interrupts the statement
+                raise error_of(f"OperationalError {sqlite3.SQLITE_INTERRUPT} SQLITE_INTERRUPT interrupted")
             if reply.status is Status.UNKNOWN_WRITER:
                 self._propose(protocol.Hello())
                 consistency = "linearizable"

@@ -17,6 +17,7 @@ from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
 from replog.sqlite import unsupported
 from replog.sqlite.database import Parameters
+from replog.sqlite.dbapi import conversion, schema_copy
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.dumps import is_maintenance
 from replog.sqlite.dbapi.emulation import LAST_ROWID, legacy_rename, renames_table, with_last_rowid
@@ -61,6 +62,7 @@ def connect(
     isolation_level: str | None = "DEFERRED",
     cluster_id: str = "",
     tls: Tls = None,
+    detect_types: int = 0,
 ) -> Connection:
     """Connect to a cluster that runs `SQLService`.
 
@@ -69,9 +71,10 @@ def connect(
     - `timeout`: how many seconds a call waits for a leader, the write lock, a dry run or a commit.
     - `isolation_level`: see `Connection.isolation_level`.
     - `cluster_id`, `tls`: as for `replog.ReplogClient`. They apply only to addresses.
+    - `detect_types`: as for `sqlite3.connect`. `PARSE_DECLTYPES` adds a round trip to each query.
     """
     connection = Connection(open_channel(cluster, timeout=timeout, cluster_id=cluster_id, tls=tls))
-    connection.isolation_level = isolation_level
+    connection.isolation_level, connection._settings.detect_types = isolation_level, detect_types
     connection._open().greet()
     return connection
 
@@ -106,6 +109,10 @@ class Connection:
 
     row_factory: Callable[[Cursor, tuple[Any, ...]], Any] | None = None
     """Converts the rows of new cursors, as in `sqlite3`. It may be `sqlite3.Row`."""
+    text_factory: Callable[[bytes], Any] = str
+    """Converts the UTF-8 of each text in a result, as in `sqlite3`."""
+    total_changes = 0
+    """The sum of `rowcount` over this connection's writes, which omits the changes of triggers."""
 
     def __init__(self, _channel: SQLChannel, /) -> None:
         self._channel: SQLChannel | None = _channel
@@ -119,6 +126,7 @@ class Connection:
         self._definitions: list[str] = []
         """The schema changes that have not been checked for objects that will fail."""
         self._is_in_script = False
+        self._trace: Callable[[str], object] | None = None
 
     @property
     def isolation_level(self) -> str | None:
@@ -178,6 +186,38 @@ class Connection:
 
     def create_collation(self, name: str, compare: object, /) -> None:
         """Accept a definition as `sqlite3` does. A statement that needs the collation fails."""
+        if (name := name.upper()) == "BINARY":
+            raise sqlite3.NotSupportedError("the SQL service cannot replace BINARY, the collation of all text")
+        if compare is None:
+            self._settings.collations.discard(name)
+        elif name in ("NOCASE", "RTRIM"):  # a node reports any other as missing
+            self._settings.collations.add(name)
+
+    def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
+        """Call a function with the text of each statement, without the values of its parameters."""
+        self._trace = trace_callback
+
+    def set_progress_handler(self, progress_handler: Callable[[], object] | None, n: int) -> None:
+        """Call a function twice a second while a statement waits. A true result interrupts it."""
+        self._open().progress_handler = progress_handler if n > 0 else None
+
+    def interrupt(self) -> None:
+        """From any thread, make a statement that is running raise `OperationalError`."""
+        if channel := self._channel:
+            channel.is_interrupted = True
+
+    def set_authorizer(self, authorizer_callback: object) -> None:
+        """Accept only `None`, since the nodes cannot ask a client for permission."""
+        if authorizer_callback is not None:
+            raise sqlite3.NotSupportedError("the SQL service cannot call the function of set_authorizer")
+
+    def enable_load_extension(self, enable: bool, /) -> None:
+        """Does nothing. The nodes load no extensions."""
+
+    def getlimit(self, category: int, /) -> int:
+        """A limit of this process's SQLite, which is that of the nodes if they have the same."""
+        with closing(sqlite3.connect(":memory:")) as local:
+            return local.getlimit(category)
 
     def commit(self) -> None:
         """Make the transaction durable on a majority. If this raises, call `rollback`.
@@ -257,13 +297,27 @@ class Connection:
             self._ends_at_release = level is None
         return self._transaction
 
+    def _schema(self) -> schema_copy.Schema:
+        return tuple(self._open().rows(self._run(unsupported.SCHEMA_QUERY, "read", [])))
+
+    def _prepared(self, sql: str, kind: str) -> str:
+        """Return the SQL to send under this connection's settings, or raise if it must not run."""
+        self._settings.check_against_schema(sql, kind, self._schema)
+        return self._settings.applied_to(sql, kind)
+
+    def _traced(self, sql: str) -> None:
+        if self._trace is not None:
+            with suppress(Exception):  # as in `sqlite3`
+                self._trace(sql)
+
     def _execute(self, sql: str, bindings: Bindings) -> SQLReply:
         kind, argument = classify(sql)
+        self._traced(sql)
         if kind not in ("read", "write", "definition", "drop_table"):
             return self._control(kind, argument)
         if kind == "definition" and self._settings.skips_maintenance and is_maintenance(sql):
             return SQLReply()
-        sql = self._settings.applied_to(sql, kind)
+        sql = self._prepared(sql, kind)
         if kind == "definition" and self._settings.switches["legacy_alter_table"] and renames_table(sql):
             return self._rename_as_legacy(sql)
         if kind != "definition" and self._last_rowid is not None and "last_insert_rowid" in sql.lower():
@@ -272,6 +326,7 @@ class Connection:
             reply.columns = tuple([name.replace(value, LAST_ROWID) for name in reply.columns])
         else:
             reply = self._run(sql, kind, bindings)
+        self.total_changes += max(reply.rowcount, 0)
         if reply.lastrowid is not None:
             self._last_rowid = reply.lastrowid
         if kind == "definition":
@@ -359,33 +414,49 @@ class Cursor:
     rowcount = -1
     """The number of rows that an INSERT, UPDATE or DELETE has changed."""
     lastrowid: int | None = None
-    """The last rowid that `execute` has inserted on this cursor."""
+    """As in `sqlite3`, the last rowid that the connection had inserted when `execute` returned."""
 
     def __init__(self, connection: Connection, /) -> None:
         self.connection = connection
         self.row_factory = connection.row_factory
         self._rows: Iterator[Any] | None = iter(())
+        self._convert: Callable[[tuple[Any, ...]], tuple[Any, ...]] | None = None
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
         """Run one statement, with parameters for `?` or `:name`. If it fails, it has no effect."""
         self._reset()
         reply = self.connection._execute(sql, bindings_of(parameters))
+        self._choose_conversion(sql, reply)
         self.description = tuple([(name, None, None, None, None, None, None) for name in reply.columns]) or None
         self.rowcount = reply.rowcount
-        self.lastrowid = self.lastrowid if reply.lastrowid is None else reply.lastrowid
+        self.lastrowid = self.lastrowid if self.connection._last_rowid is None else self.connection._last_rowid
         self._rows = self.connection._open().rows(reply) if reply.more else iter(reply.rows)
         return self
+
+    def _choose_conversion(self, sql: str, reply: SQLReply) -> None:
+        connection, self._convert = self.connection, None
+        detect_types = connection._settings.detect_types
+        if not reply.columns or not (detect_types or connection.text_factory is not str):
+            return
+        has_types = detect_types & sqlite3.PARSE_DECLTYPES and reply.rows and classify(sql)[0] == "read"
+        declared = schema_copy.declared_types(connection._schema(), sql) if has_types else ()
+        converters = conversion.converters_of(reply.columns, declared, detect_types)
+        self._convert = partial(conversion.converted, converters, connection.text_factory)
+        if detect_types & sqlite3.PARSE_COLNAMES:
+            reply.columns = tuple(map(conversion.without_type, reply.columns))
 
     def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Self:
         """Run an INSERT, UPDATE or DELETE for each item. If one fails, none has an effect."""
         self._reset()
         if (kind := classify(sql)[0]) not in ("write", "definition"):
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        sql = self.connection._settings.applied_to(sql, kind)
+        self.connection._traced(sql)
+        sql = self.connection._prepared(sql, kind)
         parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._keys_off
         if write_verb(keywords(sql)) == "INSERT":
             self.connection._last_rowid = None
         self.rowcount = self.connection._execute_many(statement_of(sql, part, keys_off=keys_off) for part in parts)
+        self.connection.total_changes += max(self.rowcount, 0)
         return self
 
     def executescript(self, script: str, /) -> Self:
@@ -432,6 +503,8 @@ class Cursor:
         except (sqlite3.Error, KeyboardInterrupt):
             self.close()  # or the result would seem complete at the next call
             raise
+        if self._convert is not None:
+            row = self._convert(row)
         if factory is None:
             return row
         is_row = isinstance(factory, type) and issubclass(factory, sqlite3.Row)

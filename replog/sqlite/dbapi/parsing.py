@@ -29,11 +29,11 @@ _CONTROL: Final = {
 }
 _SETTINGS: Final = (
     rf"""{_PRAGMA}({"|".join(SWITCHES)})(?:\s*[=(]\s*['"]?({"|".join(BOOLEANS)})['"]?\s*\)?)?""",
-    rf"""{_PRAGMA}({"|".join([*TUNING, *MAINTENANCE])})(?:\s*[=(]\s*['"]?([^;'")\s]*)[^;]*)?""",
+    rf"""{_PRAGMA}({"|".join([*TUNING, *MAINTENANCE, "database_list"])})(?:\s*[=(]\s*['"]?([^;'")\s]*)[^;]*)?""",
 )
 _DEFAULTS: Final = (
     rf"""{_PRAGMA}(?:page_size\s*=\s*\d+|encoding\s*=\s*['"]?UTF-?8['"]?"""
-    r"|(?:recursive_triggers|ignore_check_constraints)\s*=\s*(?:0|off|no|false))"
+    r"|ignore_check_constraints\s*=\s*(?:0|off|no|false))"
 )
 """These assignments ask for what the service does anyway, or have no effect on an existing file."""
 _DEFINITIONS: Final = (

@@ -3,18 +3,31 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
 from typing import Final
 
+from replog.sqlite.dbapi import schema_copy
 from replog.sqlite.dbapi.like import with_case_sensitive_like
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import SQLReply, error_of
 from replog.sqlite.statements import tokens
+from replog.text.loggers import named_logger
 
-SWITCHES: Final = {"foreign_keys": True, "case_sensitive_like": False, "legacy_alter_table": False, "query_only": False}
+SWITCHES: Final = {
+    "foreign_keys": True,
+    "case_sensitive_like": False,
+    "legacy_alter_table": False,
+    "query_only": False,
+    "recursive_triggers": False,
+}
 """The pragmas that change results, with their defaults."""
 TUNING: Final[dict[str, int | str]] = {
     "analysis_limit": 0,
+    "application_id": 0,
     "auto_vacuum": 2,
+    "automatic_index": 1,
     "busy_timeout": 0,
     "cache_size": -2000,
     "cache_spill": 1,
@@ -25,6 +38,7 @@ TUNING: Final[dict[str, int | str]] = {
     "locking_mode": "normal",
     "mmap_size": 0,
     "read_uncommitted": 0,
+    "secure_delete": 0,
     "synchronous": 2,
     "temp_store": 0,
     "threads": 0,
@@ -36,10 +50,21 @@ MAINTENANCE: Final = ("optimize", "shrink_memory", "incremental_vacuum", "wal_ch
 """The nodes do this work by themselves."""
 _ECHOED: Final = {
     *("analysis_limit", "busy_timeout", "journal_mode", "journal_size_limit"),
-    *("locking_mode", "mmap_size", "threads", "wal_autocheckpoint"),
+    *("locking_mode", "mmap_size", "secure_delete", "threads", "wal_autocheckpoint"),
 }
 """SQLite returns a row for an assignment to these."""
+_NOT_HONOURED: Final = {
+    "application_id": "the value is not stored, so only this connection sees it; user_version is stored",
+    "secure_delete": "deleted data stays in the nodes' files, logs and backups",
+}
+"""Assigning to these changes no query's result, but the program may rely on it in other ways."""
+_log: Final = named_logger("replog")
 _BEFORE_TABLE: Final = {"into", "table", "exists", "references", "view", "with", "recursive", "."}
+
+
+@cache
+def _warn_once(pragma: str) -> None:
+    _log.warning("the SQL service cannot honour PRAGMA %s: %s", pragma, _NOT_HONOURED[pragma])
 
 
 class ConnectionSettings:
@@ -47,6 +72,9 @@ class ConnectionSettings:
         self.switches = dict(SWITCHES)
         self.functions: set[str] = set()
         """The names that the program has defined, in lower case."""
+        self.collations: set[str] = set()
+        """The built-in collations that the program has replaced, in upper case."""
+        self.detect_types = 0
         self.requires_keys = False
         """The program itself has turned foreign keys on. In SQLite they are off by default."""
         self.skips_maintenance = False
@@ -70,8 +98,13 @@ class ConnectionSettings:
             if name == "foreign_keys":
                 self.requires_keys = BOOLEANS[value]
             return SQLReply()
-        if value.removeprefix("-").isdecimal() and isinstance(TUNING[name], int):
-            self._tuning[name] = int(value)
+        if name == "database_list":
+            return SQLReply(columns=("seq", "name", "file"), rows=[(0, "main", "")])
+        if name in _NOT_HONOURED and value and BOOLEANS.get(value, True):
+            _warn_once(name)
+        if name != "secure_delete" and isinstance(TUNING[name], int):
+            with suppress(ValueError):
+                self._tuning[name] = int(value, 16 if value.startswith("0x") else 10)
         return SQLReply(columns=(name,), rows=[(self._tuning[name],)]) if not value or name in _ECHOED else SQLReply()
 
     def define(self, name: str, definition: object) -> None:
@@ -90,6 +123,21 @@ class ConnectionSettings:
         if self.switches["case_sensitive_like"] and kind in ("read", "write"):
             return with_case_sensitive_like(sql)
         return sql
+
+    def check_against_schema(self, sql: str, kind: str, read_schema: Callable[[], schema_copy.Schema]) -> None:
+        """Raise if a setting that the nodes lack could change what this statement does."""
+        for name in self.collations if kind in ("read", "write") else ():
+            if schema_copy.uses_collation(read_schema(), sql, name):
+                raise sqlite3.NotSupportedError(
+                    f"the statement uses the collation {name}, which this program has replaced; the SQL service"
+                    " cannot run a client's collations, so store a sort key that the program computes"
+                )
+        may_recurse = kind == "write" and self.switches["recursive_triggers"]
+        if may_recurse and (trigger := schema_copy.recursive_trigger(read_schema(), sql)):
+            raise sqlite3.NotSupportedError(
+                f"PRAGMA recursive_triggers would change when this statement runs the trigger {trigger},"
+                " and the SQL service does not support it; turn the pragma off"
+            )
 
     def _check_calls(self, sql: str) -> None:
         """A node would not report a function that replaces a built-in one, such as `lower`."""

@@ -44,7 +44,7 @@ from replog.sqlite.space import is_full
 from replog.sqlite.statements import has_keyword
 from replog.sqlite.transaction import OpenTransaction
 from replog.statemachine import Checkpoint, Digest, MachineKind, _answer_each
-from replog.types import CommandError, Entry, Index, Term, Time
+from replog.types import CommandError, Declined, Entry, Index, Term, Time
 
 _T = TypeVar("_T")
 QUICK_SECONDS: Final = 0.025
@@ -146,6 +146,11 @@ def _resolve(reply: Future[bytes], status: Status, cause: str = "") -> None:
 def _in_place_of(command: bytes) -> bytes:
     """What the leader logs for a command that must wait. Its result makes the client repeat it."""
     return protocol.pack(connection_of(command), protocol.Hello())
+
+
+def _unlogged(error: CommandError) -> CommandError:
+    """An SQL error is the client's to handle, and no fault of the node."""
+    return Declined(error.kind, error.message) if isinstance(error.cause, protocol.SQLFailed) else error
 
 
 def _resumes(query: protocol.Speculate) -> bool:
@@ -296,12 +301,14 @@ class SQLService(SQLiteStateMachine):
             self._batch_began_at = clock.monotonic() - (self._speculation.seconds if rehearsal else 0)
         outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
         is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS
-        self._on_applied(term, payloads, outcomes)
+        outcomes = self._on_applied(term, payloads, outcomes)
         if outcomes and is_long:
             self._wanted = self._changes
         return outcomes
 
-    def _on_applied(self, term: Term, payloads: Sequence[bytes], outcomes: list[_T]) -> list[_T]:
+    def _on_applied(
+        self, term: Term, payloads: Sequence[bytes], outcomes: list[bytes | CommandError]
+    ) -> list[bytes | CommandError]:
         for payload in payloads[: len(outcomes)]:
             self._gate.on_applied(payload)
             self._handover.on_applied(payload, term)
@@ -313,7 +320,7 @@ class SQLService(SQLiteStateMachine):
                 connection
             ):  # the driver of an embedded follower sends no query here
                 self._try_deferred(connection)
-        return outcomes
+        return [each if isinstance(each, bytes) else _unlogged(each) for each in outcomes]
 
     def _submit(self, work: Callable[[], _T]) -> Future[_T]:
         """Commands, checkpoints and digests must never see a speculation."""
