@@ -252,7 +252,7 @@ class SQLChannel:
             raise
 
     def _dry_run(self, statement: Statement) -> None:
-        steps, deadline = [SQLStep(StepKind.WRITE, statement)], self.deadline() + self._timeout
+        steps, deadline = [SQLStep(StepKind.WRITE, statement)], self._now() + 2 * self._timeout
         reply = SQLReply(Status.STALE)
         while reply.status is Status.STALE:
             self.check(deadline)
