@@ -71,6 +71,7 @@ class EventLog(Proxy[events.EventLog]):
     info = blocking(events.EventLog.info)
     consumer = proxying(events.EventLog.consumer, lambda: Consumer)
     consumers = blocking(events.EventLog.consumers)
+    reset_consumer = blocking(events.EventLog.reset_consumer)
     delete_consumer = blocking(events.EventLog.delete_consumer)
     set_retention = blocking(events.EventLog.set_retention)
 

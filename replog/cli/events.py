@@ -152,6 +152,17 @@ def consumers(request: Request = Request()) -> None:
             _print(request, [(asdict(each), [field.encode() for field in fields])])
 
 
+@events.command("reset-consumer")
+def reset_consumer(
+    name: Annotated[str, typer.Argument(help="The consumer's name.")], start: Start = None, request: Request = Request()
+) -> None:
+    """Rewind a named consumer to the oldest retained record, or move it to --start."""
+    with _connected(request) as log:
+        if not log.reset_consumer(name, start=start):
+            raise NegativeAnswer(f"there is no consumer {name!r}")
+    print_result(request.as_json, {"reset": name}, f"reset the consumer {name}")
+
+
 @events.command("delete-consumer")
 def delete_consumer(
     name: Annotated[str, typer.Argument(help="The consumer's name.")], request: Request = Request()
@@ -184,12 +195,13 @@ def retention(
     """Limit the log by age or size. A limit that is not given stays as it is."""
     limits: dict[str, Any] = {}
     for name, text, parse in (("max_age", max_age, values.duration(0.001)), ("max_bytes", max_size, values.size(1))):
+        if text is not None and text.strip()[-1:].isdigit():  # `7` for seven days would remove almost everything
+            raise typer.BadParameter(f"{text} needs a unit, as in 7d or 10GiB")
         if text is not None:
             limits[name] = None if text.strip().lower() == "unlimited" else parse(text)
     with _connected(request) as log:
         if limits:
-            before = log.info()
-            log.set_retention(**{"max_age": before.max_age, "max_bytes": before.max_bytes, **limits})
+            log.set_retention(**limits)
         _print_info(request, log.info())
 
 

@@ -34,7 +34,8 @@ class RecordsRemoved(ReplogError):
     """Retention has removed records that the reader has not seen.
 
     The log now begins at `first_position`. For a read of one stream, `first_version` is the version
-    at which that stream now begins; otherwise it is `None`. To accept the loss, read from there.
+    at which that stream now begins; otherwise it is `None`. To accept the loss, read from there,
+    or call `reset_consumer` for a named consumer.
     """
 
     def __init__(self, first_position: int, first_version: int | None = None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import datetime, timedelta
+from types import EllipsisType
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder
@@ -152,23 +153,33 @@ class EventLog:
     def consumer(
         self,
         name: str,
-        stream: str | None = None,
+        stream: str | None,
         *,
         start: int | None = None,
         ttl: float = 10.0,
         idle_timeout: float | None = None,
     ) -> Consumer:
-        """Return the consumer `name` of `stream`, or without one of the whole log.
+        """Return the consumer `name` of `stream`, or for None of the whole log.
 
-        Its first use creates it, at the version or position `start`, by default the oldest. Later
-        uses ignore `start`. If its holder dies, another client can take it after `ttl` seconds.
-        `idle_timeout` is as in `subscribe`.
+        Its first use creates it, at the version or position `start`, by default the oldest. After
+        that, only `reset_consumer` moves it. If its holder dies, another client can take it after
+        `ttl` seconds. `idle_timeout` is as in `subscribe`.
         """
         return Consumer(self._access, name, stream, start, ttl, idle_timeout)
 
     async def consumers(self) -> list[ConsumerInfo]:
         """Return the progress of all named consumers, by name."""
         return list(await self._ask(protocol.ListConsumers(), _CONSUMERS))
+
+    async def reset_consumer(self, name: str, *, start: int | None = None) -> bool:
+        """Make a consumer continue at `start`, by default the oldest retained record.
+
+        Returns whether it exists. A holder gets `LeaseLost`, and the consumer can be entered again
+        once that hold would have expired. Raises the errors of `read` for `start`.
+        """
+        check_name("name", name)
+        check_optional("start", start)
+        return bool(result_of(await self._access.propose(pack(protocol.ResetConsumer(name, start)))))
 
     async def delete_consumer(self, name: str) -> bool:
         """Forget a consumer and its position, and return whether it existed. A holder loses it."""
@@ -177,16 +188,22 @@ class EventLog:
 
     # -- retention --------------------------------------------------------------------------------
 
-    async def set_retention(self, *, max_age: float | timedelta | None = None, max_bytes: int | None = None) -> None:
-        """Replace both limits of the log, on all nodes. `None` means no limit, as at first.
+    async def set_retention(
+        self, *, max_age: float | timedelta | EllipsisType | None = ..., max_bytes: int | EllipsisType | None = ...
+    ) -> None:
+        """Set the given limits of the log, on all nodes. `None` means no limit, as at first.
 
         The oldest records are removed for good once they are older than `max_age` seconds, or the
         log is larger than `max_bytes`, even if a consumer has not read them.
         """
         seconds = max_age.total_seconds() if isinstance(max_age, timedelta) else max_age
-        # Other systems take 0 for "unlimited", so it must not remove everything here.
-        if seconds is not None and (type(seconds) not in (int, float) or not 0.001 <= seconds <= 1e12):
-            raise WrongArgument("max_age", seconds, "a positive number of seconds, or None for no limit")
-        check_optional("max_bytes", max_bytes, 1)
-        command = protocol.SetRetention(None if seconds is None else round(seconds * 1000), max_bytes)
+        max_age_ms: int | None = protocol.UNCHANGED if seconds is ... else None
+        if seconds is not None and seconds is not ...:
+            # Other systems take 0 for "unlimited", so it must not remove everything here.
+            if type(seconds) not in (int, float) or not 0.001 <= seconds <= 1e12:
+                raise WrongArgument("max_age", seconds, "a positive number of seconds, or None for no limit")
+            max_age_ms = round(seconds * 1000)
+        if max_bytes is not ...:
+            check_optional("max_bytes", max_bytes, 1)
+        command = protocol.SetRetention(max_age_ms, protocol.UNCHANGED if max_bytes is ... else max_bytes)
         result_of(await self._access.propose(pack(command)))

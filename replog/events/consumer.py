@@ -10,7 +10,15 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
-from replog.errors import AlreadyCommitted, ConfigError, LeaseLost, OutcomeUnknown, ReplogError, SessionExpired
+from replog.errors import (
+    AlreadyCommitted,
+    ConfigError,
+    LeaseLost,
+    OutcomeUnknown,
+    PositionUnknown,
+    ReplogError,
+    SessionExpired,
+)
 from replog.events import protocol
 from replog.events.protocol import pack, result_of
 from replog.events.reader import Subscriber, first_read
@@ -96,7 +104,10 @@ class Consumer:
     async def _next(self) -> Record | None:
         self._held()
         if not self._fetched:
-            self._fetched += await self._subscriber.next_page()
+            try:
+                self._fetched += await self._subscriber.next_page()
+            except PositionUnknown as error:
+                raise self._lost_in_a_restore() from error
         # After a pause of this process, another client may be working on these records.
         while self._fetched and asyncio.get_running_loop().time() >= self._held_until:
             await self._renew()
@@ -134,6 +145,8 @@ class Consumer:
             except (OutcomeUnknown, SessionExpired):
                 may_be_stored = True
                 raise
+            except PositionUnknown as error:
+                raise self._lost_in_a_restore() from error
             except AlreadyCommitted:
                 if not may_be_stored:  # otherwise an earlier attempt has committed it
                     raise
@@ -157,6 +170,11 @@ class Consumer:
         except LeaseLost:
             self._is_lost |= holder == self._holder
             raise
+
+    def _lost_in_a_restore(self) -> LeaseLost:
+        """The cluster's own position has gone back with the log, so a new hold continues there."""
+        self._is_lost = True
+        return LeaseLost(f"the consumer {self.name!r}")
 
     async def _hold(self, command: protocol.Claim | protocol.Renew) -> Any:
         """Cluster time never runs faster than ours, so the hold lasts `ttl` from the sending."""

@@ -25,6 +25,7 @@ from replog.errors import (
 PREFIX: Final = b"EV\x01"
 NAME_LENGTH_MAX: Final = 512
 NUMBER_MAX: Final = 2**62
+UNCHANGED: Final = 0
 BATCH_RECORDS_MAX: Final = 32_768
 """An atomic batch is applied in one call, which must not delay heartbeats."""
 _REFUSED: Final = b"\xc1"
@@ -101,8 +102,17 @@ class DeleteConsumer(Message, frozen=True, tag=5):
 
 
 class SetRetention(Message, frozen=True, tag=6):
+    """None removes a limit, and `UNCHANGED` leaves it as it is."""
+
     max_age_ms: Number | None
     max_bytes: Number | None
+
+
+class ResetConsumer(Message, frozen=True, tag=7):
+    """Continue at the number `start`, or else the oldest. Returns whether the consumer exists."""
+
+    consumer: Name
+    start: Number | None
 
 
 # -- Queries --
@@ -147,7 +157,7 @@ class IsFree(Message, frozen=True, tag=21):
     consumer: Name
 
 
-Command = Append | Claim | Renew | Release | DeleteConsumer | SetRetention
+Command = Append | Claim | Renew | Release | DeleteConsumer | SetRetention | ResetConsumer
 Query = Read | GetVersion | ListStreams | GetInfo | ListConsumers | IsFree
 COMMANDS: Final[Decoder[Command]] = Decoder(Command)
 QUERIES: Final[Decoder[Query]] = Decoder(Query)

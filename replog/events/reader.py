@@ -125,8 +125,9 @@ class Subscriber(Reader):
         except TimeoutError:
             if not idle.expired():
                 raise
+            # Only the cluster can confirm that nothing has arrived: it may have been unreachable.
+            records = await through_outages(lambda: self._fetch(waits=False))
             self._has_caught_up = False  # a caller that asks again gets what has arrived by then
-            return []
         return records
 
     async def _fetch(self, *, waits: bool) -> list[Record]:

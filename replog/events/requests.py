@@ -20,8 +20,11 @@ from replog.errors import (
 )
 from replog.events.protocol import BATCH_RECORDS_MAX, NAME_LENGTH_MAX, NUMBER_MAX, Append, Commit, result_of
 from replog.system.wall_clock import unix_ms
+from replog.text.loggers import named_logger
 from replog.types import Consistency
 from replog.validation.arguments import WrongArgument, check_bytes, check_number, check_type
+
+logger = named_logger("replog")
 
 _T = TypeVar("_T")
 PAUSE_SECONDS_MIN: Final = 0.05
@@ -44,6 +47,8 @@ def check_name(what: str, name: object) -> None:
         raise WrongArgument(what, name, "str")
     if not 0 < len(name) <= NAME_LENGTH_MAX:
         raise ConfigError(what, name, f"a name of 1 to {NAME_LENGTH_MAX} characters")
+    if not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name):
+        raise ConfigError(what, name, "a name that is valid Unicode")
 
 
 def check_optional(what: str, number: int | None, least: int = 0) -> None:
@@ -89,6 +94,8 @@ async def through_outages(attempt: Callable[[], Awaitable[_T]]) -> _T:
             return await attempt()
         except ClientClosed:
             raise
-        except (TryLater, TryElsewhere, OutcomeUnknown, SessionExpired):
+        except (TryLater, TryElsewhere, OutcomeUnknown, SessionExpired) as error:
+            if pause == PAUSE_SECONDS_MIN:
+                logger.warning("the event log is waiting for its cluster: %s", error)
             await asyncio.sleep(pause)
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)

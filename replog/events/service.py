@@ -36,6 +36,8 @@ from replog.types import Entry
 
 _VERSIONS_CACHED_MAX: Final = 131_072
 _STREAMS_PER_PAGE: Final = 1000
+_NOBODY: Final = protocol.NUMBER_MAX
+"""A holder's number that no client draws."""
 
 
 class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
@@ -75,8 +77,13 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
                     self._held(command.consumer, command.holder).holder = None
                 case protocol.DeleteConsumer():
                     result = self._head.consumers.pop(command.consumer, None) is not None
+                case protocol.ResetConsumer():
+                    result = self._reset(command)
                 case protocol.SetRetention():
-                    self._head.max_age_ms, self._head.max_bytes = command.max_age_ms, command.max_bytes
+                    if command.max_age_ms != protocol.UNCHANGED:
+                        self._head.max_age_ms = command.max_age_ms
+                    if command.max_bytes != protocol.UNCHANGED:
+                        self._head.max_bytes = command.max_bytes
                     self._remove_old(entry.time)
                     self._remove_excess()
                 case _:
@@ -163,6 +170,15 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         consumer.holder, consumer.ttl_ms = claim.holder, claim.ttl_ms
         self._extend(consumer, time)
         return consumer.committed + 1
+
+    def _reset(self, reset: protocol.ResetConsumer) -> bool:
+        """A holder loses the consumer, but may be at work until its hold would have expired."""
+        if (consumer := self._head.consumers.get(reset.consumer)) is None:
+            return False
+        consumer.committed = self._pager(protocol.Read(consumer.stream, reset.start, None, False, 0, None)).start() - 1
+        if consumer.holder is not None:
+            consumer.holder = _NOBODY
+        return True
 
     def _held(self, name: str, holder: int) -> ConsumerState:
         consumer = self._head.consumers.get(name)

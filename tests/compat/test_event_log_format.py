@@ -11,7 +11,7 @@ from contextlib import closing
 
 import pytest
 
-from replog.events import EventLogService, Record, head, index
+from replog.events import EventLogService, Record, head, index, protocol
 from replog.types import Entry, EntryKind
 from tests import ROOT
 
@@ -52,3 +52,8 @@ def test_a_cursor_keeps_its_text():
 
 def test_the_numbers_that_shape_the_state_and_the_index_stay():
     assert (head.BLOCK_BYTES, head.BLOCK_MS, index.BUCKET_RECORDS) == (4096, 1000, 524_288)
+
+
+def test_the_commands_that_the_fixture_lacks_keep_their_bytes():
+    assert protocol.pack(protocol.ResetConsumer("c", 2)) == b"EV\x01\x93\x07\xa1c\x02"
+    assert protocol.pack(protocol.SetRetention(protocol.UNCHANGED, None)) == b"EV\x01\x93\x06\x00\xc0"

@@ -24,7 +24,7 @@ def test_a_restore_keeps_earlier_cursors_and_refuses_those_beyond_its_point(tmp_
     with embedded_node(tmp_path / "old") as node:
         log = blocking.EventLog(node)
         log.append("a", b"saved")
-        with log.consumer("c") as consumer:
+        with log.consumer("c", None) as consumer:
             consumer.commit(next(consumer))
         node.create_backup(backup := tmp_path / "backup")
         log.append("a", b"lost")
@@ -39,7 +39,7 @@ def test_a_restore_keeps_earlier_cursors_and_refuses_those_beyond_its_point(tmp_
         assert [each.data for each in log.read(after=saved.cursor)] == [b"new", b"newer"]
         with pytest.raises(PositionUnknown):
             next(log.subscribe(after=lost.cursor))
-        with log.consumer("c") as consumer:
+        with log.consumer("c", None) as consumer:
             assert next(consumer).data == b"new"
 
 
@@ -51,7 +51,7 @@ def test_a_reader_can_read_and_subscribe_but_changes_nothing(tmp_path):
             log = blocking.EventLog(client)
 
             assert [each.data for each in log.subscribe(idle_timeout=0.1)] == [b"1"]
-            for write in (lambda: log.append("a", b""), log.set_retention, log.consumer("c").__enter__):
+            for write in (lambda: log.append("a", b""), log.set_retention, log.consumer("c", None).__enter__):
                 with pytest.raises(PermissionDenied):
                     write()
 
@@ -131,7 +131,7 @@ def test_a_full_cluster_refuses_appends_but_serves_consumers_and_accepts_lower_r
             await asyncio.sleep(3)
             with pytest.raises(DiskFull):
                 await log.append("a", b"")
-            async with log.consumer("c") as consumer:
+            async with log.consumer("c", None) as consumer:
                 await consumer.commit(await anext(consumer))
             await log.set_retention(max_bytes=1000)
             await asyncio.sleep(10)

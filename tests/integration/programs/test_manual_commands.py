@@ -57,6 +57,7 @@ EVENTS = ("events append", "events consumers", "events info", "events retention"
 MIGRATION = ("etcd import", "etcd export")
 ELSEWHERE = {
     "events tail": "unit/cli/test_events.py",
+    "events reset-consumer": "unit/cli/test_events.py",
     "accept": "integration/programs/test_accept.py",
     "wal bench": "unit/cli/test_wal_bench.py",
 }

@@ -63,7 +63,10 @@ def test_retention_and_consumers(replog, node):
     assert [replog("events", "delete-consumer", "copier").code for _ in range(2)] == [0, 1]
     assert "max age: 604800 s" in replog("events", "retention", "--max-age", "7d").out
     assert "max age: 604800 s\nmax size: 1" in replog("events", "retention", "--max-size", "1GiB").out
-    assert replog("events", "retention", "--max-age", "0").code == 2
+    assert replog("events", "retention", "--max-age", "0s").code == 2
+    assert "needs a unit" in replog("events", "retention", "--max-age", "7").err
+    assert "no consumer" in replog("events", "reset-consumer", "nobody").err
+    assert "valid Unicode" in replog("events", "append", "\udcff", "data").err
     replog("events", "retention", "--max-age", "unlimited")
     info = json.loads(replog("events", "info", "--json").out)
     assert (info["last_position"], info["max_age"], info["max_bytes"]) == (3, None, 1 << 30)

@@ -102,7 +102,7 @@ async def test_a_refused_append_stores_nothing():
         (lambda log: log.read(after="7"), "cursor"),
         (lambda log: log.read("a", after="1-1-0000000000000000"), "of stream 'a'"),
         (lambda log: log.subscribe(start=1, since=datetime.now(UTC)), "only one"),
-        (lambda log: log.consumer("c", ttl=0), "ttl"),
+        (lambda log: log.consumer("c", None, ttl=0), "ttl"),
         (lambda log: log.set_retention(max_age=0), "None for no limit"),
         (lambda log: log.set_retention(max_bytes=0), "max_bytes"),
         (lambda log: EventLog(["127.0.0.1:7000"]), "client or node"),
@@ -184,7 +184,7 @@ async def test_a_subscription_from_a_future_time_skips_what_comes_before_it():
 
 @virtual
 async def test_subscribers_and_consumers_wait_through_an_outage():
-    async with event_log() as (cluster, log), log.consumer("c") as consumer:
+    async with event_log() as (cluster, log), log.consumer("c", None) as consumer:
         waiting = asyncio.gather(anext(log.subscribe()), anext(consumer))
         await asyncio.sleep(1)
         cluster.kill("n1", power=True)
@@ -252,7 +252,7 @@ async def test_retention_by_age_needs_no_appends_and_keeps_versions():
 @virtual
 async def test_a_consumer_that_fell_behind_retention_is_told_and_can_start_again():
     async with event_log() as (_, log):
-        async with log.consumer("c") as consumer:
+        async with log.consumer("c", None) as consumer:
             await log.append_batch([("a", bytes(1000))] * 40)
             await log.set_retention(max_bytes=20_000)
             with pytest.raises(RecordsRemoved) as caught:
@@ -260,7 +260,7 @@ async def test_a_consumer_that_fell_behind_retention_is_told_and_can_start_again
 
         assert 15_000 < (await log.info()).size_bytes <= 20_000
         assert (await log.delete_consumer("c"), await log.delete_consumer("c")) == (True, False)
-        async with log.consumer("c") as consumer:
+        async with log.consumer("c", None) as consumer:
             assert (await anext(consumer)).position == caught.value.first_position
 
 
@@ -285,8 +285,8 @@ async def test_a_consumer_continues_after_its_commit_and_its_lag_is_a_metric():
 @virtual
 async def test_a_standby_takes_over_at_a_release_and_not_before():
     async with event_log() as (_, log):
-        standby = log.consumer("c")
-        async with log.consumer("c", ttl=1):
+        standby = log.consumer("c", None)
+        async with log.consumer("c", None, ttl=1):
             waiting = asyncio.ensure_future(standby.__aenter__())
             await asyncio.sleep(5.3)
             assert not waiting.done()
@@ -338,3 +338,67 @@ async def test_a_commit_and_its_output_are_stored_together_and_once(monkeypatch)
             await consumer.commit(record, append=[("out", b"again")])
 
         assert await data_of(log.read("out")) == [b"result"]
+
+
+@virtual
+async def test_a_limit_of_the_retention_that_is_not_given_stays():
+    async with event_log() as (_, log):
+        await log.set_retention(max_age=60)
+        await log.set_retention(max_bytes=1 << 20)
+        assert ((info := await log.info()).max_age, info.max_bytes) == (60, 1 << 20)
+
+        await log.set_retention(max_age=None)
+        assert ((info := await log.info()).max_age, info.max_bytes) == (None, 1 << 20)
+
+
+@virtual
+async def test_a_running_consumer_is_reset_without_a_second_holder():
+    async with event_log() as (_, log):
+        await log.append_batch([("a", b"%d" % number) for number in range(1, 5)])
+        async with log.consumer("c", "a", ttl=3) as consumer:
+            records = [await anext(consumer) for _ in range(4)]
+            await consumer.commit(records[2])
+
+            assert await log.reset_consumer("c", start=2)
+            with pytest.raises(LeaseLost):
+                await consumer.commit(records[3])
+        assert (await log.consumers())[0].is_held
+
+        async with log.consumer("c", "a") as consumer:
+            assert (await anext(consumer)).data == b"2"
+        assert not await log.reset_consumer("unknown")
+
+
+@virtual
+async def test_a_consumer_behind_the_retention_continues_after_a_reset():
+    async with event_log() as (_, log):
+        await log.append("a", b"old")
+        async with log.consumer("c", "a"):
+            await log.set_retention(max_age=1)
+        await asyncio.sleep(5)
+        await log.set_retention(max_age=None)
+        await log.append("a", b"new")
+        async with log.consumer("c", "a") as consumer:
+            with pytest.raises(RecordsRemoved):
+                await anext(consumer)
+
+        await log.reset_consumer("c")
+
+        async with log.consumer("c", "a") as consumer:
+            assert (await anext(consumer)).data == b"new"
+
+
+@virtual
+async def test_an_outage_is_not_taken_for_an_idle_log(caplog):
+    async with event_log() as (cluster, log):
+        await log.append("a", b"first")
+        reading = asyncio.create_task(data_of(log.subscribe(idle_timeout=3)))
+        await asyncio.sleep(1)
+
+        cluster.kill("n1")
+        await asyncio.sleep(30)
+
+        assert not reading.done()
+        assert "waiting for its cluster" in caplog.text
+        await cluster.start("n1")
+        assert await reading == [b"first"]
