@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from replog.replica.audit.digester import Digester
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.service import commands, speculation
@@ -59,6 +60,9 @@ def test_reads_go_around_a_long_commit(level, uploaded, auto, connect, all_write
 
 
 def test_the_leader_does_not_run_a_rehearsed_write_again(auto, monkeypatch):
+    # A checkpoint or a digest that comes in between ends a rehearsal, which costs only time.
+    monkeypatch.delattr(SQLService, "needs_checkpoint")
+    monkeypatch.setattr(Digester, "is_spare", lambda _: False)
     runs, run = [], commands.run
     monkeypatch.setattr(commands, "run", lambda db, statement: runs.append(statement) or run(db, statement))
     auto.execute("CREATE INDEX i ON other (v)")
