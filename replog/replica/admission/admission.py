@@ -419,7 +419,10 @@ class Admission:
         is_offered = self.routes.is_offered(peer.node)
         # Only a leader can readmit another directory. To a follower, it would hide the member.
         is_readmitted = peer.recorded_at > self._core.last_entry  # in an entry that this log lacks
-        is_other_directory = contact.expected not in (0, peer.incarnation) and not (own.is_leader or is_readmitted)
+        # If exactly half of the voters have been copied, there is no leader, and they must resume.
+        may_resume = self._core.is_cut_off and len(self._core.membership.voters) % 2 == 0
+        is_awaited = own.is_leader or is_readmitted or may_resume
+        is_other_directory = contact.expected not in (0, peer.incarnation) and not is_awaited
         is_related = rule is None and not (peer.is_duplicate or is_other_directory)
         if is_answer:
             self.routes.answered(peer.node, is_related=is_related, is_duplicate=peer.is_duplicate)

@@ -65,6 +65,7 @@ REGRESSIONS = {
     "a directory that is moved while there is no leader stays out": "3: crash n1, move n2",
     "the same, during a partition": "3: partition n2, move n1",
     "a moved member dials only its leader's former address": "3: partition n2, move n1, clone n3",
+    "one of two voters is moved, so nobody can readmit it": "2: move n2",
     "clones stop their originals": "3: clone n1 n2",
     "a recovered copy fences its original": "3: recover-copy n2",
     "the second replacement loses the quorum": "3: replace n1 n2",
