@@ -60,6 +60,7 @@ nav:
           - replog: reference/api/replog.md
           - replog.objects: reference/api/replog.objects.md
           - replog.kv: reference/api/replog.kv.md
+          - replog.events: reference/api/replog.events.md
           - replog.blocking: reference/api/replog.blocking.md
           - replog.client: reference/api/replog.client.md
           - replog.backup: reference/api/replog.backup.md
