@@ -36,6 +36,7 @@ from replog.validation.arguments import (
     check_number,
     check_seconds,
     check_sequence,
+    check_timeout,
     check_type,
 )
 
@@ -268,14 +269,15 @@ class ReplogClient(ObjectAccess):
         self._attempts.begin(call)
         return await future, call.index
 
-    async def long_poll(self, request: bytes) -> bytes:
+    async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes:
         """Like a linearizable `query`, but wait for a condition first, for two seconds at most.
 
         A state machine with `LongPolling` defines the condition. The response may come before it is
-        met, so repeat the call in a loop.
+        met, so repeat the call in a loop. `timeout` is as in `query`, and does not count that wait.
         """
         check_bytes("request", request)
-        return await self._long_polls.query(request, None)
+        check_timeout(timeout)
+        return await self._long_polls.query(request, None, timeout)
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs

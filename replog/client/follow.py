@@ -103,12 +103,13 @@ class LongPolls:
         self._check_loop = check_loop
         self._count = 0
 
-    async def query(self, request: bytes, max_age: float | None) -> bytes:
+    async def query(self, request: bytes, max_age: float | None, timeout: float | None = None) -> bytes:
         """Like `ReplogClient.query`. It may return early with an unchanged result."""
         self._check_loop()
+        seconds = self._timeout if timeout is None else timeout + READ_ATTEMPT_SECONDS_MAX
         self._count += 1
         try:
-            return await _poll(self._attempts, request, self._timeout, max_age, waits=self._count <= LONG_POLLS_MAX)
+            return await _poll(self._attempts, request, seconds, max_age, waits=self._count <= LONG_POLLS_MAX)
         finally:
             self._count -= 1
 

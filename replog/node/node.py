@@ -51,7 +51,7 @@ from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.storage.repairs import ScrubReport
 from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
-from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_type
+from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
 if TYPE_CHECKING:
     from replog.node.objects import Objects, Replicated
@@ -395,17 +395,18 @@ class Node(ObjectAccess):
             return await (joined if joined is not None else first_query(self._group, request))
         return await query(self._group, request, consistency, max_age, timeout)
 
-    async def long_poll(self, request: bytes) -> bytes:
+    async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes:
         """Like a linearizable `query`, but wait for a condition first, for two seconds at most.
 
         A state machine with `LongPolling` defines the condition. The response may come before it is
-        met, so repeat the call in a loop.
+        met, so repeat the call in a loop. `timeout` is as in `query`, and does not count that wait.
         """
         check_bytes("request", request)
+        check_timeout(timeout)
         self._group.running()
         if not self._group.forwarded_reads.are_needed():
             await self._group.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
-        return await self.query(request)
+        return await self.query(request, timeout=timeout)
 
     # -- replicated objects -----------------------------------------------------------------------
 

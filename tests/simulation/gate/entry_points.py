@@ -260,6 +260,7 @@ OTHERS = [
     Entry(_IN_SESSION + "barrier", partial(session, lambda _: {"barrier": client_pb2.Barrier()})),
     Entry(_IN_SESSION + "follow", partial(session, _follow, holds=True), is_stream=True),
     Entry("Node.query", _embedded(lambda node, request: node.query(request, **_WITHIN))),
+    Entry("Node.long_poll", _embedded(lambda node, request: node.long_poll(request, **_WITHIN))),
     Entry("Node.query", _embedded(lambda node, request: node.query(request, "lease", **_WITHIN)), "lease"),
     Entry("Node.query", _embedded(lambda node, request: node.query(request, "stale", 2.0, **_WITHIN)), "max_age"),
     Entry(
