@@ -20,10 +20,10 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
     """One record of the event log."""
 
     position: int
-    """Its number in the whole log. Positions begin at 1 and have no gaps."""
+    """The record's number in the whole log. Positions begin at 1 and have no gaps."""
     stream: str
     version: int
-    """Its number in its stream. Versions begin at 1 and have no gaps."""
+    """The record's number in its stream. Versions begin at 1 and have no gaps."""
     time_ms: int
     """The leader's Unix time at the append, in milliseconds. It never decreases along the log."""
     history: int
@@ -67,7 +67,7 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     stream: str | None
     """The stream that it consumes; `None` for the whole log."""
     committed: int
-    """It continues after this version of its stream, or after this position of the whole log."""
+    """The consumer continues after this version of its stream, or this position of the log."""
     lag: int
     """The number of records after `committed`."""
     is_held: bool

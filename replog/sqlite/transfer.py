@@ -27,7 +27,7 @@ from replog.sqlite.statements import split, tokens
 _CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
 _DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
 _LEFT_OPEN: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|/\*.*?\*/|(['"`\[]|/\*).*""", re.DOTALL)
-"""Its group is the start of a string, a name or a comment that continues in the next line."""
+"""The group matches the start of a string, name or comment that continues in the next line."""
 
 
 def text_of(file: BufferedReader) -> TextIOWrapper:

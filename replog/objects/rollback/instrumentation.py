@@ -41,7 +41,7 @@ _OPERATORS: Final = {
     ast.BitAnd: "and_",
     ast.BitXor: "xor",
 }
-"""Those that can create a container or format a string, by their names in `operator`."""
+"""The operators that can create a container or format a string, named as in `operator`."""
 
 
 def instrumented_code(function: FunctionType, guard: object) -> CodeType | None:

@@ -88,7 +88,7 @@ class Script:
         self._drops: list[_Located] = []
         """The `DROP TABLE` statements that are held back, since more of them may follow."""
         self._virtual_tables: list[tuple[_Located, Definition]] = []
-        """Those of a dump, which are created once their shadow tables are complete."""
+        """The virtual tables of a dump, which are created once their shadow tables are complete."""
 
     def run(self, statements: Iterable[str]) -> None:
         self._unread = _located(statements)

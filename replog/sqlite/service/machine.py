@@ -127,7 +127,7 @@ class _DeferredWrite:
     payload: bytes
     job: _Job
     is_long: bool
-    """Its statements have already run, so its dry run is only for the sake of reads."""
+    """The write's statements have already run, so its dry run is only for the sake of reads."""
 
     @property
     def has_passed(self) -> bool:
