@@ -76,6 +76,7 @@ nav:
       - Corruption and repair: repair.md
       - Replay and divergence: divergence.md
       - WAL tools: wal-cli.md
+      - Upgrade reference: reference/upgrades.md
       - Changelog: changelog.md
   - Internals:
       - Architecture: architecture.md

@@ -41,7 +41,7 @@ def check_unversioned_log(storage: Storage, application: Application, directory:
             if kind == EntryKind.COMMAND and (reason := machine.ambiguity(payload)):
                 raise AmbiguousLog(
                     f"{directory}: log entry {at} is ambiguous: {reason}. The release of data format 2 (see the "
-                    "table in docs/upgrading.md) refused such a command, "
+                    "table in docs/reference/upgrades.md) refused such a command, "
                     "earlier builds applied it, and the log does not record which one wrote it. If it was that release "
                     "or a later one, start this node with the setting assume_version_2_log = true. Otherwise start the "
                     "build that wrote it, run `replog snapshot take` on each node, and upgrade again"
