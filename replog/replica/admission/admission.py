@@ -420,7 +420,9 @@ class Admission:
         # Only a leader can readmit another directory. To a follower, it would hide the member.
         is_readmitted = peer.recorded_at > self._core.last_entry  # in an entry that this log lacks
         # If exactly half of the voters have been copied, there is no leader, and they must resume.
-        may_resume = self._core.is_cut_off and len(self._core.membership.voters) % 2 == 0
+        # That is no reason to prefer the copy while the recorded directory is connected itself.
+        is_even = len(self._core.membership.voters) % 2 == 0
+        may_resume = is_even and self._core.is_cut_off and not self._announcer.is_connected(peer.node)
         is_awaited = own.is_leader or is_readmitted or may_resume
         is_other_directory = contact.expected not in (0, peer.incarnation) and not is_awaited
         is_related = rule is None and not (peer.is_duplicate or is_other_directory)
