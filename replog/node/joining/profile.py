@@ -41,6 +41,11 @@ class Profile:
     member_of: str = ""
     """Empty unless it has data and looks for its leader. See `replog.node.joining.returning`."""
 
+    @property
+    def process(self) -> tuple[NodeId, int, str]:
+        """What tells running nodes apart. An image of a disk has its original's id and incarnation."""
+        return self.node_id, self.incarnation, self.address
+
     def is_same_node(self, other: Profile) -> bool:
         return (self.node_id, self.incarnation) == (other.node_id, other.incarnation)
 

@@ -89,7 +89,7 @@ class Seeds:
         of a seed that is gone. Terms cannot tell it from the real cluster. A node that is cut off
         may still name a former leader, so rival leaders count only if they confirm their role.
         """
-        by_node = {(each.node_id, each.incarnation): each.leader_address for each in view.profiles.values()}
+        by_node = {each.process: each.leader_address for each in view.profiles.values()}
         named = [address for address in by_node.values() if address]
         if len(rivals := sorted(set(named))) < 2:
             return rivals
@@ -98,13 +98,13 @@ class Seeds:
         addresses = {leader: address for address, leader in found.items()}
         return sorted(addresses[leader] for leader in multimode(filter(None, map(found.get, named))))
 
-    async def _leader_at(self, address: str, own: Profile) -> tuple[NodeId, int] | None:
-        """The id and incarnation of the node at `address`, if it leads."""
+    async def _leader_at(self, address: str, own: Profile) -> tuple[NodeId, int, str] | None:
+        """The `Profile.process` of the node at `address`, if it leads."""
         try:
             found, _ = await self.call(address, methods.DISCOVER, own)
         except ReplogError:
             return None
-        return (found.node_id, found.incarnation) if found.leader_address == found.address else None
+        return found.process if found.leader_address == found.address else None
 
     def add(self, address: str) -> None:
         """Ask `address` too in the next round."""

@@ -16,11 +16,13 @@ from replog.raft.rules import membership as rules
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.peers import replacement
 from replog.replica.peers.replacement import Replacement
+from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.joining.support import SeededCluster
 from tests.simulation.joining.test_joining import THREE, Running
+from tests.simulation.sequences.machines import image_of
 from tests.sweeps import sweep
 
 GONE = 4
@@ -599,6 +601,22 @@ async def test_a_leader_that_its_followers_know_by_another_name_is_one_leader(mo
 
     await until(lambda: not cluster.nodes["n4"].not_ready_reason(), "n4 is ready", 20)
     await cluster.stop()
+
+
+@virtual
+async def test_a_joiner_tells_the_leader_from_a_recovered_image_of_its_disk():
+    async with Fleet(5) as fleet:
+        leader = await fleet.leader()
+        image = fleet.disks["n5"] = image_of(fleet.disks[leader])
+        execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", address="n5:7000", fs=image), fs=image)
+        fleet.options["n5"]["node_id"] = leader
+        await fleet.start("n5")
+        await fleet.ready("n5")
+
+        await fleet.launch("n4")
+        await fleet.ready("n4")
+
+        assert fleet.nodes["n4"].status().membership.nodes == (*THREE, "n4")
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
