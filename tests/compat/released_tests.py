@@ -27,12 +27,7 @@ FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {
-    "tests/integration/objects/test_changes.py::test_a_follower_that_gets_a_snapshot_tells": (
-        "the follower now fetches the changes from a member that still has them, and raises no error"
-    ),
-    "tests/integration/sql/test_driver.py::test_foreign_keys_hold_at_a_commit": "a refused DELETE now runs",
-}
+EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect something that was never promised, each with the reason."""
 
 

@@ -23,6 +23,7 @@ RELEASES = (
     "9bc5ed78",
     "e9967796",
     "18348bab",
+    "fa7a3f99",
 )
 """Add each new release here."""
 
