@@ -25,6 +25,7 @@ nav:
       - Glossary: glossary.md
   - Build:
       - Replicated objects: embedding.md
+      - Locks, elections and queues: locks.md
       - Evolving objects: evolution.md
       - Key-value client: key-value.md
       - Key-value store and etcd API: etcd.md
@@ -72,15 +73,35 @@ nav:
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md
       - Limits: limits.md
-      - One cluster, one history: history.md
-      - Corruption and repair: repair.md
-      - Replay and divergence: divergence.md
-      - WAL tools: wal-cli.md
+      - Applications:
+          - Replicated objects: reference/objects.md
+          - Schema changes: reference/schemas.md
+          - Key-value store: reference/etcd.md
+          - SQL service: reference/sql.md
+          - SQLite commands: reference/sqlite.md
+          - State machines: reference/state-machines.md
+          - Testing tools: reference/testing.md
+          - WAL tools: wal-cli.md
+      - Operations:
+          - Node behaviour: reference/nodes.md
+          - Membership: reference/membership.md
+          - Compose and Helm: reference/deployment.md
+          - Security: reference/security.md
+          - Monitoring: reference/monitoring.md
+          - Backups: reference/backups.md
+      - Faults:
+          - One cluster, one history: history.md
+          - Corruption and repair: repair.md
+          - Replay and divergence: divergence.md
       - Upgrade reference: reference/upgrades.md
       - Changelog: changelog.md
   - Internals:
       - Architecture: architecture.md
       - Storage: storage.md
+      - Write-ahead log: internals/wal.md
+      - SQL service: internals/sql.md
+      - Safety beyond Raft: internals/safety.md
+      - Verification: internals/verification.md
       - Chaos testing: chaos.md
       - Benchmarks: benchmarks.md
       - Contributing: contributing.md

@@ -18,7 +18,7 @@ from replog.server.local_files import free_ports
 
 ACCESS_KEY, SECRET_KEY = "DUMMYACCESSKEY", "dummy-secret-key"
 WRITER_KEY, READER_KEY = "DUMMYWRITERKEY", "DUMMYREADERKEY"
-"""Accounts with only the permissions that docs/backup.md lists, on the prefix `team/orders`."""
+"""Accounts with only the permissions in docs/reference/backups.md, on the prefix `team/orders`."""
 _ACTIONS = {
     ACCESS_KEY: ["Admin"],
     WRITER_KEY: [f"{action}:backups/team/orders/*" for action in ("List", "Read", "Write")],  # Write includes delete

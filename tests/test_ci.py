@@ -105,7 +105,7 @@ def test_the_searches_of_the_gate_do_not_depend_on_time(tmp_path):
 
 def test_a_full_run_has_every_step_and_the_manual_describes_it():
     defined = re.findall(r"(?m)^step_([\w-]+)\(\)", (ROOT / ".ci/run").read_text())
-    manual = (ROOT / "docs/testing.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/internals/verification.md").read_text(encoding="utf-8")
 
     assert sorted(listed("full")) == sorted(defined)
     assert [step for step in defined if f"| `{step}` |" not in manual] == []

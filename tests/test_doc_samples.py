@@ -1,6 +1,7 @@
 """The code samples of the documentation are valid, and those of the guides run.
 
-Other tests run the samples of testing.md (`tests/unit/testing`) and the first one of embedding.md.
+Other tests run the samples of testing.md (`tests/unit/testing`), the retry loop of sql.md, and the
+first sample of embedding.md.
 """
 
 import ast
@@ -172,17 +173,17 @@ def test_the_embedded_state_machine_prints_what_its_comments_say(tmp_path):
     assert run_program(program, tmp_path).splitlines() == re.findall(r"print\(.*\)  # (.*)", program)
 
 
-@pytest.mark.parametrize("name", ["test_tickets", "test_flags"])
-def test_the_state_machine_checks_pass(name, tmp_path):
+@pytest.mark.parametrize(("page", "name"), [("state-machines", "test_tickets"), ("reference/testing", "test_flags")])
+def test_the_state_machine_checks_pass(page, name, tmp_path):
     (tmp_path / "tickets.py").write_text(sample("docs/state-machines.md", "class Tickets"))
     (tmp_path / "flags.py").write_text(sample("docs/embedding.md", "class Flags"))
 
-    run_program(f"{sample('docs/state-machines.md', name)}\n{name}()", tmp_path)
+    run_program(sample(f"docs/{page}.md", name) + f"\n{name}()", tmp_path)
 
 
-# -- The fragments of embedding.md --
+# -- The fragments of embedding.md and locks.md --
 
-FRAGMENTS = samples("docs/embedding.md")[1:]
+FRAGMENTS = samples("docs/embedding.md")[1:] + samples("docs/locks.md")
 NODE_FRAGMENTS = [each for each in FRAGMENTS if "node." in each and " as node:" not in each]
 
 

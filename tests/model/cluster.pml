@@ -1,5 +1,5 @@
 /*
- * A model of founding, admission and repair. See "The model" in docs/testing.md.
+ * A model of founding, admission and repair. See "The model" in docs/internals/verification.md.
  *
  * Raft itself is abstract: an election, an append and a commit are each one atomic step over
  * accepted links. No step is ever forced, so every partition and delay is included.

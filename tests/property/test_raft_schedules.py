@@ -1,6 +1,7 @@
 """Seeded schedules over whole clusters of cores.
 
-At every step S1, S3 to S9, S11 and S12 of docs/testing.md must hold, and L1 once the faults end.
+At every step S1, S3 to S9, S11 and S12 of docs/internals/verification.md must hold, and L1 once
+the faults end.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The tables of docs/testing.md are those of the code."""
+"""The tables of docs/internals/verification.md are those of the code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replog.testing.properties import safety
 from replog.testing.simulator.profiles import ALL_PROFILES
 from tests import ROOT
 
-TEXT = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs" / "internals" / "verification.md").read_text(encoding="utf-8")
 SAFETY = sorted({*re.findall(r'[Bb]roken\(\s*"(S\d+)"', inspect.getsource(safety))}, key=lambda name: int(name[1:]))
 
 

@@ -24,7 +24,7 @@ OWN_PART: Final = "the state digest"
 """The name of the part that the application's `state_digest` provides."""
 CONTINUING: Final = (
     " The node continues, and keeps its log. If data is missing, stop writing, fix the code, and follow"
-    ' "A snapshot that does not match its digest" in docs/backup.md.'
+    ' "A snapshot that does not match its digest" in docs/reference/backups.md.'
 )
 """The advice for a mismatch that does not keep the node from serving."""
 _ALWAYS_SECONDS: Final = 0.05

@@ -6,7 +6,7 @@ the order of its fields, as `replog.raft.ready` says. With `disk_held`, step 2 a
 wait for `finish_write`, as on a slow disk. A restart builds a new core from what the disk holds.
 
 After each step `CoreCluster.check` asserts what must hold over all nodes. Their numbers are those
-of docs/testing.md:
+of docs/internals/verification.md:
 
 - S1: a term has one leader. S4: it has every committed entry.
 - S3: entries with equal index and term are equal.

@@ -1,6 +1,6 @@
 """The safety properties S1 to S19, which are checked at every step of a simulated run.
 
-``docs/testing.md`` cites the source of each, mostly a section of the Raft paper or thesis.
+``docs/internals/verification.md`` cites the source of each, mostly the Raft paper or thesis.
 The liveness properties L1 to L3 are in `replog.testing.simulator.liveness`.
 """
 

@@ -210,7 +210,7 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
         operations_per_second=3000.0, snapshots=2.0, crashes=3.0, partitions=1.0, restart_us_max=1_000_000
     ),
 }
-"""The profiles with fixed rates. ``docs/testing.md`` says what each one is for."""
+"""The profiles with fixed rates. ``docs/internals/verification.md`` says what each one is for."""
 ALL_PROFILES: Final = (*PROFILES, *DIRECTED)
 _ALWAYS: Final = {
     "quick-restarts": ("crashes",),

@@ -44,7 +44,7 @@ async def test_the_documented_metrics_count_calls_errors_and_open_streams():
         await eventually(lambda: value("handled_total", "bidi_stream", "Watch", "Watch", grpc_code="OK"))
         assert value("started_total", "bidi_stream", "Watch", "Watch") == 1
 
-        table = (ROOT / "docs" / "monitoring.md").read_text().split("Difference from etcd")[1].split("\n\n")[0]
+        table = (ROOT / "docs/reference/monitoring.md").read_text().split("Difference from etcd")[1].split("\n\n")[0]
         assert etcd_names(registry) == set(re.findall(r"`((?:etcd|grpc)_\w+)`", table))
 
 

@@ -1,4 +1,4 @@
-"""The worker loop in docs/embedding.md survives a job that raises."""
+"""The worker loop in docs/locks.md survives a job that raises."""
 
 import asyncio
 import logging
@@ -12,7 +12,7 @@ from tests.integration.cluster_of_nodes import nodes, until
 
 
 async def test_the_loop_continues_after_a_failed_job_and_ends_with_its_node():
-    page = (ROOT / "docs" / "embedding.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "locks.md").read_text(encoding="utf-8")
     loop = re.search(r"^while True:\n(?: .*\n)*?.*node\.job\(.*\n(?: .*\n)*", page, re.MULTILINE)[0]
     mails, sent = Queue[str](), []
 

@@ -1,4 +1,7 @@
-"""The features that SQLAlchemy's compliance suite tests. docs/sql.md lists the exclusions."""
+"""The features that SQLAlchemy's compliance suite tests.
+
+docs/reference/sql.md lists the exclusions.
+"""
 
 from sqlalchemy.testing import exclusions
 from sqlalchemy.testing.requirements import SuiteRequirements

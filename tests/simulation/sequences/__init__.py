@@ -1,1 +1,4 @@
-"""Enumerates sequences of operator-level faults on whole nodes. See docs/testing.md."""
+"""Enumerates sequences of operator-level faults on whole nodes.
+
+See docs/internals/verification.md.
+"""

@@ -1,4 +1,4 @@
-"""The programs in docs/state-machines.md and docs/testing.md run as they stand there."""
+"""The programs in docs/state-machines.md and docs/reference/testing.md run as written."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_the_state_machine_of_the_page_keeps_all_rules(tmp_path: Path) -> None:
 
 
 def test_the_history_of_the_page_is_refuted(tmp_path: Path) -> None:
-    program = next(program for program in programs("testing.md") if "check(history)" in program)
+    program = next(program for program in programs("reference/testing.md") if "check(history)" in program)
 
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=50)
 

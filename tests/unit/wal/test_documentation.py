@@ -9,7 +9,7 @@ from replog.wal.recovery.decisions import RECOVERY_TABLE
 from tests import ROOT
 from tests.unit.wal.support import codec, segment
 
-PAGE = (ROOT / "docs" / "wal.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "internals" / "wal.md").read_text(encoding="utf-8")
 
 
 def test_the_bytes_of_the_example_are_the_bytes_of_a_log() -> None:

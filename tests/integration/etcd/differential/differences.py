@@ -1,7 +1,7 @@
 """Every difference from etcd that the differential test tolerates.
 
-`INTENDED` has those that `docs/etcd.md` lists. `OUTDATED` has what etcd itself has changed since
-an older version, which the test may be run against.
+`INTENDED` has those that `docs/reference/etcd.md` lists. `OUTDATED` has what etcd itself has
+changed since an older version, which the test may be run against.
 """
 
 from __future__ import annotations

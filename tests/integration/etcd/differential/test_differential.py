@@ -56,6 +56,6 @@ async def test_a_planted_difference_is_found(tmp_path):
 
 
 def test_every_intended_difference_is_documented():
-    page = (Path(__file__).parents[4] / "docs" / "etcd.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "reference" / "etcd.md").read_text()
 
     assert [each.name for each in INTENDED if f"\n| {each.name}" not in page] == []
