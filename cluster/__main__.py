@@ -8,7 +8,7 @@ import sys
 def main() -> int:
     """Exit codes: 0 success; 1 failure; 2 invalid usage."""
     try:
-        from cluster.cli import main as run
+        from cluster.tools.cli import main as run
     except ModuleNotFoundError as error:
         if (error.name or "cluster").partition(".")[0] in ("cluster", "replog"):
             raise

@@ -3,7 +3,7 @@
 import html
 import re
 
-from cluster.recording import PAUSE_SECONDS_MAX, Line, draw
+from cluster.tools.recording import PAUSE_SECONDS_MAX, Line, draw
 from tests import ROOT
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")

@@ -18,7 +18,7 @@ from typing import Final
 from cluster.bench.large_store import fill
 from cluster.bench.processes import rss_bytes
 from cluster.bench.tables import Lines, header, row
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.client.admin import AdminClient
 from replog.config import MIB
 from replog.kv.client import KeyValueClient

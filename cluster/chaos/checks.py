@@ -24,7 +24,7 @@ from typing import Final
 
 from cluster.chaos.parent_death import dies_with_parent
 from cluster.chaos.users.clients import Kept, Workload
-from cluster.writers import judge
+from cluster.chaos.writers import judge
 from replog.client.client import ReplogClient
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import PAGE_ITEMS_MAX, TO_THE_END, Found, Item, Range

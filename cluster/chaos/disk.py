@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import FileSystem, OsFileSystem
 from replog.storage.data_directory import DiskStorage

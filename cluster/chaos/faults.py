@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from random import Random
 from typing import Final
 
-from cluster.bit_flips import flip_in_log, flip_in_snapshot
+from cluster.chaos.bit_flips import flip_in_log, flip_in_snapshot
 from cluster.chaos.nodes import ChaosNodes
 from cluster.chaos.schedule import NETWORK_KINDS, Episode
 from replog.client import admin

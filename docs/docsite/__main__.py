@@ -4,7 +4,7 @@ the list of settings for Compose.
 
 import os
 
-from cluster import compose_settings
+from cluster.tools import compose_settings
 
 from . import reference
 

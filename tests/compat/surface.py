@@ -21,7 +21,7 @@ import typer
 from prometheus_client import CollectorRegistry
 
 import replog
-from cluster import cli as cluster_cli
+from cluster.tools import cli as cluster_cli
 from replog.cli.main import make_app
 from replog.client.cluster_report import report_of
 from replog.events import EventLogService

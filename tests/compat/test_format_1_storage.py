@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import ClusterConfig, NodeConfig, wal
 from replog.errors import (
     CommittedEntriesLost,

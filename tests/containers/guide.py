@@ -7,7 +7,7 @@ import sys
 import threading
 from contextlib import contextmanager
 
-from cluster.writers import Writers, judge, read_everything
+from cluster.chaos.writers import Writers, judge, read_everything
 from replog import ReplogClient
 from tests import ROOT
 

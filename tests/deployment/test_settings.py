@@ -16,7 +16,7 @@ from functools import cache
 import pytest
 import yaml
 
-from cluster import compose_settings
+from cluster.tools import compose_settings
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.server.config_file import all_variables, effective_values, load, render

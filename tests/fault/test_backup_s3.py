@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from cluster.writers import Record, Writers, judge, read_everything
+from cluster.chaos.writers import Record, Writers, judge, read_everything
 from replog import ClusterConfig, Node, NodeConfig, ReplogClient
 from replog.backup import Catalog, layout
 from replog.backup.location import parse_location

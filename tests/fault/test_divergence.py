@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster.chaos import node_process
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.server.local import LocalCluster
 from replog.types import NodeId
 from tests.fault.conftest import FAST

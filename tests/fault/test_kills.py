@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cluster.writers import Record, Writers, judge, read_everything
+from cluster.chaos.writers import Record, Writers, judge, read_everything
 from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster
 from replog.types import NodeId

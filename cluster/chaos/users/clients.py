@@ -21,7 +21,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from cluster.writers import Record
+from cluster.chaos.writers import Record
 from replog.client.client import ReplogClient
 from replog.errors import OutcomeUnknown, ReplogError, TryElsewhere, TryLater
 from replog.kv.client import KeyValueClient

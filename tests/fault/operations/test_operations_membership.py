@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.server.local import LocalCluster
 from tests.fault.conftest import MakeCluster
 from tests.fault.operations.operating import (

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.errors import OperatorError
 from tests.fault.conftest import FAST, MakeCluster
 from tests.fault.operations.operating import (

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.kv import commands
 from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.server.local import LocalCluster
 from tests.fault.conftest import STEADY, MakeCluster
 from tests.fault.operations.operating import (

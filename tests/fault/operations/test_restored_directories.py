@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.writers import Writers
+from cluster.chaos.writers import Writers
 from replog.errors import OperatorError
 from replog.server.local import LocalCluster
 from replog.types import NodeId

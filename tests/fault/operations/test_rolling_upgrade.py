@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from cluster.writers import Writers, judge, read_everything
+from cluster.chaos.writers import Writers, judge, read_everything
 from replog import AddLearner, ClusterConfig, Node, NodeConfig, ReplogError
 from replog.client.admin import AdminClient
 from replog.cluster_version import NEWEST_VERSION

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster import browser
-from cluster.browser import Browser
+from cluster.tools import browser
+from cluster.tools.browser import Browser
 from replog.net.http1 import HttpRequest, Response
 from replog.node.status_page.view import PAGE
 from replog.server.local import LocalCluster

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFile, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFile, FaultyFileSystem
 from replog import wal
 from replog.errors import ReplogError
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem

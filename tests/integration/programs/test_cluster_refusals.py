@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import cli as checkout
+from cluster.tools import cli as checkout
 from replog.cli.main import run
 from replog.server.config_file import render
 from replog.server.local import LocalCluster, free_ports

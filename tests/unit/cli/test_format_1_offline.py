@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import ClusterConfig, NodeConfig
 from replog.errors import StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from cluster import cli as cluster_cli
+from cluster.tools import cli as cluster_cli
 from replog.cli import etcd, output, up
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.rendering import TextConsole

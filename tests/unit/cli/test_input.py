@@ -10,7 +10,7 @@ import typer.main
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster import cli as cluster_cli
+from cluster.tools import cli as cluster_cli
 from replog.cli import main
 from replog.cli.options import find_cluster
 from replog.config import is_loopback

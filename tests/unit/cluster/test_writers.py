@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from cluster.bench.load import closed_loop
-from cluster.writers import Record, judge
+from cluster.chaos.writers import Record, judge
 from replog.kv.commands import Item
 
 PROMISED = {b"a": (1, b"one"), b"b": (2, b"two")}

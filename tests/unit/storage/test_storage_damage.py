@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.cli.main import run
 from replog.config import NodeConfig

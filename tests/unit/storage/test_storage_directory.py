@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import pytest
 
-from cluster.faulty_files import FaultyFileSystem
+from cluster.chaos.faulty_files import FaultyFileSystem
 from replog.errors import (
     DirectoryExposed,
     DirectoryLocked,

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from cluster.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog.errors import (
     DiskFull,
     ReplogError,

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import WalClosed, WalEntryTooLarge, WalFailed
 from replog.testing.disks.memory_files import MemoryFileSystem

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import DiskFull, WalFailed
 from replog.testing.disks.memory_files import MemoryFileSystem

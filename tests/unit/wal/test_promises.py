@@ -10,7 +10,7 @@ from types import FrameType
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import WalAppendDiscarded, WalFailed
 from replog.filesystem import Bytes, File

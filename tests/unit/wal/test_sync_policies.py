@@ -10,7 +10,7 @@ from time import monotonic
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import ConfigError, WalFailed
 from replog.wal.segment import INDEX_STRIDE_BYTES, SparseIndex

@@ -6,7 +6,7 @@ import zlib
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog.errors import DiskFull, MalformedMessage, StorageFailed
 from replog.storage.snapshots.format import (
     HEADER_BYTES_MAX,

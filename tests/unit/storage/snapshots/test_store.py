@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import pytest
 
-from cluster.faulty_files import Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import Fault, FaultyFileSystem
 from replog.errors import MalformedMessage, SnapshotCorrupt, StorageFailed
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.storage.snapshots.format import (

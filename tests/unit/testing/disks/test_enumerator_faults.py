@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from cluster.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
+from cluster.chaos.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import DiskFull, StorageError, WalError
 from replog.testing.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run

@@ -16,8 +16,8 @@ from typing import Annotated, Literal, TypeVar
 
 import typer
 
-from cluster import old_commands
 from cluster.chaos import node_process
+from cluster.tools import old_commands
 from replog.cli import values
 from replog.cli.main import is_usage_error, print_usage_error
 from replog.cli.output import say
@@ -137,8 +137,8 @@ def demo(
 
     Exits with 0 only if every check passes.
     """
-    from cluster.demo import Demo
-    from cluster.results import print_demo
+    from cluster.tools.demo import Demo
+    from cluster.tools.results import print_demo
     from replog.server.local import LocalCluster
 
     if directory is not None and Path(directory).exists() and any(Path(directory).iterdir()):
@@ -386,7 +386,7 @@ def bench(
         _run(run_comparison(rounds=rounds, seconds=seconds, peers=peers, svg=svg, as_json=as_json))
         return
     from cluster.bench.run import BenchOptions, run_bench
-    from cluster.results import print_bench_row
+    from cluster.tools.results import print_bench_row
 
     runs = [
         BenchOptions(

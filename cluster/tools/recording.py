@@ -2,7 +2,7 @@
 
 ::
 
-    python -m cluster.recording docs/images/demo.svg
+    python -m cluster.tools.recording docs/images/demo.svg
 
 Every line is what the demo printed in this run, and appears with its original timing. Only pauses
 longer than `PAUSE_SECONDS_MAX` are shortened. Where animations are turned off, or cannot be shown,

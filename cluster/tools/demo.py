@@ -20,8 +20,8 @@ from itertools import pairwise
 from random import Random
 from typing import Any
 
-from cluster.bit_flips import flip_in_log
-from cluster.writers import Record, Verdict, Writers, judge, read_everything
+from cluster.chaos.bit_flips import flip_in_log
+from cluster.chaos.writers import Record, Verdict, Writers, judge, read_everything
 from replog.config import CertificateFiles
 from replog.errors import OperatorError
 from replog.kv.commands import Item

@@ -2,7 +2,7 @@
 
 ::
 
-    python -m cluster.page_picture docs/images/status-page.png
+    python -m cluster.tools.page_picture docs/images/status-page.png
 
 Three nodes run under load, and their leader is killed. The picture is the page of another node some
 seconds later.
@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from cluster.browser import Browser
+from cluster.tools.browser import Browser
 from replog.client import ReplogClient
 from replog.errors import ReplogError
 from replog.server.local import LocalCluster

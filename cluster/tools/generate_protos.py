@@ -1,6 +1,6 @@
 """Generate `*_pb2.py` and `*_pb2.pyi` from the `.proto` files, or check them.
 
-Run `python replog/rpc/generate.py [--check]`; it needs `grpcio-tools`.
+Run `python cluster/tools/generate_protos.py [--check]`; it needs `grpcio-tools`.
 
 Generated code requires at least the protobuf version of its generator, so releases use an old one
 (`GENERATOR`). `--check` compares descriptors, which are the same for every version.
@@ -69,7 +69,7 @@ def main() -> int:
         return 0
     stale = stale_protos()
     for name in stale:
-        sys.stderr.write(f"{name}: the committed code is out of date; run python replog/rpc/generate.py\n")
+        sys.stderr.write(f"{name}: the committed code is out of date; run python cluster/tools/generate_protos.py\n")
     return 1 if stale else 0
 
 

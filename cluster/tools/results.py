@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.table import Table
 
-from cluster.demo import DemoReport
+from cluster.tools.demo import DemoReport
 from replog.cli import output
 from replog.cli.rendering import styled
 
