@@ -43,7 +43,7 @@ class Profile:
 
     @property
     def process(self) -> tuple[NodeId, int, str]:
-        """What tells running nodes apart. An image of a disk has its original's id and incarnation."""
+        """The identity of a running node. An image of its disk has the same id and incarnation."""
         return self.node_id, self.incarnation, self.address
 
     def is_same_node(self, other: Profile) -> bool:
