@@ -159,6 +159,10 @@ class World:
         """By copy that could take its original's place: what its disk knew at first."""
         self._absent: set[str] = set()
         """The nodes that this step has stopped, even if it has started them again."""
+        self._unreached: set[str] = set()
+        """The nodes that have moved, until a leader has recorded that. No member can know where
+        they are, so an identical copy at a third address has the same claim to their place.
+        """
         run_keys = Random(f"runs {steps.loop.seed}")  # shared, so that a clone draws other keys
         for disk in cluster.disks.values():
             disk.run_keys = run_keys
@@ -335,6 +339,7 @@ class World:
 
     def _readdress(self, name: str) -> None:
         self.cluster.addresses[name] = self.cluster.new_address()
+        self._unreached.add(name)
         self._seeded |= self._members
         self._partition(self._side)
 
@@ -521,9 +526,15 @@ class World:
             for status in serving[:1]
             if node in status.membership.members and status.membership.members[node].address == copies.addresses[name]
         ]
+        self._unreached -= {
+            node
+            for status in serving
+            for node, member in status.membership.members.items()
+            if member.address == cluster.addresses.get(node)
+        }
         for name in admitted:
             node = copies.ids[name]
-            if node in majority - self._absent:
+            if node in majority - self._absent - self._unreached:
                 raise Violation("copy admitted", f"{name} has taken the place of {node}, which is up")
             if node not in self._members or name not in copies.nodes:
                 self._is_in_doubt = True  # a copy has referred an empty node to the real leader
