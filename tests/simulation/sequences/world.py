@@ -250,7 +250,8 @@ class World:
         self.say("the end: start every node, and heal")
         down = self.cluster.initial.keys() - self.cluster.nodes.keys() - self._refusals.keys()
         displaced = self._copied.keys() - self.copies.nodes.keys()
-        self._absent = set(down | self._side)
+        # If a partition leaves no majority, each side is absent for the other.
+        self._absent = set(down | (self._members if self._side and not self._majority() else self._side))
         if down or displaced or self._side:
             self._partition(())
             self._begin()
