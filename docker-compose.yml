@@ -48,12 +48,7 @@ x-node: &node
   user: "10001:10001"
 
 x-postgres: &postgres
-  image: replog-patroni
-  build:
-    context: .
-    dockerfile: cluster/patroni/Dockerfile
-    args:
-      BASE_IMAGE: ${REPLOG_PATRONI_BASE_IMAGE:-debian:bookworm-slim}
+  image: replog-patroni # built once, by the service `postgres1`
   profiles: ["patroni"]
   read_only: true
   tmpfs:
@@ -264,6 +259,11 @@ services:
 
   postgres1:
     <<: *postgres
+    build:
+      context: .
+      dockerfile: cluster/patroni/Dockerfile
+      args:
+        BASE_IMAGE: ${REPLOG_PATRONI_BASE_IMAGE:-debian:bookworm-slim}
     environment:
       PATRONI_NAME: postgres1
       PATRONI_RESTAPI_CONNECT_ADDRESS: postgres1:8008

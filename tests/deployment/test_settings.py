@@ -105,10 +105,11 @@ def test_the_compose_file_passes_a_setting_to_every_node_or_names_it(name):
         assert (received, code, message) == (["given"] * 5, 0, "")
 
 
-def test_only_the_service_that_runs_first_builds_the_image():
-    users = {name: each for name, each in SERVICES.items() if each["image"] == SERVICES["node1"]["image"]}
+@pytest.mark.parametrize("builder", ["certificates", "postgres1"])
+def test_only_one_service_builds_each_image(builder):
+    users = {name: each for name, each in SERVICES.items() if each["image"] == SERVICES[builder]["image"]}
 
-    assert [name for name, each in users.items() if "build" in each] == ["certificates"]
+    assert [name for name, each in users.items() if "build" in each] == [builder]
 
 
 @pytest.fixture
