@@ -139,6 +139,7 @@ def of_etcd_api(cls: _Class) -> _Class:
     methods = {"ask": "execute", "has_room": "fits_quota", "tell_refused": "audit_refusal"}
     add_overridable(cls, methods, keywords={"needs_room": "adds_data"})
     add_renamed(cls, "rooms", "call_quotas")
+    add_property(cls, "group", "it is internal; use the methods of node", attrgetter("node._group"))
     return cls
 
 

@@ -36,6 +36,7 @@ from replog.net.scheduling import TaskBudget, Tasks
 from replog.net.streams import Refused, Stream
 from replog.node.gate import Gate
 from replog.node.node import Node
+from replog.node.service_context import ServiceContext
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
@@ -108,12 +109,13 @@ class Backend:
     def __init__(self, node: Node, options: EtcdOptions) -> None:
         assert isinstance(node.state_machine, KeyValueStore), "etcd's API needs the key-value store"
         self.node = node
-        self.group = node._group
+        self._replog_context = ServiceContext(node)
+        """The name is reserved, so that it cannot collide with an attribute of a subclass."""
         self.store = node.state_machine
         self.options = options
         bytes_max = node.config.caller_bytes_max
-        assert isinstance(self.group.query_waiters, WatchHub)
-        self.hub = self.group.query_waiters
+        assert isinstance(self._replog_context.query_waiters, WatchHub)
+        self.hub = self._replog_context.query_waiters
         self.member_number = number_of(node.config.node_id)
         self.request_seconds_max = 5.0 + 2 * node.cluster.election_timeout_ticks_max * node.cluster.tick_ms / 1000
         self.calls = RequestCounts()
@@ -129,11 +131,11 @@ class Backend:
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
         }
         """Quotas by `Rpc.waits`, so that waiting lock calls cannot starve the unlock call."""
-        self.group.bursts.quotas += self.answers, self.call_quotas[False].size
+        self._replog_context.bursts.quotas += self.answers, self.call_quotas[False].size
         self._message_bytes_max = self.options.message_bytes_max
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
-        self.guard = Guard(self.group, self.store, self.now, options.token_seconds)
+        self.guard = Guard(self._replog_context, self.store, self.now, options.token_seconds)
         self._early_compaction = EarlyCompaction(self.store, self._room_bytes)
         self._making_room: asyncio.Task[None] | None = None
         self._logged_at = -_LOG_SECONDS
@@ -143,7 +145,7 @@ class Backend:
     @cached_property
     def gate(self) -> Gate:
         """The node's gate, available once the node has started."""
-        return self.group.gate
+        return self._replog_context.gate
 
     @property
     def has_leader(self) -> bool:
@@ -171,7 +173,7 @@ class Backend:
     @property
     def cluster_number(self) -> int:
         """As in etcd, a restore changes it. Clients then forget the terms that they have seen."""
-        return _cluster_number(self.node.cluster.cluster_id, self.group.started().replica.core.membership.restored_at)
+        return _cluster_number(self.node.cluster.cluster_id, self._replog_context.restored_at)
 
     def header_begins(self) -> bytes:
         """The encoded fields that all response headers share."""
@@ -210,7 +212,7 @@ class Backend:
 
     def _room_bytes(self) -> float:
         """What the store may grow before a write is refused, for any reason."""
-        return min(self.options.quota_bytes - self.size_bytes, self.group.started().replica.space.room_bytes)
+        return min(self.options.quota_bytes - self.size_bytes, self._replog_context.room_bytes)
 
     def _keep_room(self) -> None:
         """Compact early if room is short, and free what is compacted. Call this periodically."""
@@ -261,7 +263,7 @@ class Backend:
         with self.awaiting_commits():
             result = await self.node.propose(command, timeout=self.request_seconds_max)
         if spans.active is not None and self.node.is_leader:
-            spans.active.applied(perf_counter() - began, self.group.apply_seconds())
+            spans.active.applied(perf_counter() - began, self._replog_context.apply_seconds())
         return result
 
     async def execute(self, command: Command, *, adds_data: bool = False) -> StoreAnswer:
@@ -301,11 +303,11 @@ class Backend:
 
         The leader then sends a follower the commit index together with the write's result.
         """
-        return nullcontext() if self.node.is_leader else self.group.started().commit_waiters
+        return nullcontext() if self.node.is_leader else self._replog_context.commit_waiters
 
     def has_newest_state(self) -> bool:
         """Whether the leader's lease allows a read now, without a round trip."""
-        return self.options.lease_reads and self.group.has_newest_state()
+        return self.options.lease_reads and self._replog_context.has_newest_state()
 
     async def read(self, *, stale: bool = False) -> None:
         """Wait until the store may be read. That holds until the next loop iteration."""
@@ -315,13 +317,13 @@ class Backend:
         await self.gate.enter()
 
     def can_grow(self, size_bytes: int) -> bool:
-        return self.group.started().replica.space.memory.can_grow(size_bytes)
+        return self._replog_context.can_grow(size_bytes)
 
     def check_burst(self, response_bytes: int) -> None:
         """Raise `Refused`, which clients retry, if other responses have taken the memory."""
         if UNCHECKED_BYTES < response_bytes < BURST_BYTES:
             try:
-                self.group.bursts.check(min(response_bytes, MIB))
+                self._replog_context.bursts.check(min(response_bytes, MIB))
             except Busy as busy:
                 self.answers.requests_refused += 1
                 raise Refused(streams.UNAVAILABLE, f"the response was dropped: {busy}") from None

@@ -151,7 +151,7 @@ class RequestBatcher:
             api.spawn(self._write(batch, api.node.propose_many(commands)))
             return
         self._begin(batch)
-        api.group.propose_for(batch, commands, None)
+        api._replog_context.propose_for(batch, commands, None)
         self._wait_if_answered()
 
     async def _write(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> None:
@@ -226,7 +226,7 @@ class RequestBatcher:
             api.spawn(self._read_later(batch))
         else:
             self._begin(batch)
-            applied_index = api.group.read_for(batch, by_lease=api.options.lease_reads)
+            applied_index = api._replog_context.read_for(batch, by_lease=api.options.lease_reads)
             if applied_index is not None:  # encode the responses while the quorum round trip is in flight
                 batch.answers, batch.answers_index = self._answers_to(batch.payloads), applied_index
         self._wait_if_answered()
@@ -345,7 +345,7 @@ class _Puts(_CallBatch):
         if isinstance(error, (NotLeader, Busy)):  # nothing was appended
             api.spawn(batcher._write(self, api.node.propose_many(self.payloads)))
         elif isinstance(error, Interrupted):
-            api.spawn(batcher._write(self, api.group.propose_again(self.payloads, error, self)))
+            api.spawn(batcher._write(self, api._replog_context.propose_again(self.payloads, error, self)))
         else:
             batcher._waiting_bytes -= self.size_bytes
             batcher.fail(self, error)

@@ -19,8 +19,7 @@ from replog.kv.etcd.methods import CallContext
 from replog.kv.leases import StoredLease
 from replog.kv.store import KeyValueStore
 from replog.net.streams import Refused
-from replog.node.group import Group
-from replog.node.staleness import has_caught_up
+from replog.node.service_context import ServiceContext
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
 
@@ -32,9 +31,11 @@ _CHECKED_MAX: Final = 10_000
 class Guard:
     """Issues and verifies tokens, and checks a user's permissions."""
 
-    def __init__(self, group: Group, store: KeyValueStore, now: Callable[[], int], token_seconds: float) -> None:
+    def __init__(
+        self, context: ServiceContext, store: KeyValueStore, now: Callable[[], int], token_seconds: float
+    ) -> None:
         """`now` is the cluster's clock, in milliseconds."""
-        self._group = group
+        self._context = context
         self._store = store
         self._now = now
         self._token_seconds = token_seconds
@@ -51,11 +52,11 @@ class Guard:
         A client whose certificate binds it to a user is never checked against permissions from
         before the restart.
         """
-        self.knows_rights = self.knows_rights or has_caught_up(self._group)
+        self.knows_rights = self.knows_rights or self._context.has_caught_up()
         if self.knows_rights:
             return False
         is_bound = caller.identity is not None and caller.identity.role in _BOUND
-        return is_bound or self._group.gate.refusal() is not None
+        return is_bound or self._context.gate.refusal() is not None
 
     def missing_rights(self, user: str, writes: bool) -> str:
         """Why the native API, which checks no keys, rejects `user`; empty if it does not.

@@ -39,16 +39,14 @@ def store_metrics(api: Backend) -> Iterator[Metric]:
 
 def etcd_metrics(api: Backend) -> Iterator[Metric]:
     """The node's own values under etcd's names. The types are etcd's too."""
-    endpoints = api.node._endpoints
-    assert endpoints is not None
-    status, counts = endpoints._read()
+    status, counts = api.node.status(), api._replog_context.counts()
     gauges = [
         ("server_has_leader", "1 while a leader is known", status.leader is not None),
         ("server_is_leader", "1 on the leader", api.node.is_leader),
         ("server_is_learner", "1 on a learner", status.node_id in status.membership.learners),
         ("server_proposals_committed_total", "Last committed index", status.committed_index),
         ("server_proposals_applied_total", "Last applied index", status.applied_index),
-        ("server_proposals_pending", "Proposals in flight", len(counts.owner.replica.state.applier.pending)),
+        ("server_proposals_pending", "Proposals in flight", counts.proposals_in_flight),
         ("server_quota_backend_bytes", "The setting `quota_bytes`", api.options.quota_bytes),
     ]
     if api.gate.refusal() is None:
@@ -59,12 +57,12 @@ def etcd_metrics(api: Backend) -> Iterator[Metric]:
     for name, text, value in gauges:
         yield GaugeMetricFamily(f"etcd_{name}", text, value=value)
     for name, text, value in (
-        ("server_leader_changes_seen", "New leaders seen by this node", api.group.observations.leaders_seen),
-        ("network_peer_sent_bytes", "Bytes sent to all peers", counts.transport.bytes_sent),
-        ("network_peer_received_bytes", "Bytes received from all peers", counts.transport.bytes_received),
+        ("server_leader_changes_seen", "New leaders seen by this node", counts.leaders_seen),
+        ("network_peer_sent_bytes", "Bytes sent to all peers", counts.peer_bytes_sent),
+        ("network_peer_received_bytes", "Bytes received from all peers", counts.peer_bytes_received),
     ):
         yield CounterMetricFamily(f"etcd_{name}", text, value=value)
-    yield endpoints.collector.persist_durations("etcd_disk_wal_fsync_duration_seconds")
+    yield api._replog_context.persist_durations("etcd_disk_wal_fsync_duration_seconds")
 
 
 def grpc_metrics(api: Backend, methods: Sequence[Rpc]) -> Iterator[Metric]:

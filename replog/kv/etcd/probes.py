@@ -20,9 +20,7 @@ class _Check(NamedTuple):
 
 
 def _is_corrupt(api: Backend) -> bool:
-    replica = api.group.started().replica
-    has_alarm = any(kind == pb.CORRUPT for _, kind in api.alarms)
-    return has_alarm or bool(replica.corruption.problem) or replica.state.repair.wrong_since is not None
+    return any(kind == pb.CORRUPT for _, kind in api.alarms) or api._replog_context.is_corrupt
 
 
 CHECKS: Final[Mapping[str, _Check]] = {

@@ -63,7 +63,7 @@ class FakeApi:
     request_seconds_max = 5.0
 
     def __init__(self) -> None:
-        self.node = self.group = FakeNode()
+        self.node = self._replog_context = FakeNode()
         self.store = KeyValueStore()
         self.calls = RequestCounts()
 

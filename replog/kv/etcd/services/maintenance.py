@@ -181,7 +181,7 @@ class MaintenanceService(Service):
     async def _send_copy(self, stream: Stream, deadline: asyncio.Timeout) -> None:
         api = self._api
         await api.read(stale=True)
-        directory = _directory_of(api.group.config)
+        directory = _directory_of(api._replog_context.config)
         if directory is not None:
             _check_free_space(directory, api.store.versions.size_bytes, copies=len(self._copies))
         header = api.header()

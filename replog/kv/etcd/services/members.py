@@ -113,7 +113,7 @@ class MemberService(Service):
             return AdminReply(index=await MembershipPlan(node, seconds).change([change_of(change)]))
 
         request = ChangeMembershipRequest(changes=[change])
-        await at_leader(self._api.group.config, here, methods.CHANGE_MEMBERSHIP, request, _CHANGE_SECONDS_MAX)
+        await at_leader(self._api._replog_context.config, here, methods.CHANGE_MEMBERSHIP, request, _CHANGE_SECONDS_MAX)
         leaves_address = change.kind in (MemberChange.UPDATE_ADDRESS, MemberChange.REMOVE)
         if not (leaves_address and change.node == node.config.node_id):
             await self._api.read()
