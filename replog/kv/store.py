@@ -243,11 +243,12 @@ class KeyValueStore(BuiltInStateMachine):
             case Put() | Delete() | Transaction() | Range():
                 if self.cluster_version < VERSION_3 and type(command) is Transaction:
                     version_2_kv.check_limits(command)
-                if type(command) is Transaction and (answer := self.__apply_bulk(command)) is not None:
-                    return answer
-                check_rules(command)
-                result, self.revision = yield from self._transactions.run(command, self.revision, encodes=True)
-                self._copied_bytes += self._transactions.copied_bytes
+                if (puts := plain_puts(command)) and (yield from self.__put_without_plan(puts)):
+                    result = Decided(True, [Written()] * len(puts)) if type(command) is Transaction else Written()
+                else:
+                    check_rules(command)
+                    result, self.revision = yield from self._transactions.run(command, self.revision, encodes=True)
+                    self._copied_bytes += self._transactions.copied_bytes
                 if payload[0] != OTHER:
                     return self.revision.to_bytes(8, "little")
             case Grant(lease, ttl):
@@ -279,14 +280,20 @@ class KeyValueStore(BuiltInStateMachine):
                 self.auth.apply(command)
         return encode_answer(Answer(self.revision, result))
 
-    def __apply_bulk(self, transaction: Transaction) -> bytes | None:
-        """Apply a bulk load. It needs no plan, which would take most of the time."""
-        versions = self.versions
-        if not isinstance(versions, MemoryVersions) or versions.removals or not (values := plain_puts(transaction)):
-            return None
+    def __put_without_plan(self, puts: Sequence[Put]) -> Generator[None, None, bool]:
+        """Apply `plain_puts`, for which a plan would take most of the time.
+
+        Returns False, having changed nothing, if they need a plan after all.
+        """
+        versions, leases = self.versions, self.leases.by_id
+        leased = [each for each in puts if each.lease]
+        if not versions.can_put_all(len(puts)) or any(each.lease not in leases for each in leased):
+            return False
+        yield from versions.put_all(self.revision + 1, puts)
         self.revision += 1
-        versions.put_all(self.revision, values)
-        return encode_answer(Answer(self.revision, Decided(succeeded=True, results=[Written()] * len(values))))
+        for each in leased:
+            leases[each.lease or 0].keys.add(each.key)
+        return True
 
     def _apply_format_1(self, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
         """Replay commands of a migrated log. They precede all others, and no client can add one."""

@@ -98,17 +98,18 @@ def check_rules(operation: Operation) -> None:
         check_key(operation.key)
 
 
-def plain_puts(transaction: Transaction) -> dict[bytes, bytes]:
-    """The values by key, if `transaction` is valid and does nothing but set them. Else empty."""
-    if transaction.compare or transaction.failure:
-        return {}
-    values = {
-        each.key: each.value
-        for each in transaction.success
-        if type(each) is Put and each.value is not None and each.lease == 0 and not each.previous
+def plain_puts(operation: Operation) -> Sequence[Put]:
+    """The puts of `operation`, if it is valid and does nothing but set values. Otherwise empty."""
+    puts: Sequence[Operation] = (operation,)
+    if type(operation) is Transaction and not (operation.compare or operation.failure):
+        puts = operation.success
+    keys = {
+        each.key
+        for each in puts
+        if type(each) is Put and each.value is not None and each.lease is not None and not each.previous
     }
-    is_valid = b"" not in values and max(map(len, values), default=0) <= KEY_BYTES_MAX
-    return values if is_valid and len(values) == len(transaction.success) else {}
+    is_valid = len(keys) == len(puts) and b"" not in keys and max(map(len, keys), default=0) <= KEY_BYTES_MAX
+    return cast("Sequence[Put]", puts) if is_valid else ()
 
 
 def check_size(transaction: Transaction, operations_max: int = OPERATIONS_MAX) -> None:

@@ -18,7 +18,7 @@ from typing import Final, cast
 
 from replog.config import MIB
 from replog.errors import DiskFull
-from replog.kv.commands import PUT, PUT_HEAD_BYTES, TO_THE_END, Item, encode_put
+from replog.kv.commands import PUT, PUT_HEAD_BYTES, TO_THE_END, Item, Put, encode_put
 from replog.kv.disk.counts import KeyCounts
 from replog.kv.disk.database import DELETED, RocksDatabase
 from replog.kv.disk.rows import (
@@ -39,7 +39,7 @@ from replog.kv.ranges import NEWEST
 from replog.kv.steps import draining, finished, merge_sort
 from replog.kv.versions.keyspace import KeySpace, removal_mark
 from replog.kv.versions.scans import scan
-from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, written_by
+from replog.kv.versions.version import MARK_MASK, VERSION_BYTES, Version, first_versions, written_by
 from replog.wal.format.checksum import crc32
 
 STEP: Final = 128
@@ -64,6 +64,8 @@ _LOADED_BYTES_MAX: Final = 4 * MIB
 _PREVIOUS_BYTES_MAX: Final = 16 * MIB
 _NUMBER_MAX: Final = 2**32 - 1
 _START: Final = POSITION.pack(0, 0)
+_NewestRows = tuple[bytes | None, bytes]
+"""A key's row in `live`, or else the position of its tombstone, which is empty if it has none."""
 
 
 class _Newest:
@@ -125,16 +127,23 @@ class DiskVersions(KeySpace):
 
         The numbers of the version follow from its predecessor, unless they are given in `item`.
         """
-        tables = self._tables
+        return self._append(key, put, revision, lease, item, self._newest_rows(key))
+
+    def _newest_rows(self, key: bytes) -> _NewestRows:
+        row = self._tables.live.get(key)
+        return row, b"" if row else self._tables.deleted.get(key) or b""
+
+    def _append(self, key: bytes, put: bytes, revision: int, lease: int, item: Item | None, rows: _NewestRows) -> int:
+        tables, (row, tombstone) = self._tables, rows
         self._last_number = self._last_number + 1 if revision == self._last_revision else 0
         self._last_revision = revision
         position = POSITION.pack(revision, self._last_number)
-        if row := tables.live.get(key):
+        if row:
             before = decode_current(row)
             previous, previous_size, former_lease = before.position, before.size, before.lease
             created, version = before.created, before.version + 1
         else:
-            previous, previous_size, former_lease = tables.deleted.get(key) or b"", 0, 0
+            previous, previous_size, former_lease = tombstone, 0, 0
             created, version = revision, 1
         if item is not None:
             created, version = item.created, item.version
@@ -181,6 +190,18 @@ class DiskVersions(KeySpace):
             if is_over():
                 break
         return revisions
+
+    def can_put_all(self, count: int) -> bool:
+        return count <= STEP
+
+    def put_all(self, revision: int, puts: Sequence[Put]) -> Iterator[None]:
+        found: list[_NewestRows] = []
+        for _ in self.paced([each.key for each in puts], lambda key: found.append(self._newest_rows(key))):
+            if len(found) < len(puts):
+                yield
+        for each, rows in zip(first_versions(puts, revision), found, strict=True):
+            if lease := self._append(each.key, each.put, revision, each.lease, None, rows):
+                self.on_superseded((Version(each.key, b"", 0, 0, 0, None, lease),))
 
     def adopt(self, item: Item) -> None:
         self.append(item.key, written_by(item), item.revision, item.lease, item)
@@ -310,6 +331,8 @@ class DiskVersions(KeySpace):
 
     def clean(self, writes: int) -> None:
         self._sort_some()
+        if self.is_replaying:  # freeing reads the history, which would take as long as the replay
+            return
         if self._cleaning is None:
             if self._cleaned >= self._freeable():
                 return

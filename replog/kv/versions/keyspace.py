@@ -15,7 +15,7 @@ from typing import ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
-from replog.kv.commands import HISTORY_BYTES_MAX, Item
+from replog.kv.commands import HISTORY_BYTES_MAX, Item, Put
 from replog.kv.errors import RevisionCompacted, RevisionInFuture
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.version import MARK_MASK, Version
@@ -125,7 +125,7 @@ class KeySpace(ABC):
         """Value of `kept` for which the versions were freed."""
         self._cleaning: Iterator[None] | None = None
         self.is_replaying = False
-        """New keys are left unsorted until `sort_replayed`, or until their order is needed."""
+        """The memory engine then defers sorting new keys, and the disk engine freeing history."""
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -143,6 +143,17 @@ class KeySpace(ABC):
         """Apply leading commands that are plain puts, at the revisions after `revision`.
 
         Returns those revisions. An engine may stop early. No removal may be pending.
+        """
+
+    @abstractmethod
+    def can_put_all(self, count: int) -> bool:
+        """Whether `put_all` can take this many puts now."""
+
+    @abstractmethod
+    def put_all(self, revision: int, puts: Sequence[Put]) -> Iterable[None]:
+        """`put` for different keys, each with a value and a lease ID, which may be 0.
+
+        The caller must run the returned steps. They write all keys at once, after the last pause.
         """
 
     def memory_needed(self) -> int:

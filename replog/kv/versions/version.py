@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, encode_put, value_at
+from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, Put, encode_put, value_at
 from replog.wal.format.checksum import crc32
 
 VERSION_BYTES: Final = 300
@@ -108,6 +108,24 @@ def versions_of(items: Iterable[Item]) -> list[Version]:
             each.lease,
         )
         for each in items
+    ]
+
+
+def first_versions(puts: Sequence[Put], revision: int) -> list[Version]:
+    """The versions that `puts` would write if their keys were new. No field of a put is None."""
+    return [
+        Version(
+            key := each.key,
+            _PUT_HEADS[size] + key + each.value  # type: ignore[operator]
+            if (size := len(key)) < _SHORT_KEY_BYTES
+            else encode_put(key, each.value),  # type: ignore[arg-type]
+            revision,
+            revision,
+            1,
+            None,
+            each.lease,  # type: ignore[arg-type]
+        )
+        for each in puts
     ]
 
 

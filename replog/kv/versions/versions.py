@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import chain, compress, islice, repeat
 from operator import attrgetter, is_not, not_
 from typing import Final
@@ -12,7 +12,7 @@ from weakref import ref
 
 from msgspec.structs import replace
 
-from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, encode_put
+from replog.kv.commands import PUT, PUT_HEAD_BYTES, Item, Put, encode_put
 from replog.kv.steps import uncollected
 from replog.kv.versions.keyspace import KeySpace, removal_mark
 from replog.kv.versions.order import KeyOrder, Split
@@ -21,6 +21,7 @@ from replog.kv.versions.version import (
     MARK_MASK,
     VERSION_BYTES,
     Version,
+    first_versions,
     mark_of,
     marks_of,
     size_of,
@@ -224,23 +225,30 @@ class MemoryVersions(KeySpace):
         self.mark(map(crc32, payloads, revisions if revision <= MARK_MASK else map(MARK_MASK.__and__, revisions)))
         return revisions
 
-    def put_all(self, revision: int, values: Mapping[bytes, bytes]) -> None:
-        """`put` for many keys without leases. No removal may be pending."""
-        newest, log, superseded = self.newest, self.log, []
-        puts = [*map(encode_put, values, values.values())]
-        for key, written in zip(values, puts, strict=True):
-            found = newest.get(key)
-            if found is not None and found.version:
-                made = Version(found.key, written, revision, found.created, found.version + 1, found)
+    def can_put_all(self, count: int) -> bool:  # noqa: ARG002 - no write waits for a disk
+        return not self.removals
+
+    def put_all(self, revision: int, puts: Sequence[Put]) -> Iterable[None]:
+        newest, fresh, superseded = self.newest, self.fresh, []
+        made = first_versions(puts, revision)
+        for version in made:
+            found = newest.setdefault(version.key, version)  # one lookup for a new key
+            if found is version:
+                fresh.append(version.key)
+                continue
+            version.previous, newest[found.key] = found, version
+            if found.version:
+                version.key, version.created, version.version = found.key, found.created, found.version + 1
                 superseded.append(found)
             else:
-                self.fresh.append(key)
-                made = Version(key, written, revision, revision, 1, found)
-            newest[key] = made
-            log.append(made)
-        self.size_bytes += VERSION_BYTES * len(puts) + sum(map(len, puts))
-        self.mark(map(crc32, puts, repeat(revision & MARK_MASK)))
-        self.on_superseded(superseded)
+                fresh.append(version.key)
+        self.log += made
+        written = [each.put for each in made]
+        self.size_bytes += VERSION_BYTES * len(written) + sum(map(len, written))
+        self.mark(map(crc32, written, repeat(revision & MARK_MASK)))
+        if superseded:
+            self.on_superseded(superseded)
+        return ()
 
     def remove(self, revision: int, found: Sequence[Version]) -> None:
         keys = [version.key for version in found]

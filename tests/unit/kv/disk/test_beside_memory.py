@@ -298,7 +298,8 @@ def test_a_cursor_stays_inside_a_revision_that_arrives_before_the_first_step(tmp
 
 @pytest.mark.parametrize("engine", ["memory", "disk"])
 def test_compaction_keeps_up_while_every_turn_ends_inside_a_transaction(engine, tmp_path):
-    payload = encode_command(Transaction([], [Put(b"k%d" % at, b"") for at in range(100)], []))
+    puts = [Put(b"k%d" % at, b"") for at in range(100)]
+    payload = encode_command(Transaction([], puts, [Delete(b"k")]))  # plain puts would pause only for slow reads
     with closing(opened(tmp_path) if engine == "disk" else KeyValueStore()) as store:
         apply(store, 1, 0, [payload] * 40 + [encode_command(Compact(41))])
         size_bytes = store.versions.size_bytes
