@@ -31,14 +31,12 @@ from replog.sqlite.rowids import unguard_rowids
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
+from replog.system.memory_budget import shrunk_sql_cache_kib, sql_cache_kib, sql_statements_bytes
 
 FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
 _CACHE_KIB: Final = 32 * 1024
-_CACHE_KIB_MIN: Final = 2 * 1024
-_CACHE_SHARE: Final = 8
-"""The cache takes at most 1/n of the memory, since a sort and a rollback each take as much."""
 _SMALL_CHANGE_SECONDS: Final = 0.1
 """Too short to change many more pages than the largest cache holds."""
 _VACUUM_PAGES: Final = 2048
@@ -65,10 +63,10 @@ class DatabaseFile:
         self.path = Path(directory, FILE_NAME).absolute()
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
-        self.cache_kib = int(min(_CACHE_KIB, max(_CACHE_KIB_MIN, memory_bytes / _CACHE_SHARE / 1024)))
+        self.cache_kib = sql_cache_kib(_CACHE_KIB, memory_bytes)
         self._fitted_kib = self.cache_kib
         """The current size of the cache, which is less while memory is short."""
-        self._growth_bytes_max = max(memory_bytes / _CACHE_SHARE, _CACHE_KIB_MIN << 10)
+        self._growth_bytes_max = sql_statements_bytes(memory_bytes)
         self._heap_bytes_min = math.inf
         """SQLite's least memory since the compiled statements were last dropped."""
         self.has_restored_pages = False
@@ -236,10 +234,7 @@ class DatabaseFile:
         return result
 
     def fit_cache(self, available_bytes: float) -> None:
-        """The cache and one sort must fit a dry run, or a short node could not delete rows."""
-        kib = self.cache_kib
-        while kib > _CACHE_KIB_MIN and 3 * (kib << 10) > available_bytes:
-            kib = max(kib // 2, _CACHE_KIB_MIN)
+        kib = shrunk_sql_cache_kib(self.cache_kib, available_bytes)
         if kib != self._fitted_kib:
             self._fitted_kib = kib
             self._control(f"PRAGMA cache_size = -{kib}")

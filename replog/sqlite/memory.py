@@ -1,7 +1,6 @@
 """Bounds the memory of SQL that is not in the log: queries and dry runs.
 
-Each may take half of the free memory that is not reserved for another one. It gets a minimum even
-beyond the configured limit, but never memory that the kernel does not have. A logged command has no
+Each reserves a share, whose size `replog.system.memory_budget` decides. A logged command has no
 limit, because its result must not depend on the node.
 """
 
@@ -18,15 +17,9 @@ from threading import Lock
 from typing import Any, Final, NamedTuple
 
 from replog.system.memory import MemoryMeter, resident_bytes, trim_heap
+from replog.system.memory_budget import SQL_AVAILABLE_BYTES_MIN, SQL_SHORT_BYTES, sql_heap_bytes, sql_share_bytes
 
 OUT_OF_MEMORY: Final = "out of memory: the statement needs more than the node can spare; use fewer or smaller values"
-_SHARE_BYTES_MIN: Final = 32 << 20
-_HEAP_BYTES_MIN: Final = 80 << 20
-"""The page cache and one sort must fit, or a node that is short could not delete rows."""
-_AVAILABLE_BYTES_MIN: Final = 8 << 20
-"""Assumed at least, so that small statements always run."""
-SHORT_BYTES: Final = 180 << 20
-"""With less available, a query may not get `_HEAP_BYTES_MIN`."""
 _TRIMMED_BYTES_MAX: Final = 512 << 20
 """Trimming a larger process may take long."""
 _MEASURE_SECONDS: Final = 0.1
@@ -39,7 +32,7 @@ class Measurement(NamedTuple):
     """Within those that the kernel enforces."""
 
     def share_bytes(self, reserved_bytes: float = 0) -> float:
-        return max((self.free_bytes - reserved_bytes) / 2, min(_SHARE_BYTES_MIN, self.available_bytes / 2))
+        return sql_share_bytes(self.free_bytes - reserved_bytes, self.available_bytes)
 
 
 @dataclass(slots=True, eq=False)
@@ -50,16 +43,7 @@ class MemoryShare:
     available_bytes: float
 
     def heap_bytes(self, *, writes: bool) -> float:
-        """Python copies the rows of a query, so SQLite gets less for one."""
-        if writes:
-            return max(self.size_bytes, heap_bytes_min(self.available_bytes, 0))
-        return max(self.size_bytes / 2, heap_bytes_min(self.available_bytes, math.inf))
-
-
-def heap_bytes_min(available_bytes: float, row_bytes: float) -> float:
-    """What SQLite gets with any share, if Python may copy a row of this size out of it."""
-    copied = min(row_bytes, 0.45 * available_bytes, _HEAP_BYTES_MIN)
-    return min(_HEAP_BYTES_MIN, 0.75 * available_bytes, 0.9 * available_bytes - copied)
+        return sql_heap_bytes(self.size_bytes, self.available_bytes, writes=writes)
 
 
 class SpareMemory:
@@ -77,12 +61,12 @@ class SpareMemory:
     def measured(self, age_seconds: float = _MEASURE_SECONDS) -> Measurement:
         if self.meter is not None and (now := time.monotonic()) >= self._measured_at + age_seconds:
             available = self.meter.available_bytes()
-            if available < SHORT_BYTES and now >= self._trims_at and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
+            if available < SQL_SHORT_BYTES and now >= self._trims_at and 0 < resident_bytes() < _TRIMMED_BYTES_MAX:
                 trim_heap()  # what earlier statements have freed would count as used
                 available, self._trims_at = self.meter.available_bytes(), now + _MEASURE_SECONDS
             available += sum(map(resident_bytes, self.evictable.copy()))
             free = min(available, self.meter.allowed_bytes())
-            self._measured, self._measured_at = Measurement(free, max(available, _AVAILABLE_BYTES_MIN)), now
+            self._measured, self._measured_at = Measurement(free, max(available, SQL_AVAILABLE_BYTES_MIN)), now
         return self._measured
 
     @contextmanager

@@ -23,6 +23,7 @@ from typing import IO, Any, Final, NamedTuple
 from replog.sqlite.protocol import SQLStep
 from replog.sqlite.service.reads import SlowRead, Spools, read
 from replog.system.memory import MemoryMeter, limit_growth, resident_bytes
+from replog.system.memory_budget import reader_margin_bytes
 from replog.version import __version__
 
 PROGRAM: Final = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
@@ -30,9 +31,6 @@ GREETING: Final = f"replog {__version__} sqlite {sqlite3.sqlite_version}\n".enco
 """The installed packages may have changed since the node started."""
 EVICTED: Final = 75
 """An exit status."""
-_MARGIN_SHARE: Final = 5
-_MARGIN_BYTES_MIN: Final = 16 << 20
-_MARGIN_BYTES_MAX: Final = 256 << 20
 _POLL_SECONDS_MIN: Final = 0.002
 _GROWTH_BYTES_PER_SECOND: Final = 8e9
 """The processes of a node are assumed to grow no faster."""
@@ -47,10 +45,7 @@ class Margin(NamedTuple):
     has_priority: bool
 
     def surplus_bytes(self) -> float:
-        """It runs out first for the largest read, and last for the one with priority."""
-        margin = min(max(self.spare_bytes / _MARGIN_SHARE, _MARGIN_BYTES_MIN), _MARGIN_BYTES_MAX)
-        if not self.has_priority:
-            margin += margin / 2 + resident_bytes() / 4
+        margin = reader_margin_bytes(self.spare_bytes, resident_bytes(), has_priority=self.has_priority)
         return self.meter.available_bytes() - margin if self.meter else math.inf
 
 

@@ -32,7 +32,7 @@ from replog.sqlite.catalog import compiled
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
-from replog.sqlite.memory import HEAP, SHORT_BYTES, heap_bytes, heap_bytes_min
+from replog.sqlite.memory import HEAP, heap_bytes
 from replog.sqlite.protocol import (
     OWN_TABLES,
     PART_BYTES,
@@ -47,6 +47,7 @@ from replog.sqlite.protocol import (
 from replog.sqlite.recursion import largest_parameter
 from replog.sqlite.rows import Rows
 from replog.sqlite.service.commands import prepare, version_of
+from replog.system.memory_budget import SQL_SHORT_BYTES, sql_heap_bytes_min
 
 _SPOOLS_MAX: Final = 128
 _IDLE_SECONDS_MAX: Final = 600.0
@@ -201,9 +202,9 @@ def select(
 
     def heap_for(columns: int) -> AbstractContextManager[None]:
         """Raise the caller's heap limit, which has to assume that one row holds all of the heap."""
-        if available_bytes >= SHORT_BYTES:
+        if available_bytes >= SQL_SHORT_BYTES:
             return nullcontext()
-        if (left_bytes := before + heap_bytes_min(available_bytes, columns * bytes_max) - heap_bytes()) < 0:
+        if (left_bytes := before + sql_heap_bytes_min(available_bytes, columns * bytes_max) - heap_bytes()) < 0:
             raise MemoryError
         return HEAP.limited(left_bytes)
 
