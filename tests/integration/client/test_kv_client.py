@@ -284,6 +284,8 @@ async def test_former_names_still_work() -> None:
             assert (await etcd.api.ask(Put(b"k", b"2"), needs_room=True)).revision == 3
         with deprecated("use call_quotas"):
             assert etcd.api.rooms is etcd.api.call_quotas
+        with pytest.deprecated_call():
+            assert etcd.api.group is etcd.api.node._group
 
 
 @virtual_time
