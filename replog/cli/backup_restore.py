@@ -148,13 +148,16 @@ def restore(
     """
     flags = {"DATA_DIR": data_dir, "NODE_ID": node_id, "CLUSTER_ID": cluster_id, "INITIAL_MEMBERS": initial_members}
     given = {PREFIX + name: value for name, value in flags.items() if value is not None}
-    # A restore opens no listener, so it does not ask for certificates.
-    environment = {PREFIX + "INSECURE": "true", **os.environ, **given}
+    # A restore opens no listener and asks no seed, so it needs no certificates and ignores `join`.
+    no_seeds = {PREFIX + "JOIN": "", PREFIX + "EXPECTED_SIZE": "0"}
+    environment = {PREFIX + "INSECURE": "true", **os.environ, **no_seeds, **given}
     has_node = config is not None or bool(given) or PREFIX + "NODE_ID" in environment
     if not has_node and not dry_run:
         raise typer.BadParameter("name the new node with --config, or with --node-id, --data-dir and --initial-members")
     target = load(config, environment) if has_node else None
     if target is not None:  # before the source is read, which may take long
+        if not target.cluster.initial_members:
+            raise typer.BadParameter("list the new voters with --initial-members NAME=HOST:PORT,...")
         check_target(target.cluster, target.node, OS_FILE_SYSTEM, force=force or dry_run)
     plan = plan_of(source, point, keys, skip_hash_check=skip_hash_check)
     lines = plan.describe().splitlines()

@@ -9,6 +9,7 @@ import shlex
 import shutil
 import signal
 import sys
+import tomllib
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -20,7 +21,7 @@ from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.restore import plan_restore, restore_node
 from replog.rpc.etcd import api_pb2 as pb
-from replog.server.config_file import load
+from replog.server.config_file import load, render
 from replog.server.local import LocalCluster
 from replog.sqlite import SQLService, dbapi, protocol
 from tests.integration.backup.support import real_node, shipped
@@ -117,6 +118,23 @@ async def test_an_exported_snapshot_is_restored_with_flags_alone(old, tmp_path):
 
     async with running([config]) as (_, store):
         assert await store.put(b"k", b"") > 10**15
+
+
+async def test_nodes_that_join_by_address_are_restored_with_their_own_files(old, tmp_path):
+    configs = configure(tmp_path / "new", "x", "y")
+    members = load(str(configs[0]), {}).cluster.initial_members
+    for config in configs:
+        sections = tomllib.loads(config.read_text())
+        del sections["cluster"]["initial_members"]
+        sections["node"] |= {"bind_address": members[config.stem], "join": [*members.values()], "expected_size": 2}
+        config.write_text(render(sections))
+
+    refused = replog("backup", "restore", old / "b.rbk", "--config", configs[0])
+    restore_all(old / "b.rbk", configs, "--initial-members", ",".join(map("=".join, members.items())))
+
+    assert "--initial-members" in refused.err
+    async with running(configs) as (_, store):
+        assert await keys_of(store) == {b"later": b"write"}
 
 
 def test_a_dry_run_shows_the_point_and_changes_nothing(old, tmp_path):
