@@ -556,6 +556,10 @@ class BuiltInStateMachine(StateMachine):
     def _replog_follow_role(self, role: Callable[[], tuple[Term, bool]]) -> None:
         """Receive a function that returns the node's term and whether it leads, for local work."""
 
+    def _replog_needs_only_flush(self) -> bool:
+        """Whether `needs_checkpoint` is true for the sake of readers, and not of the log's size."""
+        return False
+
     def _run_background_step(self) -> None:
         """Do a short step of local work that changes no result. Called on every tick."""
 

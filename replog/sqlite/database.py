@@ -255,7 +255,7 @@ class Database:
         self._tick = TICK_STEPS
         self._cluster_version = VERSION_2
         self._settings = IndexSettings()
-        self._plain = sqlite3.connect(":memory:")
+        self._plain = sqlite3.connect(":memory:", check_same_thread=False)
         """It still has the built-in functions."""
         connection.set_authorizer(self._authorize)
         for name in (*VOLATILE, *OF_CONNECTION):

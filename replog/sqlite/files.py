@@ -329,11 +329,13 @@ class DatabaseFile:
             self._has_batch, self._is_new, self._record = False, False, record
             self.has_restored_pages = False
 
-    def begin(self) -> None:
-        """Open the next transaction after `commit`."""
+    def begin(self, kept_wal_bytes: int = 0) -> None:
+        """Open the next transaction after `commit`. A WAL below `kept_wal_bytes` stays as it is."""
         with as_local_failure(self.path):
-            self._truncate_wal()
-            self._shrink()
+            self._wal_bytes += self.unflushed_bytes()
+            if self._wal_bytes >= kept_wal_bytes:
+                self._truncate_wal()
+                self._shrink()
             self._run("BEGIN IMMEDIATE")
 
     def _shrink(self) -> None:

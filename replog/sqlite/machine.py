@@ -180,7 +180,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         if batch is None:
             numbered = enumerate(payloads, first_index)
             batch = self._begin([Entry(index, term, EntryKind.COMMAND, payload, time) for index, payload in numbered])
-        while not _is_done_soon(batch.results):
+        while not is_done_soon(batch.results):
             if is_over():
                 return []
         self._batch, self._is_committed = None, False
@@ -273,7 +273,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         work = partial(self._file.digest, sweep, self._step_clock, self._cluster_version)
         future = self._submit_at_applied(partial(self.__open_transaction.read, work))
-        while self._may_use_threads and not _is_done_soon(future):
+        while self._may_use_threads and not is_done_soon(future):
             yield
         return Digest({}) if isinstance(future.exception(), sqlite3.Error | MemoryError) else future.result()
 
@@ -282,7 +282,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         work = partial(self._file.inspect, digest.read_slice)
         while True:
             future = self._submit_at_applied(partial(self.__open_transaction.read, work))
-            while self._may_use_threads and not _is_done_soon(future):
+            while self._may_use_threads and not is_done_soon(future):
                 yield
             if isinstance(future.exception(), sqlite3.Error | MemoryError):
                 return Digest({})
@@ -324,7 +324,10 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Commit the transaction that holds the commands since the last checkpoint."""
         self._is_committed = True
-        return self._submit_at_applied(lambda: self.__open_transaction.commit(checkpoint.encode())).result
+        return self._submit_at_applied(partial(self._replog_commit, checkpoint)).result
+
+    def _replog_commit(self, checkpoint: Checkpoint, kept_wal_bytes: int = 0) -> None:
+        self.__open_transaction.commit(checkpoint.encode(), kept_wal_bytes)
 
     def needs_checkpoint(self) -> bool:
         """Whether the commands since the last checkpoint, or their changes, exceed 32 MiB."""
@@ -379,7 +382,7 @@ class _Pinned:
         self._copy.result().write(sink)
 
 
-def _is_done_soon(future: Future[Any]) -> bool:
+def is_done_soon(future: Future[Any]) -> bool:
     """Several times cheaper than `wait`."""
     try:
         future.exception(_WAIT_SECONDS)

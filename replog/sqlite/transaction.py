@@ -85,7 +85,7 @@ class OpenTransaction:
             return True
         return self._kept_bytes > _BYTES_MAX or self._file.unflushed_bytes() > _BYTES_MAX
 
-    def commit(self, record: bytes) -> None:
+    def commit(self, record: bytes, kept_wal_bytes: int = 0) -> None:
         """Raises `DiskFull`, after which the transaction has the same changes as before."""
         try:
             self._file.commit(record)
@@ -96,7 +96,7 @@ class OpenTransaction:
             raise DiskFull(str(error)) from None
         self._batches, self._kept_bytes, self._is_redone = [], 0, False
         self.was_checkpoint_due = False
-        self._file.begin()  # after an error here, a redo would repeat committed commands
+        self._file.begin(kept_wal_bytes)  # after an error here, a redo would repeat committed commands
 
     def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
         """Run a batch of commands, which `undo` can take back. Raises `NoSpace`."""

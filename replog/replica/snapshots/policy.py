@@ -150,10 +150,14 @@ class Snapshots:
 
     @property
     def is_due(self) -> bool:
-        """Whether the log has grown enough since the last snapshot."""
-        config, applier = self._config, self._applier
+        """Whether the state machine needs a checkpoint, or the log has grown enough."""
         if self._application.disk_machine is not None and self._application.needs_checkpoint():
             return self._now_ticks >= self._not_before_ticks
+        return self._has_log_grown
+
+    @property
+    def _has_log_grown(self) -> bool:
+        config, applier = self._config, self._applier
         grown = (applier.applied_index - self.index) / config.snapshot_entries if config.snapshot_entries else 0
         if config.snapshot_bytes and applier.bytes_since_snapshot > grown * config.snapshot_bytes:
             grown = applier.bytes_since_snapshot / config.snapshot_bytes
@@ -203,14 +207,23 @@ class Snapshots:
 
     def take_due(self) -> Iterator[Effect]:
         """Begin the snapshot that `is_due`."""
-        if not self.is_writing and self._applier.applied_index == self.index and self._application.is_built_in:
-            if not self._is_flushing and self._auditor.may_store:  # background work has changed the files
+        if not self.is_writing and self._is_flush_enough:
+            if not self._is_flushing and self._auditor.may_store:
                 yield from self._flush_meanwhile()
         elif not self.is_writing:
             self._scheduled_index = self._applier.applied_index
             yield from self.take()
         elif self._writing is not None and self._writing.is_flushed and not self._is_flushing:
             yield from self._flush_meanwhile()
+
+    @property
+    def _is_flush_enough(self) -> bool:
+        """Whether the checkpoint that is due needs no snapshot file and no compaction."""
+        application = self._application
+        if self._applier.applied_index == self.index and application.is_built_in:
+            return True  # background work has changed the files
+        is_for_readers = application.hooks._replog_needs_only_flush()
+        return is_for_readers and self._auditor.may_store and not (self._waiters or self._has_log_grown)
 
     def _flush_meanwhile(self) -> Iterator[Effect]:
         """A full snapshot may take minutes, in which the write buffer must not keep growing."""

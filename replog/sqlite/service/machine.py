@@ -30,7 +30,7 @@ from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted, free_bytes_in, temporary_directory
 from replog.sqlite.files import FILE_NAME
-from replog.sqlite.machine import SQLiteStateMachine
+from replog.sqlite.machine import SQLiteStateMachine, is_done_soon
 from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
 from replog.sqlite.service import commands, reads, snapshots
@@ -294,10 +294,8 @@ class SQLService(SQLiteStateMachine):
                 return self._on_applied(term, payloads, [*hellos])  # waiting writers end no speculation
             if (rehearsal := self._speculation.rehearsal) and rehearsal.payload == payloads[0]:
                 payloads = payloads[:1]
-            is_flushed, wal_bytes = self._flushed >= self._changes, self._file._wal_bytes
-            if not self._snapshots.before_write(is_flushed=is_flushed, wal_bytes=wal_bytes):
-                clock.sleep(_PAUSE_SECONDS)  # the node calls again immediately
-                return []
+            if not self._pin_snapshots():
+                return []  # the node calls again immediately
             self._batch_began_at = clock.monotonic() - (self._speculation.seconds if rehearsal else 0)
         outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
         is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS
@@ -305,6 +303,17 @@ class SQLService(SQLiteStateMachine):
         if outcomes and is_long:
             self._wanted = self._changes
         return outcomes
+
+    def _pin_snapshots(self) -> bool:
+        """Return whether a write may begin. Otherwise this has waited a little."""
+        snapshots, had_asked = self._snapshots, self._snapshots.need_checkpoint
+        if had_asked and self._commit is not None and self._is_flushing and not is_done_soon(self._commit):
+            return False
+        if snapshots.before_write(is_flushed=self._flushed >= self._changes, wal_bytes=self._file._wal_bytes):
+            return True
+        if had_asked or not snapshots.need_checkpoint:  # the node begins a checkpoint after this call
+            clock.sleep(_PAUSE_SECONDS)
+        return False
 
     def _on_applied(
         self, term: Term, payloads: Sequence[bytes], outcomes: list[bytes | CommandError]
@@ -618,7 +627,8 @@ class SQLService(SQLiteStateMachine):
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
         self._snapshots = snapshots.Snapshots(Path(directory, FILE_NAME).absolute())
-        self._is_flushing, self._restarted_for = False, 0
+        self._commit: Future[None] | None = None
+        self._restarted_for = 0
         self._start_readers()
         self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
         try:
@@ -667,19 +677,26 @@ class SQLService(SQLiteStateMachine):
         wanted = self._changes if self._snapshots.need_checkpoint else self._wanted
         return (super().needs_checkpoint() and not is_useless) or (wanted > self._flushed and not is_restart)
 
+    def _replog_needs_only_flush(self) -> bool:
+        """Under load a snapshot may need one for each write, so it must be cheap."""
+        return self._snapshots.need_checkpoint and not super().needs_checkpoint()
+
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Commit the commands since the last checkpoint, which shows them to slow reads."""
-        commit, changes = super().checkpoint(checkpoint), self._changes
-        self._is_flushing = True
+        changes = self._changes
+        kept_wal_bytes = self._snapshots.kept_wal_bytes if self._replog_needs_only_flush() else 0
 
-        def flush() -> None:
-            try:
-                commit()
-                self._flushed = changes
-            finally:
-                self._is_flushing = False
+        def commit() -> None:
+            self._replog_commit(checkpoint, kept_wal_bytes)
+            self._flushed = changes
 
-        return flush
+        self._is_committed = True
+        self._commit = self._submit_at_applied(commit)
+        return self._commit.result
+
+    @property
+    def _is_flushing(self) -> bool:
+        return self._commit is not None and not self._commit.done()
 
     def checkpoint_space_needed(self) -> int:
         """Includes the pages of an open transaction."""
@@ -721,4 +738,4 @@ class SQLService(SQLiteStateMachine):
         self._replog_interrupt()
         self._readers.shutdown()
         self._snapshot_readers.shutdown()
-        self._snapshots.expire(0)
+        self._snapshots.close()

@@ -345,16 +345,20 @@ class SlowRead:
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
         with closing(connection):
             connection.execute("BEGIN")
-            with self._database_on(connection) as db:
+            db = Database(connection, str(self._path))
+            with closing(db._plain), self._reading(db):
                 return self._work(db)
 
     @contextmanager
-    def _database_on(self, connection: sqlite3.Connection) -> Iterator[Database]:
-        db = Database(connection, str(self._path), lambda: self.is_cancelled)
-        with closing(db._plain), self._interrupted_by(connection.interrupt):
+    def _reading(self, db: Database) -> Iterator[None]:
+        """Allow `db` only queries, which `cancel` interrupts."""
+        with self._interrupted_by(db._connection.interrupt):
             db._set_tick()
-            db._mode = "query"
-            yield db
+            db._mode, db._is_cancelled = "query", lambda: self.is_cancelled
+            try:
+                yield
+            finally:
+                db._mode, db._is_cancelled = "", bool
 
     @contextmanager
     def _interrupted_by(self, interrupt: Callable[[], None]) -> Iterator[None]:

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Lock
 from typing import Final
 
+from replog.sqlite.database import Database
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.commands import version_of
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
@@ -29,6 +31,10 @@ SECONDS_MAX: Final = 600.0
 _COUNT_MAX: Final = 128
 """Each pinned one takes two file descriptors, and a cache of up to 2 MiB."""
 _WAL_BYTES_MAX: Final = WAL_BYTES_MAX // 2
+_SMALL_WAL_BYTES: Final = 4 << 20
+_IDLE_MAX: Final = 16
+_REUSE_SECONDS: Final = 10.0
+"""An older connection is closed, which frees its caches."""
 _DRAIN_SECONDS: Final = 1.0
 """How long a write waits for pinned snapshots to end, once they have made the WAL too large."""
 _CHECKPOINT_SECONDS_MAX: Final = 2.0
@@ -37,11 +43,63 @@ _GRACE_SECONDS_MAX: Final = 0.1
 _AVAILABLE_BYTES_MIN: Final = 32 << 20
 
 
+class _Connection:
+    """A read-only connection. Snapshots reuse it, since a new one must parse the whole schema."""
+
+    def __init__(self, path: Path) -> None:
+        self.opened_at = time.monotonic()
+        self.sqlite = sqlite3.connect(
+            f"{path.as_uri()}?mode=ro", uri=True, timeout=0.05, isolation_level=None, check_same_thread=False
+        )
+        self.db = Database(self.sqlite, str(path))
+
+    def close(self) -> None:
+        self.sqlite.close()
+        self.db._plain.close()
+
+
+class _ConnectionPool:
+    """Thread-safe."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._idle: deque[_Connection] = deque()
+
+    def begin(self) -> _Connection:
+        """Return a connection whose read transaction keeps the last checkpoint visible."""
+        try:
+            connection = self._idle.pop()
+        except IndexError:
+            connection = _Connection(self._path)
+        try:
+            connection.sqlite.execute("BEGIN")
+            connection.sqlite.execute("PRAGMA schema_version").fetchall()  # this does not parse the schema
+        except sqlite3.Error:
+            connection.close()
+            raise
+        return connection
+
+    def end(self, connection: _Connection) -> None:
+        with suppress(sqlite3.Error):
+            if len(self._idle) < _IDLE_MAX and time.monotonic() - connection.opened_at < _REUSE_SECONDS:
+                connection.sqlite.execute("ROLLBACK")
+                self._idle.append(connection)
+                return
+        connection.close()
+
+    def expire(self, seconds: float) -> None:
+        """Close the idle connections of this age. Only the event loop calls this and `begin`."""
+        for connection in self._idle.copy():
+            if time.monotonic() - connection.opened_at >= seconds:
+                self._idle.remove(connection)
+                connection.close()
+
+
 class Snapshot:
-    def __init__(self, name: bytes) -> None:
-        self.name = name
+    def __init__(self, name: bytes, pool: _ConnectionPool) -> None:
+        self.name, self._pool = name, pool
         self.began_at = self.used_at = time.monotonic()
-        self._connection: sqlite3.Connection | None = None
+        self._connection: _Connection | None = None
         self._reading = Lock()
         self._is_dropped = False
 
@@ -49,39 +107,42 @@ class Snapshot:
     def is_pinned(self) -> bool:
         return self._connection is not None
 
-    def pin(self, path: Path) -> None:
-        """Keep the last checkpoint. This does not parse the schema, so it is fast."""
-        self._connection = sqlite3.connect(
-            f"{path.as_uri()}?mode=ro", uri=True, timeout=0.05, isolation_level=None, check_same_thread=False
-        )
-        self._connection.execute("BEGIN")
-        self._connection.execute("PRAGMA schema_version").fetchall()
+    def pin(self) -> None:
+        """Keep the last checkpoint."""
+        self._connection = self._pool.begin()
 
     @contextmanager
-    def connection(self) -> Iterator[sqlite3.Connection | None]:
+    def database(self) -> Iterator[Database | None]:
         """For one read, in any thread. None if the snapshot is not pinned."""
         try:
             with self._reading:
-                yield self._connection
+                connection = self._connection
+                try:
+                    yield connection.db if connection else None
+                except BaseException:
+                    if connection is not None:  # SQLite may have ended the read transaction
+                        self._connection = None
+                        connection.close()
+                    raise
         finally:
             if self._is_dropped:
                 self.drop()
 
     def drop(self) -> None:
-        """Close the connection now, or leave that to the read that is using it."""
+        """End the read transaction now, or leave that to the read that is using it."""
         self._is_dropped = True
         if self._reading.acquire(blocking=False):
             connection, self._connection = self._connection, None
             self._reading.release()
             if connection is not None:
-                connection.close()
+                self._pool.end(connection)
 
 
 class Snapshots:
     """At most one for each of the driver's connections. All methods run on the event loop."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._pool = _ConnectionPool(path)
         self._by_owner: dict[bytes, Snapshot] = {}
         self._write_waits_since: float | None = None
         self._checkpoint_wanted_at: float | None = None
@@ -97,7 +158,7 @@ class Snapshots:
             self.release(owner)
             if len(self._by_owner) >= _COUNT_MAX:
                 self.release(min(self._by_owner, key=lambda each: self._by_owner[each].used_at))
-            snapshot = self._by_owner[owner] = Snapshot(name)
+            snapshot = self._by_owner[owner] = Snapshot(name, self._pool)
         snapshot.used_at = time.monotonic()
         return snapshot
 
@@ -111,6 +172,21 @@ class Snapshots:
         now = time.monotonic()
         for owner in [owner for owner, each in self._by_owner.items() if now - each.began_at >= seconds]:
             self.release(owner)
+        self._pool.expire(_REUSE_SECONDS)
+
+    def close(self) -> None:
+        """Close all connections. No read may be running."""
+        self.expire(0)
+        self._pool.expire(0)
+
+    @property
+    def kept_wal_bytes(self) -> int:
+        """The size below which the checkpoint for a write should not try to truncate the WAL.
+
+        Each attempt costs several syncs, and fails while a snapshot is pinned.
+        """
+        is_pinned = any(each.is_pinned for each in self._by_owner.values())
+        return _WAL_BYTES_MAX if is_pinned else min(_SMALL_WAL_BYTES, _WAL_BYTES_MAX)
 
     def before_write(self, *, is_flushed: bool, wal_bytes: int) -> bool:
         """Pin all snapshots, and return True. After False, the write must wait and call again."""
@@ -130,7 +206,7 @@ class Snapshots:
             for owner, snapshot in unpinned.items():
                 with suppress(sqlite3.Error):
                     if is_flushed:
-                        snapshot.pin(self._path)
+                        snapshot.pin()
                         continue
                 self.release(owner)
         self._write_waits_since = self._checkpoint_wanted_at = None
@@ -162,21 +238,17 @@ class SnapshotRead(IsolatedRead):
         reply = None
         if not self._snapshot.is_pinned and (reply := super()._read()) is None:
             return None
-        with self._snapshot.connection() as connection:
-            if connection is None:
+        with self._snapshot.database() as db:
+            if db is None:
                 return reply or super()._read()
             self._is_in_thread = True
-            try:
-                with self._database_on(connection) as db:
-                    if reply and reply.version == version_of(db):
-                        return reply
-                    if reply and reply.more:  # the child has opened a later checkpoint
-                        self._pool.spools.delete(reply.more[0])
-                    db._memory_bytes = self._pool.memory.measured().share_bytes()
-                    return self._work(db)
-            except BaseException:
-                self._snapshot.drop()  # SQLite may have ended the read transaction
-                raise
+            with self._reading(db):
+                if reply and reply.version == version_of(db):
+                    return reply
+                if reply and reply.more:  # the child has opened a later checkpoint
+                    self._pool.spools.delete(reply.more[0])
+                db._memory_bytes = self._pool.memory.measured().share_bytes()
+                return self._work(db)
 
     def poll(self, pinned_bytes: int) -> None:
         super().poll(pinned_bytes)

@@ -11,7 +11,7 @@ import pytest
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import transaction
 from replog.sqlite.service import commands, machine, readers, snapshots
-from tests.integration.sql.conftest import AMPLE_SECONDS, column
+from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
 
@@ -43,6 +43,47 @@ def test_a_read_transaction_keeps_its_version_and_commits(service, auto, connect
     first.commit()
     second.rollback()
     wait_until(lambda: not service._snapshots._by_owner)
+
+
+def overlap(reader, writer, value):
+    """Commit a write between two reads of one transaction."""
+    with reader:
+        seen = column(reader)
+        writer.execute(INSERT, [value])
+        assert column(reader) == seen
+
+
+def test_a_write_beside_a_read_transaction_costs_only_a_commit(node, service, auto, connect, monkeypatch):
+    monkeypatch.setattr(snapshots, "_REUSE_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(machine, "QUICK_SECONDS", AMPLE_SECONDS)
+    reader, used, taken = connect(), set(), node.status().snapshot_index
+    for value in range(5):
+        overlap(reader, auto, value)
+        wait_until(lambda: not service._snapshots._by_owner and service._snapshots._pool._idle)
+        used.update(service._snapshots._pool._idle)
+    assert (node.status().snapshot_index, len(used)) == (taken, 1)
+    assert service._file._wal_bytes > 0
+    monkeypatch.setattr(snapshots, "_SMALL_WAL_BYTES", 1)
+    overlap(reader, auto, 5)
+    assert service._file._wal_bytes == 0
+
+
+def test_a_reused_connection_sees_the_schema_of_its_snapshot(auto, connect):
+    reader = connect()
+    overlap(reader, auto, 1)
+    auto.execute("ALTER TABLE t ADD w DEFAULT 7")
+    assert reader.execute("SELECT * FROM t").fetchall() == [(1, 1, 7)]
+    auto.execute("DROP TABLE t")
+    assert reader.execute("SELECT * FROM t").fetchall() == [(1, 1, 7)]
+
+
+def test_the_log_is_compacted_although_every_write_meets_a_read_transaction(tmp_path):
+    with sql_node(tmp_path / "n1", snapshot_entries=10) as node:
+        writer, reader = (dbapi.connect(node, isolation_level=level) for level in (None, "DEFERRED"))
+        writer.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+        for value in range(30):
+            overlap(reader, writer, value)
+        wait_until(lambda: node.status().snapshot_index >= 20)
 
 
 def test_a_transaction_needs_no_checkpoint_for_its_own_write(service, auto, connect):
