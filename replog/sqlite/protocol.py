@@ -27,6 +27,11 @@ PART_BYTES: Final = 1 << 20
 OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts")
 AWAITS_HANDOVER: Final = "handover"
 """A new leader holds the query back. This wait does not count towards the client's timeout."""
+CANDIDATE_SECONDS: Final = 60.0
+"""A new leader may wait for a connection this long after its last `Hello` or commit.
+
+A holder of the lock announces itself only between its statements, and an election may be slow.
+"""
 Bindings = list[Any] | dict[str, Any]
 encode: Final = msgpack.Encoder().encode
 

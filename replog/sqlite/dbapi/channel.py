@@ -222,6 +222,7 @@ class SQLChannel:
                     time.sleep(pause)
                     pause = min(2 * pause + 0.001, _RETRY_SECONDS)
                 reply = self._propose(command, seconds + 2 * int(time.monotonic() - began))
+                self.renewal.note_lock_use()
         except BaseException:
             self.unlock()
             if self._is_embedded:  # nor does that reach it, but any other command ends the dry run
@@ -246,10 +247,12 @@ class SQLChannel:
             except sqlite3.OperationalError as error:
                 if not (second and _OUT_OF_STEPS in str(error)):  # later parts add to the commit's steps
                     raise
-            return self.write(chain([first], second, rest), seconds=int(2 * (time.monotonic() - began)))
+            reply = self.write(chain([first], second, rest), seconds=int(2 * (time.monotonic() - began)))
         except BaseException:
             self.unlock()
             raise
+        self.renewal.note_lock_use()
+        return reply
 
     def _dry_run(self, statement: Statement) -> None:
         steps, deadline = [SQLStep(StepKind.WRITE, statement)], self._now() + 2 * self._timeout

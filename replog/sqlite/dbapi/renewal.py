@@ -18,10 +18,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from replog import errors
+from replog.blocking.client import ReplogClient
 from replog.sqlite import protocol
+from replog.sqlite.dbapi.idle import idle_connections_of
 
 if TYPE_CHECKING:
-    from replog.blocking.client import ReplogClient
     from replog.blocking.node import Node
 
 _INTERVAL_SECONDS: Final = 0.5
@@ -33,6 +34,8 @@ class LockRenewal:
 
     def __init__(self, client: ReplogClient | Node, secret: bytes, serial: Callable[[], int]) -> None:
         self._client, self._secret, self._serial = weakref.ref(client), secret, serial
+        self._idle = idle_connections_of(client) if isinstance(client, ReplogClient) else None
+        """The queries of an embedded node do not reach the leader."""
         self._mutex = threading.Lock()
         self._transaction: weakref.ref[object] | None = None
         self._thread_name = ""
@@ -43,6 +46,8 @@ class LockRenewal:
 
     def start(self, transaction: object) -> None:
         """Renew the lock until `stop`, or until the transaction is garbage collected."""
+        if self._idle and self._transaction is None:
+            self._idle.discard(self._secret)
         with self._mutex:
             self._transaction, self._thread_name = weakref.ref(transaction), threading.current_thread().name
             had_timer, self._has_timer = self._has_timer, True
@@ -53,6 +58,12 @@ class LockRenewal:
     def stop(self) -> None:
         with self._mutex:
             self._transaction = None
+        self.note_lock_use()
+
+    def note_lock_use(self) -> None:
+        """The connection has had the lock or has waited for it, so a new leader would expect it."""
+        if self._idle and self._transaction is None:
+            self._idle.add(self._secret, self._serial())
 
     def pause(self) -> Future[None] | None:
         """Call this before a request, which must wait for the returned renewal."""

@@ -9,6 +9,9 @@ for SQLite do not retry that. Two rules prevent it:
 
 The lock is not in the log, so a new leader does not know its holder. It knows *candidates*: a
 connection gets the lock only soon after its own `Hello` or commit, which all nodes have applied.
+The wait ends once each candidate has shown that it had no lock, which the driver does for its idle
+connections too (`dbapi.idle`).
+
 As with the lock, no result depends on these rules. All methods run on the event loop.
 """
 
@@ -20,7 +23,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
-from replog.sqlite.protocol import connection_of, is_commit, is_hello, is_stage, is_write
+from replog.sqlite.protocol import CANDIDATE_SECONDS, connection_of, is_commit, is_hello, is_stage, is_write
 from replog.types import Term
 
 RESUME_SECONDS: Final = 5.0
@@ -30,8 +33,9 @@ A transaction may be idle this long on any leader.
 """
 _ANNOUNCED_SECONDS: Final = 5.0
 """How long a `Hello` or a commit entitles its connection to the lock."""
-_CANDIDATE_SECONDS: Final = 60.0
-"""A holder announces itself only between its statements, and an election may be slow."""
+_FIRST_COMMITS: Final = 3
+"""This many commits of a connection do not entitle it, since a short program is gone afterwards."""
+_COUNTED_MAX: Final = 16_384
 _WITHDRAWALS_MAX: Final = 50
 
 
@@ -43,6 +47,8 @@ class Handover:
         self._leads = False
         self._announced_at: OrderedDict[bytes, float] = OrderedDict()
         """The candidates, the oldest first."""
+        self._commit_counts: OrderedDict[bytes, int] = OrderedDict()
+        """By connection, the most recent last."""
         self._withdrawn_at = deque([-math.inf] * _WITHDRAWALS_MAX, _WITHDRAWALS_MAX)
         self._redirected_at: OrderedDict[bytes, float] = OrderedDict()
         self._without_lock: set[bytes] = set()
@@ -54,7 +60,7 @@ class Handover:
             self._term, self._leads = role
             self._redirected_at.clear()
             self._without_lock.clear()
-            _forget(self._announced_at, _CANDIDATE_SECONDS)
+            _forget(self._announced_at, CANDIDATE_SECONDS)
             self._waits_until = time.monotonic() + RESUME_SECONDS if self._leads else -math.inf
 
     @property
@@ -69,14 +75,23 @@ class Handover:
             _forget(self._announced_at, 2 * _ANNOUNCED_SECONDS)  # any later holder has announced itself since
             if term == self._term:
                 self._waits_until = -math.inf
-        if is_hello(payload) or is_commit(payload):
+        commits = is_commit(payload)
+        if commits and self._count_commit(connection) <= _FIRST_COMMITS:
+            self._announced_at.pop(connection, None)
+        elif commits or is_hello(payload):
             if term == self._term and connection not in self._announced_at:
                 self.has_no_lock(connection)  # it was no candidate under the previous leader
-            _forget(self._announced_at, _CANDIDATE_SECONDS)
+            _forget(self._announced_at, CANDIDATE_SECONDS)
             self._announced_at[connection] = time.monotonic()
             self._announced_at.move_to_end(connection)
         elif connection in self._announced_at and is_write(payload):
             self._withdraw(connection)
+
+    def _count_commit(self, connection: bytes) -> int:
+        count = self._commit_counts[connection] = self._commit_counts.pop(connection, 0) + 1
+        if len(self._commit_counts) > _COUNTED_MAX:
+            self._commit_counts.popitem(last=False)
+        return count
 
     def _withdraw(self, connection: bytes) -> None:
         """After a single statement, a connection is no candidate.

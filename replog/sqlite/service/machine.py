@@ -188,6 +188,7 @@ class SQLService(SQLiteStateMachine):
     _batch_began_at = 0.0
     _defers_version_from = math.inf
     """The first index of the batch that the thread is running, if that sets the version once."""
+    _held_for_handover: list[Future[bytes]]
     _restarted_for: int
     """The last value of `_wanted` for which a statement has started over."""
 
@@ -411,6 +412,7 @@ class SQLService(SQLiteStateMachine):
             for (owner, _), each in self._jobs.items():
                 if owner == connection:
                     each.cancellation = "interrupted"
+            self._release_after_handover()
             return encode(SQLReply())
         if isinstance(query, protocol.Fetch) and self._snapshots.release(connection, query.spool):
             return encode(SQLReply())
@@ -421,6 +423,7 @@ class SQLService(SQLiteStateMachine):
             if not self._lock.is_writer(connection) or (is_exclusive and self._handover.redirects(connection)):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
             if not self._may_queue(connection, query):
+                self._held_for_handover.append(reply)
                 return self._hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
             if not is_exclusive and self._is_deferred(connection):
                 is_granted = (job := self._try_deferred(connection, wake)) is not None
@@ -449,6 +452,13 @@ class SQLService(SQLiteStateMachine):
         """Delay a reply after which the client repeats its query."""
         self._waiters.append((clock.monotonic(), reply, status, cause if self._cluster_version >= VERSION_11 else ""))
         return reply
+
+    def _release_after_handover(self) -> None:
+        """Let the clients that a new leader has held back repeat their queries at once."""
+        if self._held_for_handover and not self._handover.is_waiting:
+            held, self._held_for_handover = self._held_for_handover, []
+            for reply in held:
+                _resolve(reply, Status.RUNNING)
 
     def _may_queue(self, connection: bytes, query: protocol.Speculate | protocol.Share) -> bool:
         if isinstance(query, protocol.Share):
@@ -551,6 +561,7 @@ class SQLService(SQLiteStateMachine):
         super()._run_background_step()
         now = clock.monotonic()
         self._handover.observe_role()
+        self._release_after_handover()
         self._lock.expire()
         self._snapshots.expire(snapshots.SECONDS_MAX)
         while self._waiters and now - self._waiters[0][0] > _HOLD_SECONDS:
@@ -624,6 +635,7 @@ class SQLService(SQLiteStateMachine):
         self._lock, self._handover = WriteLock(), Handover(self._role)
         self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
         self._waiters: deque[tuple[float, Future[bytes], Status, str]] = deque()
+        self._held_for_handover = []
         self._jobs: dict[tuple[bytes, int], _Job] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
         self._snapshots = snapshots.Snapshots(Path(directory, FILE_NAME).absolute())

@@ -7,8 +7,10 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from replog.blocking import ReplogClient
 from replog.server.local_files import free_ports
 from replog.sqlite import dbapi, protocol
+from replog.sqlite.dbapi import renewal
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.service import handover
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node
@@ -19,14 +21,16 @@ INSERT = "INSERT INTO t (v) VALUES (?)"
 class Cluster:
     def __init__(self, stack, directory):
         self.members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
-        self.stack = stack
-        self.nodes = {
-            name: stack.enter_context(sql_node(directory / name, members=self.members, bind_address=address))
-            for name, address in self.members.items()
-        }
+        self.stack, self.directory, self.nodes = stack, directory, {}
+        for name in self.members:
+            self.start(name)
         self.connect(isolation_level=None).executescript(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t (v) VALUES ('first')"
         )
+
+    def start(self, name):
+        node = sql_node(self.directory / name, members=self.members, bind_address=self.members[name])
+        self.nodes[name] = self.stack.enter_context(node)
 
     def connect(self, *, isolation_level="READ COMMITTED"):
         addresses = [*self.members.values()]
@@ -46,7 +50,8 @@ class Cluster:
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(handover, "RESUME_SECONDS", AMPLE_SECONDS)
-    monkeypatch.setattr(handover, "_CANDIDATE_SECONDS", AMPLE_SECONDS)
+    for module in (handover, protocol):
+        monkeypatch.setattr(module, "CANDIDATE_SECONDS", AMPLE_SECONDS)
     with ExitStack() as stack:
         yield Cluster(stack, tmp_path)
 
@@ -116,6 +121,48 @@ def test_a_rollback_ends_the_wait_of_the_new_leader(cluster, monkeypatch):
     assert column(new) == ["first", "rival"]
 
 
+@pytest.mark.long
+def test_idle_and_closed_connections_do_not_delay_the_writes_after_a_failover(cluster):
+    idle, closed = cluster.connect(), cluster.connect()
+    with ReplogClient([*cluster.members.values()], tls="") as other_process:
+        remote = dbapi.connect(other_process)
+        for db in (idle, closed, remote) * 5:
+            with db:
+                db.execute(INSERT, ["before"])
+        closed.close()
+        for _ in range(2):  # the second leader has applied the reports to the first
+            former = cluster.leader()
+            cluster.stop_leader()
+            service = cluster.nodes[cluster.leader()]._inner.state_machine
+            writer = cluster.connect(isolation_level=None)
+            deadline = time.monotonic() + 60
+            while service._handover.is_waiting:
+                assert time.monotonic() < deadline
+                time.sleep(0.01)
+            writer.execute(INSERT, ["after"])
+            cluster.start(former)
+
+
+@pytest.mark.long
+def test_the_report_of_idle_connections_leaves_the_lock_with_an_open_transaction(cluster, monkeypatch):
+    monkeypatch.setattr(renewal, "_INTERVAL_SECONDS", AMPLE_SECONDS)
+    idle, old, new = cluster.connect(), cluster.connect(), cluster.connect()
+    for db in (idle, old) * 5:
+        with db:
+            db.execute("UPDATE t SET v = v WHERE id = 1")
+    assert old.execute(INSERT, ["old"]).lastrowid == 2
+    cluster.stop_leader()
+    subject = cluster.nodes[cluster.leader()]._inner.state_machine._handover
+    deadline = time.monotonic() + 60
+    while idle._channel._name not in subject._without_lock:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+    rival = begin_rival(cluster, new, monkeypatch)
+    old.commit()
+    rival.result()
+    assert column(new) == ["first", "old", "rival"]
+
+
 A, B = bytes(16), bytes([1] * 16)
 SINGLE = protocol.RunStatements([statement_of(INSERT, [[1]])])
 COMMIT = protocol.RunStatements(SINGLE.statements, "1-0")
@@ -136,10 +183,12 @@ def new_leader_after(*commands):
     [
         ([], False),
         ([(A, protocol.Hello())], True),
-        ([(A, COMMIT)], True),
+        ([(A, protocol.Hello()), (A, COMMIT)] * 3, False),
+        ([(A, protocol.Hello()), (A, COMMIT), (A, protocol.Hello())], True),
+        ([(A, COMMIT)] * 4, True),
         ([(A, protocol.Hello()), (A, SINGLE)], False),
         ([(A, protocol.Hello()), (A, SINGLE)] * 60, True),
-        ([(B, COMMIT)], False),
+        ([(B, COMMIT)] * 4, False),
     ],
 )
 def test_a_new_leader_waits_only_if_another_connection_may_have_had_the_lock(commands, waits, monkeypatch):
