@@ -7,11 +7,12 @@ this is the ordinary driver, with a channel that awaits each request instead of 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from concurrent.futures import Future
 from functools import partial
 from inspect import ismethod
-from typing import Any, Self
+from typing import Any, Final, Self
+from weakref import WeakSet
 
 from sqlalchemy import pool
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
@@ -21,7 +22,12 @@ from sqlalchemy.util.concurrency import in_greenlet
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel
 from replog.sqlite.dbapi.connection import Connection, Cursor, open_channel
+from replog.sqlite.dbapi.parsing import classify
 from replog.sqlite.dialect import ReplogDialect
+from replog.sqlite.statements import split
+
+_LOCAL: Final = ("pragma", "nothing")
+"""The kinds of statement that only the driver sees."""
 
 
 class _AwaitingChannel(SQLChannel):
@@ -51,8 +57,23 @@ class _BufferedCursor(_StreamingCursor):
         self._rows = iter([*self._open()])
         return self
 
+    # A call of `_AsyncProxy` that needs no request returns the cursor itself.
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Any:
+        return _AsyncProxy(self)
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
 
 class _AwaitingConnection(Connection):
+    def __init__(self, channel: SQLChannel, /) -> None:
+        super().__init__(channel)
+        self._pending_calls = WeakSet["_AsyncCall"]()
+
     def cursor(self) -> Cursor:
         self._open()
         return _BufferedCursor(self)
@@ -65,11 +86,43 @@ class _AwaitingConnection(Connection):
 
         return await_only(outside_of_greenlet())
 
+    def _may_wait(self, method: str, arguments: Sequence[Any]) -> bool:
+        """Whether a call may wait for the cluster, or must follow one that is not done."""
+        if self._pending_calls or method in ("executemany", "run_async"):
+            return True
+        if method in ("commit", "rollback", "close"):
+            return self._has_state_on_node
+        if method not in ("execute", "executescript"):
+            return False
+        if not (arguments and isinstance(sql := arguments[0], str)):
+            return True
+        if method == "execute":
+            return self._may_statement_wait(sql)
+        return self._has_state_on_node or any(classify(each)[0] not in _LOCAL for each in split(sql))
+
+    def _may_statement_wait(self, sql: str) -> bool:
+        match classify(sql):
+            case (kind, _) if kind in _LOCAL:
+                return False
+            case ("begin", "") | ("commit" | "rollback", _):
+                return self._has_state_on_node
+            case ("savepoint" | "release" | "rollback_to", _):
+                return self._has_state_on_node or self._level in ("IMMEDIATE", "EXCLUSIVE")
+        return True
+
+    @property
+    def _has_state_on_node(self) -> bool:
+        """Whether the end of the transaction needs a request that is awaited."""
+        has_spools = self._channel is not None and self._channel._abandoned
+        return bool(has_spools or self._definitions or (self._transaction and self._transaction._locks))
+
 
 class _AsyncProxy:
     """A connection or cursor as in `aiosqlite`, whose methods are awaited.
 
-    Synchronous code, such as that in `run_sync`, calls them directly.
+    Synchronous code, such as that in `run_sync`, calls them directly. Programs for 0.12.0 do so
+    anywhere if the call needs no request, as with `create_function`, `cursor` or a pragma. So the
+    connection runs such a call at once, and awaiting its result is optional.
     """
 
     _target: Any
@@ -77,29 +130,60 @@ class _AsyncProxy:
     def __init__(self, target: Connection | Cursor) -> None:
         object.__setattr__(self, "_target", target)
 
+    @property  # type: ignore[misc]
+    def __class__(self) -> type[Any]:
+        """For `isinstance`."""
+        return type(self._target)
+
     def __getattr__(self, name: str) -> Any:
         value = getattr(self._target, name)
-        return partial(_AsyncCall, value) if ismethod(value) and not in_greenlet() else value
+        return partial(self._call, name) if ismethod(value) else value
+
+    def _call(self, name: str, /, *arguments: Any, **options: Any) -> Any:
+        target = self._target
+        call = partial(getattr(target, name), *arguments, **options)
+        if in_greenlet():
+            return call()
+        if isinstance(target, Cursor) or target._may_wait(name, arguments):
+            connection: Any = target.connection if isinstance(target, Cursor) else target
+            return _AsyncCall(partial(greenlet_spawn, call), connection._pending_calls)
+        result = call()
+        return result if isinstance(result, Cursor) else _AsyncCall(partial(_ready, result))
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._target, name, value)
+
+    def __enter__(self) -> Any:
+        return self._target.__enter__()
+
+    def __exit__(self, *exception: object) -> None:
+        self._target.__exit__(*exception)
 
     async def __aiter__(self) -> AsyncIterator[Any]:
         for row in self._target:  # the cursor is buffered
             yield row
 
 
+async def _ready(result: object) -> object:
+    return result
+
+
 class _AsyncCall:
     """The result of a method of `_AsyncProxy`. A cursor also works with `async with`."""
 
-    def __init__(self, method: Callable[..., Any], /, *arguments: Any, **options: Any) -> None:
-        self._call = partial(method, *arguments, **options)
+    def __init__(self, run: Callable[[], Awaitable[Any]], pending: WeakSet[_AsyncCall] | None = None) -> None:
+        """The call stays in `pending` until it is done."""
+        self._run, self._pending = run, WeakSet() if pending is None else pending
+        self._pending.add(self)
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Any:
-        self._result = await greenlet_spawn(self._call)
+        try:
+            self._result = await self._run()
+        finally:
+            self._pending.discard(self)
         return _AsyncProxy(self._result) if isinstance(self._result, Cursor) else self._result
 
     async def __aexit__(self, *_: object) -> None:

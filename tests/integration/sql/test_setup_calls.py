@@ -8,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from replog.sqlite import dbapi
 from replog.sqlite.dbapi import settings
 from replog.sqlite.service import machine
 from tests.integration.sql.conftest import column
@@ -129,6 +130,52 @@ async def test_an_async_engine_accepts_the_set_up_of_aiosqlite(detect_types, nod
             assert [row async for row in cursor] == [(1,)]
         assert await connection.run_sync(lambda _: driver.execute("SELECT 2").fetchall()) == [(2,)]
     await engine.dispose()
+
+
+@pytest.fixture
+async def async_connection(node, auto):
+    engine = create_async_engine(f"sqlite+replog://{node.bound_address}?timeout=200")
+    async with engine.connect() as connection:
+        yield connection
+    await engine.dispose()
+
+
+async def test_a_driver_connection_that_is_not_awaited_works_as_in_0_12(async_connection, auto):
+    driver = (await async_connection.get_raw_connection()).driver_connection
+    assert isinstance(driver, dbapi.Connection)
+    driver.create_function("lower", 1, str.lower)
+    driver.executescript("PRAGMA journal_mode = WAL; PRAGMA foreign_keys = OFF")
+    assert driver.execute("PRAGMA foreign_keys").fetchall() == [(0,)]
+    driver.execute("BEGIN")
+    assert driver.in_transaction
+    driver.rollback()
+    assert not driver.in_transaction
+    cursor, commit = driver.cursor(), driver.commit
+
+    def write(_):
+        with driver:
+            cursor.execute("INSERT INTO t (v) VALUES (1)")
+        cursor.execute("INSERT INTO t (v) VALUES (2)")
+        commit()
+        with pytest.raises(sqlite3.Error, match="lower"):
+            cursor.execute("SELECT lower('A')")
+
+    await async_connection.run_sync(write)
+    assert column(auto) == [1, 2]
+
+
+async def test_the_calls_of_a_driver_connection_run_in_the_order_in_which_they_are_awaited(async_connection, auto):
+    driver = (await async_connection.get_raw_connection()).driver_connection
+    await driver.create_function("own", 1, str)
+    async with driver.cursor() as cursor:
+        await cursor.execute("SELECT 1")
+        assert await cursor.fetchone() == (1,)
+    await driver.rollback()
+    for call in [driver.execute("INSERT INTO t (v) VALUES (1)"), driver.commit()]:
+        await call
+    await driver.execute("BEGIN IMMEDIATE")
+    await driver.executescript("INSERT INTO t (v) VALUES (2)")
+    assert column(auto) == [1, 2]
 
 
 def test_a_mistake_in_a_statement_is_not_logged_on_the_nodes(auto, caplog):
