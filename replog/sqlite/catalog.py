@@ -49,6 +49,8 @@ class SchemaInfo:
         self.serial = next(_serial)
         self.recursions: dict[str, Recursion | None] = {}
         """By statement, so that it need not be compiled again."""
+        self.has_printf: bool | None = None
+        """Whether any definition may call it. None until a read needs to know."""
         self._sizes: dict[Columns, tuple[int, int]] = {}
 
     def measure(self, columns: Columns, connection: sqlite3.Connection) -> tuple[int, int]:

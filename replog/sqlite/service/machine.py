@@ -393,7 +393,12 @@ class SQLService(SQLiteStateMachine):
         raise sqlite3.NotSupportedError("the SQL service accepts only the queries of replog.sqlite.dbapi")
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
-        return _answer_each(self._respond, requests)
+        last, was_idle = self._last, self._last.done()
+        replies = _answer_each(self._respond, requests)
+        # Most work ends at once, and a reply that is done spares the loop a task switch.
+        if was_idle and self._last is not last and isinstance(replies[-1], Future):
+            is_done_soon(replies[-1])
+        return replies
 
     def _respond(self, request: bytes) -> bytes | Future[bytes]:
         query = protocol.unpack(protocol.QUERIES, request)

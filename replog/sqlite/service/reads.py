@@ -308,9 +308,20 @@ def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLR
     texts = [step.statement.sql for step in steps if step.statement]
     if sum(map(len, texts)) > _QUICK_BYTES_MAX // 4 or any(map(_PRINTF.search, texts)):
         raise NotQuick
-    if any(_PRINTF.search(sql) for (sql,) in db.execute(_MAY_PRINTF)):
+    if _schema_has_printf(db):
         raise NotQuick
     return run_steps(steps, version_of(db), lambda step: select(spools, step, db, _QUICK_BYTES_MAX))
+
+
+def _schema_has_printf(db: Database) -> bool:
+    """The catalog keeps the answer, since the search takes longer than a point read."""
+    catalog = db._catalog
+    if catalog is not None and catalog.has_printf is not None:
+        return catalog.has_printf
+    is_found = any(_PRINTF.search(sql) for (sql,) in db.execute(_MAY_PRINTF))
+    if catalog is not None:
+        catalog.has_printf = is_found
+    return is_found
 
 
 class SlowRead:

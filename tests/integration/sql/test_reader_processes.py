@@ -161,3 +161,10 @@ def test_large_reads_wait_in_their_clients_while_memory_is_short(connect, monkey
     with ThreadPoolExecutor(4) as pool:
         assert [*pool.map(length, [connect(timeout=60) for _ in range(4)])] == [2_000_000] * 4
     assert 2_000_000 < max(held) < 4_000_000
+
+
+def test_a_read_notices_that_a_new_view_calls_printf(auto):
+    """A quick read limits the length of values, and `printf` would then return NULL."""
+    assert auto.execute("SELECT count(*) FROM t").fetchall() == [(0,)]
+    auto.execute("CREATE VIEW padded AS SELECT printf('%40000d', 1) AS text")
+    assert auto.execute("SELECT length(text) FROM padded").fetchall() == [(40000,)]
