@@ -44,6 +44,8 @@ class Call:
     """An attempt was sent and its outcome is unknown."""
     over = False
     """The callers have their results or errors."""
+    is_overdue = False
+    """A caller has timed out, although the call continues."""
     last_error: ReplogError | None = None
     sent_to = ""
     """The address of the latest attempt."""
@@ -132,10 +134,7 @@ class Call:
         """Fail all callers."""
         if self.over:
             return
-        if self.is_read and isinstance(error, OutcomeUnknown):
-            error = Unavailable(str(error))
-        maybe_appended = self.maybe_appended and not self.is_read
-        error = final_error(error, maybe_appended=maybe_appended, what=self.what, reads=self.is_read)
+        error = self._final(error)
         self.reject(error)
         if self._trace is not None:
             self._end_trace(type(error).__name__)
@@ -171,15 +170,21 @@ class Call:
             self.give_up(reason, Unavailable)
 
     def give_up(self, reason: str, error: type[DeadlineExceeded | Unavailable]) -> None:
-        """Fail the call now.
+        """Fail the call now."""
+        self.end(self.error_of_giving_up(reason, error))
 
-        A write in flight gets `OutcomeUnknown`; any other call gets its last error, or `error`.
-        """
+    def error_of_giving_up(self, reason: str, error: type[DeadlineExceeded | Unavailable]) -> BaseException:
+        """A write in flight gets `OutcomeUnknown`; any other call its last error, or `error`."""
         if self.in_flight and not self.is_read:
             before = f" (previous attempt: {self.last_error})" if self.last_error is not None else ""
-            self.end(OutcomeUnknown(f"{self.what}: {reason}{before}; the request was sent, and its outcome is unknown"))
-        else:
-            self.end(self.last_error or error(f"{self.what}: {reason}"))
+            return OutcomeUnknown(f"{self.what}: {reason}{before}; the request was sent, and its outcome is unknown")
+        return self._final(self.last_error or error(f"{self.what}: {reason}"))
+
+    def _final(self, error: BaseException) -> BaseException:
+        if self.is_read and isinstance(error, OutcomeUnknown):
+            error = Unavailable(str(error))
+        maybe_appended = self.maybe_appended and not self.is_read
+        return final_error(error, maybe_appended=maybe_appended, what=self.what, reads=self.is_read)
 
     # -- for subclasses ---------------------------------------------------------------------------
 

@@ -3,7 +3,8 @@
 Commands proposed in one loop iteration, or while a write is pending, are sent as one batch; each
 caller keeps its own future. A failed batch is retried until its deadline (`replog.client.retry`),
 and sessions deduplicate the retries (`replog.client.sessions`). A caller that awaits each result
-keeps its order. Concurrent batches may be reordered when the leader changes.
+keeps its order. Concurrent batches may be reordered when the leader changes, except for those of
+`replog.client.ordered`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,17 @@ from replog.client.connections import Connections
 from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
-from replog.client.requests import CONSISTENCIES, BarrierCall, Consistency, ProposeCall, QueryCall, Result, in_parts
+from replog.client.ordered import OrderedCall, OrderedProposals
+from replog.client.requests import (
+    BATCH_BYTES_MAX,
+    CONSISTENCIES,
+    BarrierCall,
+    Consistency,
+    ProposeCall,
+    QueryCall,
+    Result,
+    in_parts,
+)
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
@@ -112,6 +123,7 @@ class ReplogClient(ObjectAccess):
         self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
         self._open_proposals: dict[float | None, ProposeCall] = {}
         self._spare_futures: list[asyncio.Future[bytes]] = []
+        self._replog_ordered: OrderedProposals[OrderedCall] | None = None
         self._open_queries: dict[_QueryKey, QueryCall] = {}
         self._plain_query: QueryCall | None = None
         """The open call for `_PLAIN`, cached to avoid building and hashing a key."""
@@ -171,6 +183,27 @@ class ReplogClient(ObjectAccess):
         future = call.add(command)
         self._attempts.begin(call)
         return future
+
+    def _replog_propose_in_order(
+        self, command: bytes, filler: bytes, timeout: float | None = None
+    ) -> asyncio.Future[bytes]:
+        """Like `propose`, but never applied before a command of an earlier call of this method.
+
+        `filler` is a command without effect, and is the same in all calls. See `OrderedCall`.
+        """
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        if (ordered := self._replog_ordered) is None:
+
+            def new_call() -> OrderedCall:
+                self._enter()
+                call = OrderedCall(NumberedBatch(self._sessions), filler, self._attempts.on_failure)
+                call.spare = self._spare_futures
+                return call
+
+            self._enter()
+            ordered = self._replog_ordered = OrderedProposals(new_call, self._attempts.begin, BATCH_BYTES_MAX)
+        return ordered.add(command, self._timeout if timeout is None else timeout)
 
     async def propose_many(
         self, commands: Sequence[bytes], *, timeout: float | None = None, idempotent: bool | None = None

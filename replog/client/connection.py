@@ -144,7 +144,7 @@ class NodeConnection:
         The only known node may just be busy. But once a call has timed out, the connection may be
         dead, and later calls would time out too.
         """
-        return self._may_leave() or any(call.over for call in self._awaited.values())
+        return self._may_leave() or any(call.over or call.is_overdue for call in self._awaited.values())
 
     def take_leader(self) -> tuple[str, str]:
         """The leader's id and address from the handshake. Returned only once, as it goes stale."""

@@ -48,6 +48,8 @@ class BatchCall(Call):
     """Batches up to this size are resolved together: a second message and sync would cost more than
     pipelining saves.
     """
+    on_end: Callable[[BatchCall], None] | None = None
+    """Called once, when the call has ended."""
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout, on_failure=on_failure)
@@ -83,12 +85,18 @@ class BatchCall(Call):
         """Fail items larger than `limit` (0 if unknown). Returns whether any are left."""
         if not limit or self.size_bytes <= limit or max(map(len, self.items)) <= limit:
             return True
-        kept = []
         for item, future in zip(self.items, self.futures, strict=True):
-            if len(item) <= limit:
-                kept.append((item, future))
-            else:
+            if len(item) > limit:
                 set_error(future, error(len(item), limit))
+        return self._keep(lambda item, _: len(item) <= limit)
+
+    def drop_abandoned(self) -> None:
+        """Remove the items whose callers have stopped waiting. The call ends if none is left."""
+        if any(map(asyncio.Future.done, self.futures)):
+            self._keep(lambda _, future: not future.done())
+
+    def _keep(self, is_kept: Callable[[bytes, asyncio.Future[bytes]], bool]) -> bool:
+        kept = [pair for pair in zip(self.items, self.futures, strict=True) if is_kept(*pair)]
         self.items, self.futures = [item for item, _ in kept], [future for _, future in kept]
         self.size_bytes = sum(map(len, self.items))
         if not kept:
@@ -140,6 +148,9 @@ class BatchCall(Call):
         super()._finish()
         # The client may keep this call for a while; free its items now.
         self.items, self.futures = [], []
+        if self.on_end is not None:
+            on_end, self.on_end = self.on_end, None
+            on_end(self)
 
     def reject(self, error: BaseException) -> None:
         if self.whole is not None:

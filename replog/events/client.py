@@ -23,6 +23,7 @@ from replog.validation.arguments import WrongArgument, check_bytes, check_type
 _STREAMS: Final = Decoder(list[tuple[str, int]])
 _INFO: Final = Decoder(LogInfo)
 _CONSUMERS: Final = Decoder(list[ConsumerInfo])
+_NO_RECORDS: Final = pack(protocol.Append([], {}, None))
 
 
 class EventLog:
@@ -48,6 +49,10 @@ class EventLog:
         The record is stored exactly once, however often the client retries. `expected_version`
         stores it only if the stream is at that version, which is 0 for a new stream.
 
+        The appends of one client or node are stored in the order in which they start, also if many
+        are in flight. Each succeeds or fails by itself. One that is cancelled or raises
+        `OutcomeUnknown` may have been stored, but never after a later one.
+
         Raises `VersionConflict` or `ProposalTooLarge`, and then stores nothing.
         """
         if type(stream) is not str or type(data) is not bytes or not 0 < len(stream) <= NAME_LENGTH_MAX:
@@ -58,7 +63,7 @@ class EventLog:
             check_optional("expected_version", expected_version)
             expected[stream] = expected_version
         command = pack(protocol.Append([(stream, data)], expected, None, unix_ms()))
-        position: int = result_of(await self._access.propose(command, timeout=timeout))
+        position: int = result_of(await self._access._replog_propose_in_order(command, _NO_RECORDS, timeout))
         return position
 
     async def append_batch(
@@ -71,10 +76,10 @@ class EventLog:
         """Append `(stream, data)` pairs atomically, and return their consecutive positions.
 
         `expected_versions` maps streams to the versions that they must have before the batch. It
-        may name streams to which the batch appends nothing. Errors are those of `append`.
+        may name streams to which the batch appends nothing. Order and errors are as in `append`.
         """
         command = checked_append(records, expected_versions)
-        first = result_of(await self._access.propose(pack(command), timeout=timeout))
+        first = result_of(await self._access._replog_propose_in_order(pack(command), _NO_RECORDS, timeout))
         return range(first, first + len(command.records))
 
     # -- reading ----------------------------------------------------------------------------------

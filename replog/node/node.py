@@ -19,6 +19,7 @@ from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
+from replog.client.ordered import OrderedProposals
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
@@ -37,6 +38,7 @@ from replog.node.joining.joiner import Joiner
 from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
 from replog.node.operations import first_query, query
+from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
 from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
@@ -130,6 +132,7 @@ class Node(ObjectAccess):
         self._endpoints: Endpoints | None = None
         self._joiner = Joiner(self._group)
         self._join_service: JoinService | None = None
+        self._replog_ordered: OrderedProposals[LocalCall] | None = None
         self._stop: asyncio.Task[None] | None = None
         self._start_is_over: asyncio.Event | None = None
         """Set when the start has succeeded or failed; None before the start."""
@@ -303,6 +306,15 @@ class Node(ObjectAccess):
         ):
             return inbox.add(command)
         return asyncio.get_running_loop().create_task(self.propose(command))
+
+    async def _replog_propose_in_order(self, command: bytes, _filler: bytes, timeout: float | None = None) -> bytes:
+        """Like `propose`, but never applied before a command of an earlier call of this method."""
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        self._group.running()
+        if self._replog_ordered is None:
+            self._replog_ordered = ordered_proposals(self.propose_many, self.cluster.entry_bytes_max)
+        return await self._replog_ordered.add(command, timeout)
 
     async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
         """Commit `commands` as one batch, and return their results in order.

@@ -1,0 +1,163 @@
+"""The appends that one client starts are stored in that order, and each has its own outcome."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from random import Random
+
+import pytest
+
+from replog.client import ordered
+from replog.errors import ClientClosed, OutcomeUnknown, ProposalTooLarge, Unavailable
+from replog.events import EventLog, EventLogService, VersionConflict
+from replog.testing.shell import VirtualCluster, run
+from tests.unit.events.test_client import data_of, now, virtual
+
+ACCESSES = ["client", "leader", "follower"]
+
+
+@asynccontextmanager
+async def connected(kind, count=3):
+    """A cluster, and a client or node that has appended one record to the stream `first`."""
+    async with VirtualCluster(EventLogService, count=count) as cluster, AsyncExitStack() as stack:
+        leader = await cluster.leader()
+        if kind == "client":
+            access = await stack.enter_async_context(cluster.client())
+        else:
+            access = next(node for name, node in cluster.nodes.items() if (name == leader) == (kind == "leader"))
+        with cluster.machine("c1"):
+            await asyncio.create_task(EventLog(access).append("first", b""))
+        yield cluster, access
+
+
+def start(access, data, **options):
+    """Each append has its own `EventLog`, since the order belongs to the client."""
+    return asyncio.create_task(EventLog(access).append("a", data, **options))
+
+
+async def outcomes(*appends):
+    return [
+        each if type(each) is int else type(each) for each in await asyncio.gather(*appends, return_exceptions=True)
+    ]
+
+
+async def append_through_failovers(kind, seed):
+    random, appends = Random(seed), []
+    async with connected(kind) as (cluster, access):
+
+        async def produce():
+            while True:
+                appends.append(start(access, b"%d" % len(appends), timeout=random.choice([None, 30, 60])))
+                await asyncio.sleep(random.choice([0, 0.001, 0.03]))
+
+        producer = asyncio.create_task(produce())
+        for fault in ("cut", "transfer", "kill"):
+            await asyncio.sleep(random.uniform(0.1, 0.3))
+            leader = await cluster.leader()
+            if fault == "transfer":
+                await cluster.nodes[leader].transfer_leadership(min(set(cluster.names) - {leader}))
+            elif fault == "kill" and cluster.nodes[leader] is not access:
+                await cluster.restart(leader)
+            else:
+                cluster.cut(leader)
+                await asyncio.sleep(2.5)
+                cluster.heal()
+            await asyncio.sleep(1)
+        producer.cancel()
+
+        assert await outcomes(*appends) == list(range(2, len(appends) + 2)), "reordered"
+        assert await data_of(EventLog(access).read("a")) == [b"%d" % number for number in range(len(appends))]
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 5))])
+@pytest.mark.parametrize("kind", ACCESSES)
+def test_failovers_keep_the_order(kind, seed):
+    run(append_through_failovers(kind, seed), seed=seed)
+
+
+def test_the_simulation_notices_a_second_batch_in_flight(monkeypatch):
+    add_batch = ordered.OrderedProposals._add_batch
+
+    def eager(self):
+        self._batches.clear()
+        return add_batch(self)
+
+    monkeypatch.setattr(ordered.OrderedProposals, "_add_batch", eager)
+    monkeypatch.setattr(ordered.OrderedProposals, "_on_end", lambda *_: None)
+
+    with pytest.raises(AssertionError, match="reordered"):
+        run(append_through_failovers("client", 1), seed=1)
+
+
+@pytest.mark.parametrize("kind", ACCESSES)
+@virtual
+async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind):
+    async with connected(kind) as (_, access):
+        appends = [
+            start(access, b"1"),
+            start(access, b"conflict", expected_version=0),
+            start(access, bytes(2 << 20)),
+            start(access, b"2", expected_version=1),
+            *(start(access, bytes(600_000)) for _ in range(3)),
+        ]
+
+        assert await outcomes(*appends) == [2, VersionConflict, ProposalTooLarge, 3, 4, 5, 6]
+
+
+@pytest.mark.parametrize("kind", ACCESSES)
+@virtual
+async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind):
+    async with connected(kind) as (cluster, access):
+        for name in cluster.names:
+            cluster.cut(name)
+        sent = [start(access, b"impatient", timeout=0.2), start(access, b"patient", timeout=60)]
+        await asyncio.sleep(0.1)
+        expired, cancelled, last = (start(access, b"%d" % seconds, timeout=seconds) for seconds in (1, 59, 60))
+        began = now()
+
+        assert await outcomes(sent[0], expired) == [OutcomeUnknown, Unavailable]
+        assert now() - began == pytest.approx(1, abs=0.02)
+        cancelled.cancel()
+        cluster.heal()
+
+        await asyncio.gather(sent[1], last)
+        assert await data_of(EventLog(access).read("a")) in ([b"patient", b"60"], [b"impatient", b"patient", b"60"])
+
+
+@virtual
+async def test_appends_that_reach_no_node_time_out_one_by_one_with_nothing_stored():
+    async with connected("client", 1) as (cluster, client):
+        await cluster.stop()
+        await asyncio.sleep(1)
+        appends = [start(client, b"short", timeout=1), start(client, b"default"), start(client, b"long", timeout=60)]
+
+        assert await outcomes(*appends[:2]) == [Unavailable, Unavailable]
+        await cluster.start()
+        assert await appends[2] == 2
+
+
+@virtual
+async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_append():
+    async with connected("client", 1) as (cluster, client):
+        (old,) = cluster.network.connections("c1")
+        old.change(cut=True)
+        assert await outcomes(start(client, b"late", timeout=1)) == [OutcomeUnknown]
+
+        await start(client, b"next", timeout=60)
+        old.change(cut=False)
+        await asyncio.sleep(60)
+
+        assert await data_of(EventLog(client).read("a")) == [b"next"]
+
+
+@virtual
+async def test_closing_the_client_ends_the_appends_that_wait():
+    async with connected("client", 1) as (cluster, client):
+        cluster.cut("n1")
+        appends = [start(client, b"sent")]
+        await asyncio.sleep(0.1)
+        appends += [start(client, bytes(600_000)) for _ in range(4)]
+        await asyncio.sleep(0.1)
+
+        await client.close()
+
+        assert await outcomes(*appends) == [OutcomeUnknown, *[ClientClosed] * 4]
