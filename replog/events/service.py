@@ -7,7 +7,7 @@ Each command makes all of its checks before it changes anything, since there is 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import islice, takewhile
 from typing import BinaryIO, Final, assert_never
@@ -32,7 +32,7 @@ from replog.statemachine import (
     SnapshotWriter,
     UsesWallClock,
 )
-from replog.types import Entry
+from replog.types import CommandError, Entry, EntryKind
 
 _VERSIONS_CACHED_MAX: Final = 131_072
 _STREAMS_PER_PAGE: Final = 1000
@@ -63,7 +63,44 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
 
     def apply(self, entry: Entry) -> bytes:
         """Apply a command of `replog.events.protocol`."""
-        command = unpack(COMMANDS, entry.payload)
+        return self._execute(unpack(COMMANDS, entry.payload), entry)
+
+    def apply_batch(
+        self, first_index: int, term: int, time: int, payloads: Sequence[bytes]
+    ) -> list[bytes | CommandError]:
+        """Add the records of consecutive appends together, at half the cost."""
+        head = self._head
+        # A term's first append, and one without the leader's clock, need their own entry.
+        is_routine = head.clock_offset_ms is not None and head.epochs and head.epochs[-1].term == term
+        if not is_routine or type(self).apply is not EventLogService.apply:
+            return super().apply_batch(first_index, term, time, payloads)
+        results: list[bytes | CommandError] = []
+        records: list[tuple[str, bytes]] = []
+        counts: dict[str, int] = {}  # of `records`, by stream
+        for payload in payloads:
+            try:
+                command = unpack(COMMANDS, payload)
+            except ValueError as error:
+                results.append(CommandError.of(error))
+                continue
+            if type(command) is not protocol.Append or command.commit is not None:
+                if records:
+                    self._add(records, time)
+                    records, counts = [], {}
+                entry = Entry(first_index + len(results), term, EntryKind.COMMAND, payload, time)
+                results.append(self._execute(command, entry))
+            elif command.expected_versions and (conflict := self._conflict(command, counts)) is not None:
+                results.append(conflict.response)
+            else:
+                results.append(encode(head.last_position + len(records) + 1))
+                records += command.records
+                for stream, _ in command.records:
+                    counts[stream] = counts.get(stream, 0) + 1
+        if records:
+            self._add(records, time)
+        return results
+
+    def _execute(self, command: protocol.Command, entry: Entry) -> bytes:
         result: object = None
         try:
             match command:
@@ -99,38 +136,57 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
             self._head.check_anchor(commit.anchor)
             if commit.number <= consumer.committed and command.records:
                 raise Refusal(AlreadyCommitted, commit.consumer, commit.anchor.position)
-        for stream, expected in command.expected_versions.items():
-            if (actual := self._newest(stream)) != expected:
-                raise Refusal(VersionConflict, stream, expected, actual)
+        if (conflict := self._conflict(command, {})) is not None:
+            raise conflict
         if commit is not None:
             consumer.committed = max(consumer.committed, commit.number)
         if command.records:
-            self._add(command, entry)
-            self._remove_excess()
+            self._begin_epoch_if_new(command, entry)
+            self._add(command.records, entry.time, command.sent_ms)
         return first_position
 
-    def _add(self, command: protocol.Append, entry: Entry) -> None:
-        head, store = self._head, self._store
-        now_ms = command.sent_ms if head.clock_offset_ms is None else entry.time + head.clock_offset_ms
-        head.time_ms = time_ms = max(head.time_ms, now_ms)
+    def _conflict(self, command: protocol.Append, pending: dict[str, int]) -> Refusal | None:
+        """`pending` counts the records of each stream that are accepted, but not added yet."""
+        for stream, expected in command.expected_versions.items():
+            if (actual := self._newest(stream) + pending.get(stream, 0)) != expected:
+                return Refusal(VersionConflict, stream, expected, actual)
+        return None
+
+    def _time_ms(self, time: int, sent_ms: int) -> int:
+        """The Unix time of a record that is appended at the cluster time `time`."""
+        head = self._head
+        return max(head.time_ms, sent_ms if head.clock_offset_ms is None else time + head.clock_offset_ms)
+
+    def _begin_epoch_if_new(self, command: protocol.Append, entry: Entry) -> None:
+        head = self._head
         if not head.epochs or head.epochs[-1].term != entry.term:
+            time_ms = self._time_ms(entry.time, command.sent_ms)
             history = crc32(encode((head.checksum, entry.term, entry.time, time_ms, entry.payload)))
             head.epochs.append(Epoch(head.last_position + 1, entry.term, history))
-        history = head.epochs[-1].history
-        for stream, data in command.records:
-            position, version = head.last_position + 1, self._newest(stream) + 1
-            is_first, block = head.oldest.position == position, head.newest
-            if is_first or head.end_offset - block.offset >= BLOCK_BYTES or entry.time - block.cluster_time >= BLOCK_MS:
-                head.newest = Block(position, head.end_offset, entry.time, time_ms)
+
+    def _add(self, records: Sequence[tuple[str, bytes]], time: int, sent_ms: int = 0) -> None:
+        """The resulting state does not depend on how `records` are divided among calls."""
+        head, store = self._head, self._store
+        time_ms, history = self._time_ms(time, sent_ms), head.epochs[-1].history
+        position, offset, checksum = head.last_position, head.end_offset, head.checksum
+        is_closed = head.oldest.position > position or time - head.newest.cluster_time >= BLOCK_MS
+        next_block_offset = offset if is_closed else head.newest.offset + BLOCK_BYTES
+        versions, added = self._bounded_versions(), []  # nothing is evicted before the store has it
+        for stream, data in records:
+            position += 1
+            if offset >= next_block_offset:
+                head.newest, next_block_offset = Block(position, offset, time, time_ms), offset + BLOCK_BYTES
                 store.add_block(head.newest)
-                if is_first:
+                if head.oldest.position == position:
                     head.oldest = head.newest
+            version = versions[stream] = (versions[stream] if stream in versions else store.view.version(stream)) + 1
             encoded = encode((position, stream, version, time_ms, history, data))  # a `Record`
-            store.add(position, stream, version, encoded)
-            self._versions[stream] = version
-            head.last_position = position
-            head.end_offset += len(encoded) + FRAME_BYTES
-            head.checksum = crc32(encoded, head.checksum)
+            added.append((stream, version, encoded))
+            offset += len(encoded) + FRAME_BYTES
+            checksum = crc32(encoded, checksum)
+        store.add(added)
+        head.last_position, head.end_offset, head.checksum, head.time_ms = position, offset, checksum, time_ms
+        self._remove_excess()
 
     def _newest(self, stream: str | None) -> int:
         """The version of `stream`, or without one the last position of the log."""
@@ -138,10 +194,13 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
             return self._head.last_position
         version = self._versions.get(stream)
         if version is None:
-            if len(self._versions) >= _VERSIONS_CACHED_MAX + len(self._head.consumers):
-                self._reset_versions()
-            version = self._versions[stream] = self._store.view.version(stream)
+            version = self._bounded_versions()[stream] = self._store.view.version(stream)
         return version
+
+    def _bounded_versions(self) -> dict[str, int]:
+        if len(self._versions) >= _VERSIONS_CACHED_MAX + len(self._head.consumers):
+            self._reset_versions()
+        return self._versions
 
     def _reset_versions(self) -> None:
         streams = {each.stream for each in self._head.consumers.values()}

@@ -71,9 +71,9 @@ def restore(source: BinaryIO, store: Store) -> Head:
         store.load(blocks=blocks)
     while streams := _read_chunk(source, list[tuple[str, int]]):
         store.load(streams=streams)
-    for entry in _read_entries(source):
-        record = _RECORD.decode(entry)
-        store.add(record.position, record.stream, record.version, entry)
+    for entries in _read_entries(source):
+        records = zip(map(_RECORD.decode, entries), entries, strict=True)
+        store.add([(record.stream, record.version, entry) for record, entry in records])
         if store.is_buffer_full:
             store.load()
     store.load()
@@ -90,13 +90,13 @@ def _read_chunk(source: BinaryIO, kind: Any) -> Any:
     return decode(source.read(int.from_bytes(source.read(4), "little")), type=kind)
 
 
-def _read_entries(source: BinaryIO) -> Iterator[bytes]:
+def _read_entries(source: BinaryIO) -> Iterator[list[bytes]]:
     rest = b""
     while piece := source.read(_PIECE_BYTES):
         entries: list[bytes] = []
         rest += piece
         scan = CODEC.scan(rest, 0, len(rest), [], entries)
-        yield from entries
+        yield entries
         rest = rest[scan.position :]
         if rest and not scan.needed:
             raise ValueError("a record of the snapshot does not match its checksum")

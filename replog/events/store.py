@@ -131,16 +131,21 @@ class Store:
     def add_block(self, block: Block) -> None:
         self._buffer.blocks.append(block)
 
-    def add(self, position: int, stream: str, version: int, entry: bytes) -> None:
+    def add(self, records: Sequence[tuple[str, int, bytes]]) -> None:
+        """Buffer the next records. Each is given as its stream, its version and its encoding."""
         buffer = self._buffer
-        buffer.entries.append(entry)
-        buffer.versions[stream] = version
-        buffer.memory_bytes += len(entry) + _RECORD_OVERHEAD_BYTES
-        if stream in buffer.positions:
-            buffer.positions[stream].append(position)
-        else:
-            buffer.positions[stream] = [position]
-            buffer.memory_bytes += _STREAM_OVERHEAD_BYTES
+        entries, versions, positions = buffer.entries, buffer.versions, buffer.positions
+        added_bytes = len(records) * _RECORD_OVERHEAD_BYTES
+        for position, (stream, version, entry) in enumerate(records, buffer.end):
+            entries.append(entry)
+            versions[stream] = version
+            added_bytes += len(entry)
+            if stream in positions:
+                positions[stream].append(position)
+            else:
+                positions[stream] = [position]
+                added_bytes += _STREAM_OVERHEAD_BYTES
+        buffer.memory_bytes += added_bytes
 
     @property
     def is_buffer_full(self) -> bool:
@@ -156,7 +161,9 @@ class Store:
         self.view.buffers = [each for each in self.view.buffers if not each.is_flushed]
 
     def has_files_to_remove(self, first_position: int) -> bool:
-        return self.view.segments.count_before(self._first_needed(first_position)) > 0
+        """The node asks after every turn, so the usual answer must not need a look at the views."""
+        count_before = self.view.segments.count_before
+        return count_before(first_position) > 0 and count_before(self._first_needed(first_position)) > 0
 
     def _views_in_use(self) -> list[FrozenView]:
         return [each for each in self._frozen_views if each.close.alive]

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from replog import wal
+from replog import StateMachine, wal
 from replog.errors import DiskFull, FormatUnknown, LocalFailure, RecordsRemoved, StateCorrupt
 from replog.events import EventLogService, protocol, segments, service
 from replog.events.protocol import pack
@@ -99,6 +99,38 @@ def random_command(random):
         protocol.SetRetention(random.choice([None, 200]), random.choice([None, 9000])),
     ]
     return pack(random.choice(others) if random.random() < 0.4 else protocol.Append(records, {}, None))
+
+
+@pytest.mark.parametrize("offset_ms", [None, 5000])
+def test_a_batch_has_the_effect_of_its_commands_one_by_one(make_driver, offset_ms):
+    random, together, singly = Random(1), make_driver(), make_driver()
+    for number in range(120):
+        commands = [b"junk" if random.random() < 0.05 else random_command(random) for _ in range(random.randrange(20))]
+        version = singly.ask(protocol.GetVersion("a"))
+        chained = [pack(protocol.Append([("a", b"")], {"a": version + each}, None)) for each in (0, 0, 1, 3)]
+        commands, pause, results = chained + commands, random.choice([0, 1, 150, 1200]), []
+        for driver, apply_batch in ((together, EventLogService.apply_batch), (singly, StateMachine.apply_batch)):
+            if offset_ms is not None:
+                driver.service.wall_clock_set(offset_ms)
+            driver.advance(pause)
+            found = apply_batch(driver.service, 1, 1 + number // 30, driver.time, commands)
+            results.append([each if isinstance(each, bytes) else (each.kind, each.message) for each in found])
+
+        assert results[0] == results[1]
+        assert snapshot_of(together) == snapshot_of(singly)
+
+
+def test_a_subclass_that_overrides_apply_sees_every_command(tmp_path):
+    class Refusing(EventLogService):
+        def apply(self, entry):
+            return super().apply(entry) if entry.index == 1 else b"refused"
+
+    with closing(Refusing()) as machine:
+        machine.open(str(tmp_path))
+        machine.wall_clock_set(0)
+        append = pack(protocol.Append([("a", b"")], {}, None))
+
+        assert [machine.apply_batch(index, 1, 0, [append]) for index in (1, 2)] == [[b"\x01"], [b"refused"]]
 
 
 QUERIES = [
