@@ -62,6 +62,8 @@ class Consumer:
         """The loop's time until which no other client can have the consumer."""
         self._is_lost = False
         self._fetched: deque[Record] = deque()
+        self._storing_output = asyncio.Lock()
+        """A commit covers earlier records, so it waits until their output is stored or refused."""
 
     async def __aenter__(self) -> Self:
         if self._holder is not None:
@@ -124,6 +126,7 @@ class Consumer:
 
         The `(stream, data)` pairs in `append` are stored atomically with the commit, so each input
         produces its output exactly once. `expected_versions` is as in `EventLog.append_batch`.
+        A commit is sent only after the earlier ones with an `append` have ended.
 
         Raises `LeaseLost` if this client no longer holds the consumer, `VersionConflict`, or
         `AlreadyCommitted` for an `append` with a record that was committed before.
@@ -133,15 +136,14 @@ class Consumer:
         if stream not in (None, record.stream):
             raise ConfigError("record.stream", record.stream, f"{stream!r}, which the consumer reads")
         number, anchor = record.version if stream else record.position, protocol.Anchor(record.position, record.history)
-        command = pack(
-            checked_append(append, expected_versions, protocol.Commit(self.name, self._held(), number, anchor))
-        )
+        holder = self._held()
+        command = checked_append(append, expected_versions, protocol.Commit(self.name, holder, number, anchor))
         may_be_stored = False
 
         async def attempt() -> None:
             nonlocal may_be_stored
             try:
-                await self._send(command)
+                await self._send(command, holder)
             except (OutcomeUnknown, SessionExpired):
                 may_be_stored = True
                 raise
@@ -151,6 +153,10 @@ class Consumer:
                 if not may_be_stored:  # otherwise an earlier attempt has committed it
                     raise
 
+        async with self._storing_output:
+            if command.records:
+                await through_outages(attempt)
+                return
         await through_outages(attempt)
 
     # -- holding --
@@ -163,10 +169,9 @@ class Consumer:
             raise LeaseLost(f"the consumer {self.name!r}")
         return self._holder
 
-    async def _send(self, command: bytes) -> Any:
-        holder = self._holder
+    async def _send(self, command: protocol.Command, holder: int) -> Any:
         try:
-            return result_of(await self._access.propose(command))
+            return result_of(await self._access.propose(pack(command)))
         except LeaseLost:
             self._is_lost |= holder == self._holder
             raise
@@ -179,7 +184,7 @@ class Consumer:
     async def _hold(self, command: protocol.Claim | protocol.Renew) -> Any:
         """Cluster time never runs faster than ours, so the hold lasts `ttl` from the sending."""
         sent_at = asyncio.get_running_loop().time()
-        result = await self._send(pack(command))
+        result = await self._send(command, command.holder)
         self._held_until = max(self._held_until, sent_at + self._ttl)
         return result
 
