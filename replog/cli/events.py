@@ -104,7 +104,11 @@ def read(
     data_only: DataOnly = False,
     request: Request = Request(),
 ) -> None:
-    """Print records: position, time, stream, version and data, separated by tabs."""
+    """Print records: position, time, stream, version and data, separated by tabs.
+
+    Tabs and line breaks within a field are escaped. --json gives the exact data, and so does
+    --data-only in a pipe.
+    """
     with _connected(request) as log:
         records = log.read(stream, start=start, after=after, since=_time(since), backwards=backwards, limit=limit)
         _print(request, (_shown(each, data_only) for each in records))
@@ -247,5 +251,10 @@ def _print(request: Request, rows: Iterable[tuple[dict[str, Any], list[bytes]]])
         emit(Form.JSON, (row for row, _ in rows))
     else:
         for _, fields in rows:
-            write_data(*fields)
+            write_data(*(fields if len(fields) == 1 else map(_without_separators, fields)))
     sys.stdout.flush()
+
+
+def _without_separators(field: bytes) -> bytes:
+    """Backslashes stay as they are, so that a record of JSON remains valid."""
+    return field.replace(b"\t", rb"\t").replace(b"\n", rb"\n").replace(b"\r", rb"\r")

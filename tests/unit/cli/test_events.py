@@ -52,6 +52,17 @@ def test_append_read_list_and_tail(replog, node, monkeypatch):
     assert (conflict.code, "is at version 2, not 0" in conflict.err) == (1, True)
 
 
+def test_a_record_is_one_line_of_five_fields_in_a_pipe(replog, node):
+    log, data = blocking.EventLog(node), b'{"a":\t"\\"}\r\n'
+    log.append("x\ty", data)
+    with log.consumer("two\nlines", "x\ty"):
+        assert replog("events", "consumers").out == "two\\nlines\tx\\ty\tcommitted 0\tlag 1\theld\n"
+
+    assert replog("events", "read").out.split("\t")[2:] == ["x\\ty", "1", '{"a":\\t"\\"}\\r\\n\n']
+    assert replog("events", "list").out == "x\\ty\t1\n"
+    assert replog("events", "read", "--data-only").out == data.decode() + "\n"
+
+
 def test_retention_and_consumers(replog, node):
     log = blocking.EventLog(node)
     log.append_batch([("in", b"1"), ("in", b"2")])
