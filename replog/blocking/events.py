@@ -67,6 +67,7 @@ class EventLog(Proxy[events.EventLog]):
 
     append = blocking(events.EventLog.append)
     append_batch = blocking(events.EventLog.append_batch)
+    record_at = blocking(events.EventLog.record_at)
     version = blocking(events.EventLog.version)
     info = blocking(events.EventLog.info)
     consumer = proxying(events.EventLog.consumer, lambda: Consumer)

@@ -49,10 +49,11 @@ class RecordsRemoved(ReplogError):
 class PositionUnknown(ReplogError):
     """A cursor, position or version is not from this event log.
 
-    The cluster was recreated, or restored to an earlier point, or it is another cluster. Rebuild
-    what you derived from the records, by reading from the beginning.
+    A number may simply lie beyond the end. If it was valid earlier, the cluster was recreated or
+    restored to an earlier point, or it is another cluster. Then rebuild what you derived from the
+    records, by reading from the beginning.
     """
 
     def __init__(self, what: str) -> None:
         self.what = what
-        super().__init__(f"{what}: the cluster was recreated or restored to an earlier point, or it is another cluster")
+        super().__init__(f"{what}; if it was valid earlier, this is another cluster, or a recreated or restored one")

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
+from replog.errors import PositionUnknown
 from replog.events import protocol
 from replog.events.consumer import Consumer
 from replog.events.protocol import NAME_LENGTH_MAX, pack, result_of
@@ -18,7 +19,7 @@ from replog.events.requests import Access, answer_of, check_name, check_optional
 from replog.events.values import ConsumerInfo, LogInfo, Record
 from replog.system.wall_clock import unix_ms
 from replog.types import Consistency
-from replog.validation.arguments import WrongArgument, check_bytes, check_type
+from replog.validation.arguments import WrongArgument, check_bytes, check_number, check_type
 
 _STREAMS: Final = Decoder(list[tuple[str, int]])
 _INFO: Final = Decoder(LogInfo)
@@ -47,7 +48,8 @@ class EventLog:
         """Append one record, and return its position once it is durable on a majority.
 
         The record is stored exactly once, however often the client retries. `expected_version`
-        stores it only if the stream is at that version, which is 0 for a new stream.
+        stores it only if the stream is at that version, which is 0 for a new stream. The record
+        then has the next version. `record_at` gives the version and the cursor of any position.
 
         The appends of one client or node are stored in the order in which they start, also if many
         are in flight. Each succeeds or fails by itself. One that is cancelled or raises
@@ -55,7 +57,8 @@ class EventLog:
 
         Raises `VersionConflict` or `ProposalTooLarge`, and then stores nothing.
         """
-        if type(stream) is not str or type(data) is not bytes or not 0 < len(stream) <= NAME_LENGTH_MAX:
+        is_plain = type(stream) is str and 0 < len(stream) <= NAME_LENGTH_MAX and stream.isascii()
+        if not is_plain or type(data) is not bytes:
             check_name("stream", stream)
             check_bytes("data", data)
         expected = {}
@@ -126,6 +129,16 @@ class EventLog:
         has caught up and has then received no record for that many seconds.
         """
         return Subscriber(self._access, first_read(stream, start, after, since), idle_timeout).records()
+
+    async def record_at(self, position: int) -> Record:
+        """Return the record at `position`, such as to get the version or the cursor of an append.
+
+        Raises `RecordsRemoved`, or `PositionUnknown` if the log ends before it.
+        """
+        check_number("position", position, 1, protocol.NUMBER_MAX)
+        if not (page := await Reader(self._access, first_read(None, position, None, None, limit=1)).next_page()):
+            raise PositionUnknown(f"there is no record at position {position}, since the newest is {position - 1}")
+        return page[0]
 
     async def version(self, stream: str) -> int:
         """Return the number of records that were ever appended to `stream`."""

@@ -94,6 +94,8 @@ async def test_a_refused_append_stores_nothing():
     [
         (lambda log: log.append("", b""), "stream"),
         (lambda log: log.append(b"a", b""), "stream"),
+        (lambda log: log.append("\udcff", b""), "valid Unicode"),
+        (lambda log: log.record_at(0), "position"),
         (lambda log: log.append("a", "text"), "data"),
         (lambda log: log.append("a", b"", expected_version=-1), "expected_version"),
         (lambda log: log.append_batch([b"data"]), "pair"),
@@ -402,3 +404,61 @@ async def test_an_outage_is_not_taken_for_an_idle_log(caplog):
         assert "waiting for its cluster" in caplog.text
         await cluster.start("n1")
         assert await reading == [b"first"]
+
+
+@virtual
+async def test_a_commit_cannot_overtake_one_whose_output_is_being_retried(monkeypatch):
+    async with event_log() as (_, log), log.consumer("c", "in") as consumer:
+        await log.append_batch([("in", b"1"), ("in", b"2"), ("in", b"3")])
+        first, second, third = [await anext(consumer) for _ in range(3)]
+
+        async def lose_the_request(_command):
+            monkeypatch.undo()
+            raise OutcomeUnknown("injected")
+
+        monkeypatch.setattr(log._access, "propose", lose_the_request)
+        await asyncio.gather(
+            consumer.commit(first, append=[("out", b"1")]),
+            consumer.commit(second),
+            consumer.commit(third, append=[("out", b"3")]),
+        )
+
+        assert await data_of(log.read("out")) == [b"1", b"3"]
+
+
+@virtual
+async def test_a_retried_commit_of_an_earlier_hold_does_not_end_the_next(monkeypatch):
+    async with event_log() as (_, log):
+        await log.append("in", b"1")
+        consumer = log.consumer("c", "in")
+
+        async def lose_the_request(_command):
+            monkeypatch.undo()
+            raise OutcomeUnknown("injected")
+
+        async with consumer:
+            record = await anext(consumer)
+            monkeypatch.setattr(log._access, "propose", lose_the_request)
+            late = asyncio.create_task(consumer.commit(record))
+            await asyncio.sleep(0)
+        async with consumer:
+            with pytest.raises(LeaseLost):
+                await late
+            assert await anext(consumer) == record
+
+
+@virtual
+async def test_a_position_gives_its_record_with_the_version_and_the_cursor():
+    async with event_log() as (_, log):
+        await log.append_batch([("a", b"1"), ("b", b"2")])
+        position = await log.append("a", b"3")
+        await log.append("b", b"4")
+
+        record = await log.record_at(position)
+
+        assert (record.position, record.stream, record.version) == (3, "a", 2)
+        await log.append("a", b"5", expected_version=record.version)
+        assert await data_of(log.read(after=record.cursor)) == [b"4", b"5"]
+        for unknown in (6, 7):
+            with pytest.raises(PositionUnknown, match=f"position {unknown}, since the newest is 5; if it was valid"):
+                await log.record_at(unknown)
