@@ -11,16 +11,21 @@ import asyncio
 import subprocess
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
+from statistics import median
 from typing import Final, NamedTuple
 
 from cluster.bench.processes import cpu_seconds, rss_bytes
+from cluster.bench.tables import Lines, alternating, header, row, with_range
 from replog.events import EventLog
+from replog.net.scheduling import loop_factory
 from replog.server.local import LocalCluster
 from replog.server.local_files import free_ports
 
+SIZES: Final = (1_000_000, 10_000_000)
 _DATA: Final = bytes(100)
 _IN_FLIGHT: Final = (1, 64, 1024)
 _STREAMS: Final = 100_000
@@ -46,7 +51,7 @@ async def _cluster(directory: Path, count: int = 3) -> AsyncIterator[tuple[Local
 
 @asynccontextmanager
 async def _replog(directory: Path) -> AsyncIterator[_System]:
-    async with _cluster(directory) as (_, log):
+    async with _cluster(directory / "replog") as (_, log):
 
         async def replay(count: int) -> None:
             async for record in log.read(limit=count):
@@ -103,20 +108,21 @@ async def _rates(system: _System, seconds: float) -> list[float]:
             count += 1
         return count
 
-    rates, total = [], await repeat(time.monotonic() + seconds / 4)
+    found, total = [], await repeat(time.monotonic() + seconds / 4)
     for tasks in _IN_FLIGHT:
         began = time.monotonic()
         count = sum(await asyncio.gather(*(repeat(began + seconds) for _ in range(tasks))))
-        rates.append(count / (time.monotonic() - began))
+        found.append(count / (time.monotonic() - began))
         total += count
     began = time.monotonic()
     await system.replay(total)
-    return [*rates, total / (time.monotonic() - began)]
+    return [*found, total / (time.monotonic() - began)]
 
 
-async def _growth(directory: Path, sizes: list[int]) -> AsyncIterator[str]:
+async def growth(directory: Path, sizes: Sequence[int]) -> Lines:
     """One node, filled round-robin. A start after a kill also replays the unflushed records."""
-    async with _cluster(directory, 1) as (cluster, log):
+    yield header("Records", "Peak memory", "Start after a clean stop", "Start after a kill", labels=0)
+    async with _cluster(directory / "growth", 1) as (cluster, log):
         (name,), count = cluster.nodes, 0
         for size in sizes:
             for first in range(count, size, 5000):
@@ -130,34 +136,48 @@ async def _growth(directory: Path, sizes: list[int]) -> AsyncIterator[str]:
                 restarts.append(cpu_seconds(cluster.process(name).pid))
                 await cluster.disconnect()
             assert len([each async for each in log.read("stream-7")]) == await log.version("stream-7")
-            yield f"| {size:,} | {peak_bytes >> 20} MiB | {min(restarts[1:]):.2f} s | {restarts[0]:.2f} s |"
+            yield row(f"{size:,}", f"{peak_bytes >> 20} MiB", f"{min(restarts[1:]):.2f} s", f"{restarts[0]:.2f} s")
 
 
-async def tables(directory: Path, seconds: float, nats_server: str, sizes: list[int]) -> str:
-    """Run the benchmark in an empty directory, and return its Markdown tables."""
-    lines = []
-    if seconds:
-        lines += ["| Records per second | 1 in flight | 64 | 1,024 | Replay |", "|---|--:|--:|--:|--:|"]
-        systems = {"replog": _replog(directory / "replog")}
-        if nats_server:
-            systems["JetStream"] = _jetstream(directory, nats_server)
-        for name, started in systems.items():
-            async with started as system:
-                lines.append(
-                    f"| {name} | " + " | ".join(f"{rate:,.0f}" for rate in await _rates(system, seconds)) + " |"
-                )
-    if sizes:
-        lines += ["", "| Records | Peak memory | CPU of a start | After a kill |", "|--:|--:|--:|--:|"]
-        lines += [row async for row in _growth(directory / "growth", sizes)]
-    return "\n".join(lines).strip()
+async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: str) -> Lines:
+    """The table of appends and replay. It has JetStream's figures if `nats_server` is given."""
+    systems = {"replog": _replog}
+    if nats_server:
+        systems["JetStream"] = partial(_jetstream, program=nats_server)
+    found: dict[str, list[list[float]]] = {name: [] for name in systems}
+    for name in alternating(list(systems), rounds):
+        with tempfile.TemporaryDirectory(dir=directory) as where:
+            async with systems[name](Path(where)) as system:
+                found[name].append(await _rates(system, seconds))
+    yield header("Workload", *(f"{name}, records/s" for name in found), *(["Ratio"] if nats_server else []))
+    for number, workload in enumerate([*(f"Appends, {tasks:,} in flight" for tasks in _IN_FLIGHT), "Replay"]):
+        figures = [[each[number] for each in runs] for runs in found.values()]
+        ratios = [f"{median(figures[0]) / median(theirs):.2f}" for theirs in figures[1:]]
+        yield row(workload, *map(with_range, figures), *ratios)
+
+
+async def _main(directory: Path, arguments: argparse.Namespace) -> None:
+    if arguments.seconds:
+        async for line in rates(
+            directory, seconds=arguments.seconds, rounds=arguments.rounds, nats_server=arguments.nats_server
+        ):
+            print(line, flush=True)
+    if arguments.sizes:
+        print()
+        async for line in growth(directory, arguments.sizes):
+            print(line, flush=True)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=3, help="of each rate; 0 skips them")
+    parser.add_argument("--rounds", type=int, default=1, help="of the rates, in which the systems alternate")
     parser.add_argument("--nats-server", default="", help="the path of the program, version 2.10 or later")
-    parser.add_argument("--sizes", type=int, nargs="*", default=[1_000_000, 10_000_000], help="none skips them")
+    parser.add_argument("--sizes", type=int, nargs="*", default=SIZES, help="none skips them")
     parser.add_argument("--dir", help="for the data; default: the temporary directory")
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=arguments.dir) as temporary:
-        print(asyncio.run(tables(Path(temporary), arguments.seconds, arguments.nats_server, arguments.sizes)))
+    with (
+        tempfile.TemporaryDirectory(dir=arguments.dir) as temporary,
+        asyncio.Runner(loop_factory=loop_factory()) as runner,
+    ):
+        runner.run(_main(Path(temporary), arguments))

@@ -14,7 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeVar
 
-from cluster.bench import beside_etcd, bytecodes, compare, delays, sql
+from cluster.bench import beside_etcd, bytecodes, compare, delays, events, sql
 from cluster.bench.audit import audit
 from cluster.bench.backup import backup
 from cluster.bench.disk_engine import Workload, engines
@@ -102,6 +102,12 @@ def _disk_engine(_: str) -> None:
         raise OperatorError("rocksdict is not installed (replog's extra `disk` has it)")
 
 
+def _nats(etcd: str) -> None:
+    _program("nats-server", "nats-server")(etcd)
+    if find_spec("nats") is None:
+        raise OperatorError("nats-py is not installed (pip has it)")
+
+
 def _builds(peer: Peer) -> Check:
     return lambda _: peer.command()
 
@@ -160,6 +166,14 @@ async def _sql(run: Run) -> Lines:
     yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(1024, 4))
 
 
+def _events(run: Run) -> Lines:
+    return events.rates(Path(run.directory), seconds=2 * run.seconds, rounds=run.rounds, nats_server="nats-server")
+
+
+def _event_growth(run: Run) -> Lines:
+    return events.growth(Path(run.directory), events.SIZES if not run.is_quick else [5_000])
+
+
 WAL_ROWS: Final = {
     "write 100 B": "Bare `os.write`",
     "append 100 B": "`append` with `NoSync`",
@@ -195,6 +209,8 @@ SECTIONS: Final = {
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
+    "events": Section(_events, 90, [_nats]),
+    "event-growth": Section(_event_growth, 180),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.bench.events import tables
-from replog import blocking, restore
+from cluster.bench.events import growth, rates
+from cluster.bench.tables import cells_of
+from replog import ThreadedNode, blocking, restore
 from replog.errors import DiskFull, PermissionDenied, ReplogError
 from replog.events import EventLog, EventLogService, PositionUnknown
 from replog.kv import KeyValueStore
@@ -160,8 +161,20 @@ async def test_processes_host_it_and_a_killed_leader_costs_no_record(tmp_path):
     assert [int(seen[position - 1].data) for position in positions] == list(range(2000))
 
 
-async def test_the_benchmark_measures_every_figure(tmp_path):
-    rows = [line.strip("| ").split(" | ") for line in (await tables(tmp_path, 0.05, "", [5000])).splitlines()]
+async def test_a_threaded_node_keeps_the_order_of_each_loop(tmp_path):
+    async def produce(log, stream):
+        await asyncio.gather(*(log.append(stream, b"", expected_version=each, timeout=60) for each in range(300)))
 
-    assert [(row[0], len(row)) for row in (rows[2], rows[-1])] == [("replog", 5), ("5,000", 4)]
-    assert "0" not in rows[2]
+    async with embedded_node(tmp_path, node=ThreadedNode) as node:
+        log = EventLog(node)
+        await asyncio.gather(produce(log, "a"), asyncio.to_thread(asyncio.run, produce(log, "b")))
+
+        assert [each async for each in log.streams()] == [("a", 300), ("b", 300)]
+
+
+async def test_the_benchmark_measures_every_figure(tmp_path):
+    _, *rows = cells_of("\n".join([line async for line in rates(tmp_path, seconds=0.05, rounds=1, nats_server="")]))
+    _, sizes = cells_of("\n".join([line async for line in growth(tmp_path, [5000])]))
+
+    assert (len(rows), sizes[0], len(sizes)) == (4, "5,000", 4)
+    assert not any(rate.startswith("0") for _, rate in rows)

@@ -71,7 +71,7 @@ class Driver:
         return found
 
 
-def embedded_node(directory, machine=EventLogService, **options):
+def embedded_node(directory, machine=EventLogService, node=blocking.Node, **options):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     config = NodeConfig(node_id="n1", data_dir=str(directory), bind_address=address, preallocate=False, **options)
-    return blocking.Node(ClusterConfig(initial_members={"n1": address}), config, machine())
+    return node(ClusterConfig(initial_members={"n1": address}), config, machine())
