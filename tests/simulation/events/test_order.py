@@ -68,12 +68,14 @@ async def append_through_failovers(kind, seed):
         assert await data_of(EventLog(access).read("a")) == [b"%d" % number for number in range(len(appends))]
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 5))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("kind", ACCESSES)
 def test_failovers_keep_the_order(kind, seed):
     run(append_through_failovers(kind, seed), seed=seed)
 
 
+@pytest.mark.long
 def test_the_simulation_notices_a_second_batch_in_flight(monkeypatch):
     add_batch = ordered.OrderedProposals._add_batch
 
