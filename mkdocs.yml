@@ -77,6 +77,7 @@ nav:
           - Replicated objects: reference/objects.md
           - Schema changes: reference/schemas.md
           - Key-value store: reference/etcd.md
+          - Event log: reference/events.md
           - SQL service: reference/sql.md
           - SQLite commands: reference/sqlite.md
           - State machines: reference/state-machines.md
