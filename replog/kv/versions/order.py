@@ -63,7 +63,7 @@ class KeyOrder:
         """Add `keys`, ignoring those already present."""
         ordered = sorted(keys)
         is_beyond = len(ordered) * _MANY >= _BLOCK_KEYS and (not self.blocks or ordered[0] > self._lasts[-1])
-        if is_beyond and not _has_duplicates(ordered):
+        if is_beyond and not any(map(eq, ordered, islice(ordered, 1, None))):
             last = max(0, len(self.blocks) - 1)
             self._replace(last, last + 1, _cut(self.blocks[last] + ordered if self.blocks else ordered))
             return
@@ -82,27 +82,20 @@ class KeyOrder:
                     if offset == len(block) or block[offset] != key:
                         block.insert(offset, key)
             else:
-                block = block + ordered[at:end]
-                block.sort()
-                if _has_duplicates(block):
-                    block = list(dict.fromkeys(block))
+                block = list(dict.fromkeys(sorted(block + ordered[at:end])))
             self._put(index, block)
             at = end
 
     def add_in_steps(self, keys: list[bytes]) -> Iterator[None]:
-        """Like `add`, for any number of keys, in steps of a few milliseconds. It empties `keys`.
+        """Like `add`, for any number of keys, in steps of a few milliseconds.
 
         Adding scattered keys in batches would touch every block for each batch. This is a sample
         sort instead, so that each step fills neighbouring blocks.
         """
-        # Every reference to a key that is made or dropped touches that key. So each list gives up
-        # its keys while they are in the CPU cache.
         runs = []
-        while keys:
-            runs.append(uncollected(sorted(keys[-_SORTED_MAX:])))
-            del keys[-_SORTED_MAX:]
+        for start in range(0, len(keys), _SORTED_MAX):
+            runs.append(uncollected(sorted(keys[start : start + _SORTED_MAX])))
             yield
-        runs.reverse()  # so that keys which were written in order need no sorting
         # Runs of random keys are alike, so samples from the same positions would cluster.
         samples = sorted(
             key for at, run in enumerate(runs) for key in run[at * _SHIFT % _SAMPLED_EVERY :: _SAMPLED_EVERY]
@@ -116,10 +109,11 @@ class KeyOrder:
         for at in range(len(bounds) + 1):
             part: list[bytes] = []
             for run, cut in zip(runs, cuts, strict=True):
-                count = cut[at + 1] - cut[at]
-                part += run[:count]
-                del run[:count]
+                part += run[cut[at] : cut[at + 1]]
             self.add(part)
+            yield
+        while runs:
+            runs.pop()
             yield
 
     def discard(self, keys: Iterable[bytes]) -> None:
@@ -253,10 +247,6 @@ class KeyOrder:
         self.blocks[first:end] = blocks
         self._lasts[first:end] = [block[-1] for block in blocks]
         self._sizes[first:end] = [len(block) for block in blocks]
-
-
-def _has_duplicates(ordered: list[bytes]) -> bool:
-    return any(map(eq, ordered, islice(ordered, 1, None)))
 
 
 def _cut(keys: list[bytes]) -> list[list[bytes]]:
