@@ -34,6 +34,7 @@ from replog.kv.commands import (
     GET,
     OTHER,
     PAGE_BYTES_MAX,
+    PUT,
     Adopt,
     Alarm,
     Answer,
@@ -88,6 +89,7 @@ _AHEAD_MAX: Final = 256
 """Lookahead of the put fast path after another command. Copying the rest would be quadratic."""
 _pack_revision = Struct("<Q").pack
 _GET: Final = bytes((GET,))
+_PUT: Final = bytes((PUT,))
 _SCRUBBED: Final = 256
 _SCRUBBED_IDLE: Final = 8192
 """The versions that each digest verifies, with and without writes since the last one."""
@@ -217,7 +219,9 @@ class KeyValueStore(BuiltInStateMachine):
                     are_bytes = False
                 if is_over():
                     break
-                steps, rest = None, () if versions.removals else payloads[len(results) : len(results) + _AHEAD_MAX]
+                steps, rest, done = None, (), len(results)
+                if done < len(payloads) and payloads[done][:1] == _PUT and not versions.removals:
+                    rest = payloads[done : done + _AHEAD_MAX]
         self.applied_index = first_index + len(results) - 1
         appended = versions.appended - before
         self._appended += appended
@@ -243,8 +247,13 @@ class KeyValueStore(BuiltInStateMachine):
             case Put() | Delete() | Transaction() | Range():
                 if self.cluster_version < VERSION_3 and type(command) is Transaction:
                     version_2_kv.check_limits(command)
-                if (puts := plain_puts(command)) and (yield from self.__put_without_plan(puts)):
-                    result = Decided(True, [Written()] * len(puts)) if type(command) is Transaction else Written()
+                puts = plain_puts(command) if type(command) is Transaction else ()
+                if puts and (yield from self.__put_all(puts)):
+                    result = Decided(True, [Written()] * len(puts))
+                elif type(command) is Put and not (command.value is None or command.lease is None or command.previous):
+                    check_key(command.key)
+                    result = self._transactions.put_without_plan(command, self.revision)
+                    self.revision += 1
                 else:
                     check_rules(command)
                     result, self.revision = yield from self._transactions.run(command, self.revision, encodes=True)
@@ -280,7 +289,7 @@ class KeyValueStore(BuiltInStateMachine):
                 self.auth.apply(command)
         return encode_answer(Answer(self.revision, result))
 
-    def __put_without_plan(self, puts: Sequence[Put]) -> Generator[None, None, bool]:
+    def __put_all(self, puts: Sequence[Put]) -> Generator[None, None, bool]:
         """Apply `plain_puts`, for which a plan would take most of the time.
 
         Returns False, having changed nothing, if they need a plan after all.

@@ -98,18 +98,17 @@ def check_rules(operation: Operation) -> None:
         check_key(operation.key)
 
 
-def plain_puts(operation: Operation) -> Sequence[Put]:
-    """The puts of `operation`, if it is valid and does nothing but set values. Otherwise empty."""
-    puts: Sequence[Operation] = (operation,)
-    if type(operation) is Transaction and not (operation.compare or operation.failure):
-        puts = operation.success
+def plain_puts(transaction: Transaction) -> Sequence[Put]:
+    """The puts of `transaction`, if it is valid and only sets values. Otherwise empty."""
+    if transaction.compare or transaction.failure:
+        return ()
     keys = {
         each.key
-        for each in puts
+        for each in transaction.success
         if type(each) is Put and each.value is not None and each.lease is not None and not each.previous
     }
-    is_valid = len(keys) == len(puts) and b"" not in keys and max(map(len, keys), default=0) <= KEY_BYTES_MAX
-    return cast("Sequence[Put]", puts) if is_valid else ()
+    is_valid = b"" not in keys and max(map(len, keys), default=0) <= KEY_BYTES_MAX
+    return cast("Sequence[Put]", transaction.success) if is_valid and len(keys) == len(transaction.success) else ()
 
 
 def check_size(transaction: Transaction, operations_max: int = OPERATIONS_MAX) -> None:
@@ -499,6 +498,15 @@ class Transactions(ABC):
         before, self.copied_bytes = self._versions.appended, 0
         result = self._carry_out(operation, newest + 1, plan)
         return result, newest + (self._versions.appended > before)
+
+    def put_without_plan(self, put: Put, newest: int) -> Written:
+        """`run` for a put that has a value and a lease ID, and returns nothing. It needs no steps.
+
+        Raises `LeaseUnknown`.
+        """
+        if put.lease:
+            self._leases.find(put.lease)
+        return self._put(put, newest + 1)
 
     def _carry_out(self, operation: Operation, revision: int, plan: OperationPlan) -> Result:
         match operation:

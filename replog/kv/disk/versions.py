@@ -64,8 +64,8 @@ _LOADED_BYTES_MAX: Final = 4 * MIB
 _PREVIOUS_BYTES_MAX: Final = 16 * MIB
 _NUMBER_MAX: Final = 2**32 - 1
 _START: Final = POSITION.pack(0, 0)
-_NewestRows = tuple[bytes | None, bytes]
-"""A key's row in `live`, or else the position of its tombstone, which is empty if it has none."""
+_NewestRows = tuple[bytes | None, bytes | None]
+"""A key's rows in `live` and in `deleted`. It has at most one of them."""
 
 
 class _Newest:
@@ -122,28 +122,30 @@ class DiskVersions(KeySpace):
     def appended(self) -> int:
         return self._appended
 
-    def append(self, key: bytes, put: bytes, revision: int, lease: int = 0, item: Item | None = None) -> int:
+    def append(
+        self,
+        key: bytes,
+        put: bytes,
+        revision: int,
+        lease: int = 0,
+        item: Item | None = None,
+        rows: _NewestRows | None = None,
+    ) -> int:
         """Append a put, or a tombstone if `put` is empty. Returns the key's former lease, or 0.
 
         The numbers of the version follow from its predecessor, unless they are given in `item`.
+        `rows` are the key's, if the caller has read them already.
         """
-        return self._append(key, put, revision, lease, item, self._newest_rows(key))
-
-    def _newest_rows(self, key: bytes) -> _NewestRows:
-        row = self._tables.live.get(key)
-        return row, b"" if row else self._tables.deleted.get(key) or b""
-
-    def _append(self, key: bytes, put: bytes, revision: int, lease: int, item: Item | None, rows: _NewestRows) -> int:
-        tables, (row, tombstone) = self._tables, rows
+        tables = self._tables
         self._last_number = self._last_number + 1 if revision == self._last_revision else 0
         self._last_revision = revision
         position = POSITION.pack(revision, self._last_number)
-        if row:
+        if row := rows[0] if rows else tables.live.get(key):
             before = decode_current(row)
             previous, previous_size, former_lease = before.position, before.size, before.lease
             created, version = before.created, before.version + 1
         else:
-            previous, previous_size, former_lease = tombstone, 0, 0
+            previous, previous_size, former_lease = (rows[1] if rows else tables.deleted.get(key)) or b"", 0, 0
             created, version = revision, 1
         if item is not None:
             created, version = item.created, item.version
@@ -200,8 +202,12 @@ class DiskVersions(KeySpace):
             if len(found) < len(puts):
                 yield
         for each, rows in zip(first_versions(puts, revision), found, strict=True):
-            if lease := self._append(each.key, each.put, revision, each.lease, None, rows):
+            if lease := self.append(each.key, each.put, revision, each.lease, None, rows):
                 self.on_superseded((Version(each.key, b"", 0, 0, 0, None, lease),))
+
+    def _newest_rows(self, key: bytes) -> _NewestRows:
+        row = self._tables.live.get(key)
+        return row, None if row else self._tables.deleted.get(key)
 
     def adopt(self, item: Item) -> None:
         self.append(item.key, written_by(item), item.revision, item.lease, item)

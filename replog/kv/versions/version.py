@@ -16,6 +16,7 @@ MARK_MASK: Final = 2**32 - 1
 _SHORT_KEY_BYTES: Final = 256
 _PUT_HEADS: Final = [bytes((PUT, size)) for size in range(_SHORT_KEY_BYTES)]
 """What `encode_put` puts before a short key, by its length. Calling it would slow a restore."""
+_join: Final = b"".join
 
 
 class Version(Struct, gc=False):
@@ -98,7 +99,7 @@ def versions_of(items: Iterable[Item]) -> list[Version]:
     return [
         Version(
             each.key,
-            _PUT_HEADS[size] + each.key + each.value
+            _join((_PUT_HEADS[size], each.key, each.value))
             if each.version and 0 < (size := len(each.key)) < _SHORT_KEY_BYTES
             else written_by(each),
             each.revision,
@@ -116,7 +117,7 @@ def first_versions(puts: Sequence[Put], revision: int) -> list[Version]:
     return [
         Version(
             key := each.key,
-            _PUT_HEADS[size] + key + each.value  # type: ignore[operator]
+            _join((_PUT_HEADS[size], key, each.value))  # type: ignore[arg-type]
             if (size := len(key)) < _SHORT_KEY_BYTES
             else encode_put(key, each.value),  # type: ignore[arg-type]
             revision,

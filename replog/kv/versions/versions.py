@@ -229,19 +229,20 @@ class MemoryVersions(KeySpace):
         return not self.removals
 
     def put_all(self, revision: int, puts: Sequence[Put]) -> Iterable[None]:
-        newest, fresh, superseded = self.newest, self.fresh, []
-        made = first_versions(puts, revision)
-        for version in made:
-            found = newest.setdefault(version.key, version)  # one lookup for a new key
-            if found is version:
-                fresh.append(version.key)
-                continue
-            version.previous, newest[found.key] = found, version
-            if found.version:
-                version.key, version.created, version.version = found.key, found.created, found.version + 1
-                superseded.append(found)
-            else:
-                fresh.append(version.key)
+        newest, known, superseded = self.newest, len(self.newest), []
+        keys, made = [each.key for each in puts], first_versions(puts, revision)
+        firsts = [*map(newest.setdefault, keys, made)]  # one lookup for a new key
+        if len(newest) - known == len(keys):
+            self.fresh += keys
+        else:
+            for version, found in zip(made, firsts, strict=True):
+                if found is not version:
+                    version.previous, newest[found.key] = found, version
+                if found is version or not found.version:
+                    self.fresh.append(version.key)
+                else:
+                    version.key, version.created, version.version = found.key, found.created, found.version + 1
+                    superseded.append(found)
         self.log += made
         written = [each.put for each in made]
         self.size_bytes += VERSION_BYTES * len(written) + sum(map(len, written))

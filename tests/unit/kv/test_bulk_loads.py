@@ -20,8 +20,9 @@ from replog.kv.commands import (
 )
 from replog.kv.disk import versions as disk_versions
 from replog.kv.disk.database import RocksDatabase
+from replog.kv.steps import finished
 from replog.kv.store import KeyValueStore
-from replog.kv.transactions import OperationPlan, plain_puts
+from replog.kv.transactions import OperationPlan, Transactions, plain_puts
 from replog.kv.versions.removal import LARGE_MIN
 from tests.unit.kv.engines import opened
 from tests.unit.kv.test_digest import snapshot_body
@@ -73,7 +74,10 @@ def test_results_and_state_equal_those_of_the_plan(store, seed):
     payloads = [*map(encode_command, commands)]
     assert sum(bool(plain_puts(each)) for each in commands if type(each) is Transaction) > 100
 
-    with patch.object(store_module, "plain_puts", lambda _: ()):
+    with (
+        patch.object(store_module, "plain_puts", lambda _: ()),
+        patch.object(Transactions, "put_without_plan", lambda self, put, newest: finished(self.run(put, newest))[0]),
+    ):
         planned = outcome(KeyValueStore(), payloads)
 
     assert outcome(store, payloads) == planned
