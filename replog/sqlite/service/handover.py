@@ -33,8 +33,10 @@ A transaction may be idle this long on any leader.
 """
 _ANNOUNCED_SECONDS: Final = 5.0
 """How long a `Hello` or a commit entitles its connection to the lock."""
-_FIRST_COMMITS: Final = 3
-"""This many commits of a connection do not entitle it, since a short program is gone afterwards."""
+_FEW_COMMITS: Final = 3
+"""So few recent commits do not entitle a connection, since a short program is gone afterwards."""
+_RECENT_SECONDS: Final = 20.0
+"""On the leader. A follower looks further back, so it expects all whom the leader has entitled."""
 _COUNTED_MAX: Final = 16_384
 _WITHDRAWALS_MAX: Final = 50
 
@@ -47,8 +49,9 @@ class Handover:
         self._leads = False
         self._announced_at: OrderedDict[bytes, float] = OrderedDict()
         """The candidates, the oldest first."""
-        self._commit_counts: OrderedDict[bytes, int] = OrderedDict()
-        """By connection, the most recent last."""
+        self._commit_times: OrderedDict[bytes, deque[float]] = OrderedDict()
+        """The last commits of each connection, the most recent connection last."""
+        self._gap_at = -math.inf
         self._withdrawn_at = deque([-math.inf] * _WITHDRAWALS_MAX, _WITHDRAWALS_MAX)
         self._redirected_at: OrderedDict[bytes, float] = OrderedDict()
         self._without_lock: set[bytes] = set()
@@ -76,7 +79,7 @@ class Handover:
             if term == self._term:
                 self._waits_until = -math.inf
         commits = is_commit(payload)
-        if commits and self._count_commit(connection) <= _FIRST_COMMITS:
+        if commits and self._has_few_commits(connection, term):
             self._announced_at.pop(connection, None)
         elif commits or is_hello(payload):
             if term == self._term and connection not in self._announced_at:
@@ -87,11 +90,21 @@ class Handover:
         elif connection in self._announced_at and is_write(payload):
             self._withdraw(connection)
 
-    def _count_commit(self, connection: bytes) -> int:
-        count = self._commit_counts[connection] = self._commit_counts.pop(connection, 0) + 1
-        if len(self._commit_counts) > _COUNTED_MAX:
-            self._commit_counts.popitem(last=False)
-        return count
+    def note_gap(self) -> None:
+        """The node continues from a checkpoint or a snapshot, so it has not counted all commits."""
+        self._gap_at = time.monotonic()
+
+    def _has_few_commits(self, connection: bytes, term: Term) -> bool:
+        """Count a commit, and return whether the connection needs a `Hello` for the next lock."""
+        now = time.monotonic()
+        times = self._commit_times.pop(connection, None) or deque([-math.inf], _FEW_COMMITS + 1)
+        times.append(now)
+        self._commit_times[connection] = times
+        if len(self._commit_times) > _COUNTED_MAX:
+            self._commit_times.popitem(last=False)
+        if self._leads and term == self._term:
+            return now - times[0] >= _RECENT_SECONDS
+        return now - max(times[0], self._gap_at) >= CANDIDATE_SECONDS
 
     def _withdraw(self, connection: bytes) -> None:
         """After a single statement, a connection is no candidate.

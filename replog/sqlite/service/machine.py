@@ -654,6 +654,8 @@ class SQLService(SQLiteStateMachine):
             self._children = ReaderPool(self._spools, self._replog_memory)
         if (meter := self._replog_meter) and meter.available_bytes() < _AMPLE_BYTES:
             meter.release(collects=False)  # from now on, freed rows do not count against the next read
+        if record is not None:
+            self._handover.note_gap()
         # Counts of changes: all, those in the last checkpoint, and those that a reader waits for.
         self._changes, self._flushed, self._wanted = int(record is None), 0, 0
         self._speculation = self._new_speculation()
@@ -730,6 +732,7 @@ class SQLService(SQLiteStateMachine):
         wait([self._submit(bool)])  # ends the speculation, unless the connection has failed
         self._speculation = self._new_speculation()
         super().restore(source)
+        self._handover.note_gap()
         self._report_schema()
         self._flushed = self._changes
 

@@ -199,6 +199,15 @@ def test_a_new_leader_waits_only_if_another_connection_may_have_had_the_lock(com
     assert new_leader_after(*commands).admits(B, resumes=False)
 
 
+def test_a_restarted_node_expects_a_connection_whose_earlier_commits_it_has_not_counted(monkeypatch):
+    monkeypatch.setattr(handover, "RESUME_SECONDS", AMPLE_SECONDS)
+    subject = handover.Handover(lambda: (1, False))
+    subject.note_gap()
+    subject.on_applied(protocol.pack(A, COMMIT), 1)
+    subject.role = lambda: (2, True)
+    assert not subject.admits(B, resumes=False)
+
+
 def test_the_repetition_of_an_earlier_commit_does_not_end_the_wait(monkeypatch):
     monkeypatch.setattr(handover, "RESUME_SECONDS", AMPLE_SECONDS)
     subject = new_leader_after((A, protocol.Hello()), (B, COMMIT))
