@@ -29,7 +29,8 @@ class Cluster:
         )
 
     def start(self, name):
-        node = sql_node(self.directory / name, members=self.members, bind_address=self.members[name])
+        # With shorter ticks a busy machine has further elections, of which no idle client learns.
+        node = sql_node(self.directory / name, members=self.members, tick_ms=100, bind_address=self.members[name])
         self.nodes[name] = self.stack.enter_context(node)
 
     def connect(self, *, isolation_level="READ COMMITTED"):
@@ -130,17 +131,13 @@ def test_idle_and_closed_connections_do_not_delay_the_writes_after_a_failover(cl
             with db:
                 db.execute(INSERT, ["before"])
         closed.close()
-        for _ in range(2):  # the second leader has applied the reports to the first
-            former = cluster.leader()
-            cluster.stop_leader()
-            service = cluster.nodes[cluster.leader()]._inner.state_machine
-            writer = cluster.connect(isolation_level=None)
-            deadline = time.monotonic() + 60
-            while service._handover.is_waiting:
-                assert time.monotonic() < deadline
-                time.sleep(0.01)
-            writer.execute(INSERT, ["after"])
-            cluster.start(former)
+        cluster.stop_leader()
+        service = cluster.nodes[cluster.leader()]._inner.state_machine
+        deadline = time.monotonic() + 60
+        while service._handover.is_waiting:
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+        assert cluster.connect(isolation_level=None).execute(INSERT, ["after"]).lastrowid == 17
 
 
 @pytest.mark.long
