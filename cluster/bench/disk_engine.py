@@ -47,7 +47,7 @@ from replog.replica.application.checkpoint_record import decode_record
 from replog.server.local import LocalCluster
 
 WIDTHS: Final = (64, 1024)
-_QUOTA_BYTES: Final = 64 * 1024 * MIB
+QUOTA_BYTES: Final = 64 * 1024 * MIB
 _WAIT_SECONDS_MAX: Final = 3600.0
 _IDLE_CORES: Final = 0.3
 _IDLE_SECONDS_MAX: Final = 60
@@ -57,7 +57,7 @@ _SENT_ONE_IN: Final = 10
 PARTS: Final = ("throughput", "restart", "catch-up")
 
 
-class _Store:
+class Store:
     """A running cluster of either system, and its figures so far."""
 
     def __init__(self, name: str, nodes: LocalCluster | EtcdCluster, directory: Path) -> None:
@@ -65,7 +65,7 @@ class _Store:
         addresses = nodes.addresses if isinstance(nodes, LocalCluster) else [*nodes.addresses.values()]
         self.system = System(name, addresses, [])
         self.peak_mib = 0.0
-        self._figures: dict[str, list[float]] = defaultdict(list)
+        self.figures: dict[str, list[float]] = defaultdict(list)
         self.cells: dict[str, str] = {}
         self.start()
 
@@ -77,7 +77,7 @@ class _Store:
 
     def record(self, name: str, figure: float, style: str = ",.0f") -> None:
         progress(f"{self.system.name}: {name}: {figure:{style}}")
-        figures = self._figures[name]
+        figures = self.figures[name]
         figures.append(figure)
         self.cells[name] = with_range(figures, style) if len(figures) > 1 else format(figure, style)
 
@@ -153,9 +153,9 @@ async def engines(
     async with AsyncExitStack() as running:
         stores = [await _filled_replog(running, directory / each, each, work, preloads=preloads) for each in storages]
         if etcd:
-            peer = running.enter_context(EtcdCluster(etcd, directory / "etcd", quota_bytes=_QUOTA_BYTES))
-            stores.append(_Store(theirs, peer, directory / "etcd"))
-            _fill_etcd(stores[-1].system.leader(), work)
+            peer = running.enter_context(EtcdCluster(etcd, directory / "etcd", quota_bytes=QUOTA_BYTES))
+            stores.append(Store(theirs, peer, directory / "etcd"))
+            send_transactions(stores[-1].system.leader(), work.shuffled())
         for store in stores:
             store.settle()
             store.record("Disk space per node, MiB", bytes_on_disk(str(store.directory)) / 3 / MIB)
@@ -173,7 +173,7 @@ async def engines(
         yield row(name, *(store.cells.get(name, "") for store in stores))
 
 
-def _throughput(stores: Sequence[_Store], work: Workload) -> None:
+def _throughput(stores: Sequence[Store], work: Workload) -> None:
     for store in stores:
         work.send(store.system.leader(), "Range", max(WIDTHS))  # warms the caches
     for method in ("Range", "Put"):
@@ -185,7 +185,7 @@ def _throughput(stores: Sequence[_Store], work: Workload) -> None:
             store.settle()
 
 
-def _restart(store: _Store, work: Workload) -> None:
+def _restart(store: Store, work: Workload) -> None:
     """The time from starting the killed nodes to a linearizable read.
 
     Puts precede each kill, which therefore finds the nodes at any distance from a checkpoint.
@@ -196,13 +196,13 @@ def _restart(store: _Store, work: Workload) -> None:
     began = time.monotonic()
     store.start()
     for address in system.addresses:
-        _until_serving(address, work)
+        until_serving(address, work)
     store.record("Restart until all nodes serve, s", time.monotonic() - began, ".1f")
     store.record("Restart, CPU per node, s", statistics.mean(map(cpu_seconds, system.pids)), ".1f")
     store.settle()
 
 
-def _until_serving(address: str, work: Workload) -> None:
+def until_serving(address: str, work: Workload) -> None:
     """Attempts are short, because etcd may hold a read from before the election for seconds."""
     began = time.monotonic()
     while time.monotonic() - began < _WAIT_SECONDS_MAX:
@@ -214,9 +214,9 @@ def _until_serving(address: str, work: Workload) -> None:
     raise OperatorError(f"{address} does not serve after the restart")
 
 
-def _fill_etcd(address: str, work: Workload) -> None:
+def send_transactions(address: str, batches: Iterable[list[tuple[bytes, bytes]]]) -> None:
     """These requests exceed a frame and a flow-control window, so they need a real client."""
-    transactions = (b"".join(field(2, field(2, put_request(*pair))) for pair in batch) for batch in work.shuffled())
+    transactions = (b"".join(field(2, field(2, put_request(*pair))) for pair in batch) for batch in batches)
     with grpc.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
         call = channel.unary_unary("/etcdserverpb.KV/Txn", None, None)
         while futures := [call.future(each, timeout=60) for each in islice(transactions, 16)]:
@@ -224,19 +224,24 @@ def _fill_etcd(address: str, work: Workload) -> None:
                 future.result()
 
 
+def create_cluster(directory: Path, storage: str) -> LocalCluster:
+    process: dict[str, object] = {"app": "kv", "storage": storage, "log_level": "warning"}
+    local = LocalCluster.create(str(directory), 3, cluster_id="bench", process=process)
+    for node in local.nodes.values():
+        with open(node.config_path, "a", encoding="utf-8") as file:
+            file.write(f"\n[etcd]\nquota_bytes = {QUOTA_BYTES}\n")
+    return local
+
+
 async def _filled_replog(
     running: AsyncExitStack, directory: Path, storage: str, work: Workload, *, preloads: bool
-) -> _Store:
+) -> Store:
     progress(f"replog, {storage}: filling")
-    process: dict[str, object] = {"app": "kv", "storage": storage, "log_level": "warning"}
-    local = running.enter_context(LocalCluster.create(str(directory), 3, cluster_id="bench", process=process))
+    local = running.enter_context(create_cluster(directory, storage))
     running.push_async_callback(local.disconnect)
-    for node in local.nodes.values():
-        with open(node.config_path, "a", encoding="utf-8") as file:  # noqa: ASYNC230 - nothing else runs
-            file.write(f"\n[etcd]\nquota_bytes = {_QUOTA_BYTES}\n")
     if preloads:
         await _preload(local, work)
-    filled = _Store(f"replog, {storage}", local, directory)
+    filled = Store(f"replog, {storage}", local, directory)
     await local.wait_serving()
     await local.wait_leader()
     async with KeyValueClient(local.client()) as store:

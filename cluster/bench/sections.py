@@ -24,6 +24,7 @@ from cluster.bench.outages import failover
 from cluster.bench.pages import CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
 from cluster.bench.picture import picture
+from cluster.bench.restart import restart
 from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.rollout import STATE_BYTES, rollout
@@ -162,6 +163,10 @@ def _engines(run: Run) -> Lines:
     return engines(Path(run.directory), work, storages=("memory", "disk"), etcd=run.etcd)
 
 
+def _restart(run: Run) -> Lines:
+    return restart(Path(run.directory), keys=run.pick(1_000_000, 5_000), rounds=run.rounds, etcd=run.etcd)
+
+
 async def _sql(run: Run) -> Lines:
     yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(1024, 4))
 
@@ -208,6 +213,7 @@ SECTIONS: Final = {
     "bytecodes": Section(_bytecodes, 15),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
+    "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
     "events": Section(_events, 90, [_nats]),
     "event-growth": Section(_event_growth, 180),
