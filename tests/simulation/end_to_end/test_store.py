@@ -85,7 +85,7 @@ def keep_what_is_queued(self: WatchQueue, watch: Watch, version: Version) -> Non
 
 
 PLANTED: dict[str, tuple[type, str, object, int]] = {
-    "reads are answered without asking the others": (VirtualNode, "read_barrier", skip_the_quorum, 23),
+    "reads are answered without asking the others": (VirtualNode, "read_barrier", skip_the_quorum, 8),
     "every node takes itself for a leader with a lease": (Group, "has_newest_state", always, 37),
     "leases end a little early": (Leases, "grant", end_early, 16),
     "a renewal is answered and does nothing": (Leases, "renew", do_not_renew, 5),
