@@ -71,7 +71,10 @@ def import_file(connection: Connection, path: Path) -> int:
         if (finding := source.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
             raise sqlite3.DatabaseError(f"the database is corrupt: {finding}")
         if violation := source.execute("PRAGMA foreign_key_check").fetchone():
-            raise sqlite3.IntegrityError(f"a row of {violation[0]} references a missing row of {violation[2]}")
+            raise sqlite3.IntegrityError(
+                f"a row of {violation[0]} references a missing row of {violation[2]}; list all such rows with "
+                "`PRAGMA foreign_key_check` in sqlite3, delete or correct them in a copy, and import that"
+            )
         plan = _ImportPlan(source)
         connection.execute("BEGIN")
         try:  # a name that is taken, or refused SQL, should not wait for the upload
