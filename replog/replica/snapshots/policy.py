@@ -99,6 +99,8 @@ class Snapshots:
         """The full snapshot of a `DiskStateMachine` that is being written."""
         self._is_flushing = False
         """A flush runs beside that snapshot, or without one."""
+        self._is_postponed = False
+        """A snapshot was wanted during a flush. It precedes the next flush, or it could starve."""
         self._flush_error: Exception | None = None
         self._finished: tuple[SnapshotMeta, Exception | None] | None = None
         """That snapshot's outcome, while it waits for the flush."""
@@ -220,6 +222,8 @@ class Snapshots:
     def _is_flush_enough(self) -> bool:
         """Whether the checkpoint that is due needs no snapshot file and no compaction."""
         application = self._application
+        if self._is_postponed:
+            return False
         if self._applier.applied_index == self.index and application.is_built_in:
             return True  # background work has changed the files
         is_for_readers = application.hooks._replog_needs_only_flush()
@@ -250,7 +254,10 @@ class Snapshots:
 
     def take(self, *, is_early: bool = False, may_be_empty: bool = True) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
-        if self.is_writing or self._is_flushing:
+        if self.is_writing:
+            return
+        if self._is_flushing:
+            self._is_postponed |= not is_early
             return
         index = self._applier.applied_index
         if self._quarantine.reason() is not None:
@@ -269,7 +276,7 @@ class Snapshots:
         if not self._is_useful(index, is_full=is_full) or not self._applier.membership.voters:
             yield from self._answer_waiters(None)
             return
-        self.is_writing, self._taken_index = True, index
+        self.is_writing, self._is_postponed, self._taken_index = True, False, index
         self._is_early, self._began_tick = is_early, self._now_ticks
         self._applier.bytes_since_snapshot = 0
         self._application.replay_seconds = 0.0
@@ -282,6 +289,17 @@ class Snapshots:
         else:
             self._writing = writer if is_full and isinstance(writer, _AfterFlush) else None
             yield TakeSnapshot(meta, writer)
+
+    @property
+    def _is_coming(self) -> bool:
+        """Whether a transfer may wait for a snapshot, since `_resume_transfers` will be called."""
+        return self.is_writing or self._is_postponed
+
+    def _take_postponed(self) -> Iterator[Effect]:
+        self._is_postponed = False
+        yield from self.take()
+        if not self.is_writing:  # no `on_done` will follow
+            yield from self._resume_transfers()
 
     def describe(self, index: Index) -> SnapshotMeta:
         term, version = self._core.term_at(index), self._application.cluster_version
@@ -414,7 +432,7 @@ class Snapshots:
             if meta is not None and meta.is_checkpoint:
                 self._installs[install.target] = install
                 yield from self.take_soon()
-                if not self.is_writing and self._installs.pop(install.target, None) is not None:
+                if not self._is_coming and self._installs.pop(install.target, None) is not None:
                     self._core.snapshot_failed(install.target)
                 continue
             try:
@@ -454,6 +472,8 @@ class Snapshots:
                 self._flush_error, self._not_before_ticks = None, self._now_ticks + RETRY_TICKS
             if self._finished is not None:
                 yield from self.on_done(*self._finished)
+            if self._is_postponed and not self._is_flushing:
+                yield from self._take_postponed()
             if self._quarantine.reason() is None:
                 self._application.hooks._run_background_step()
                 if self.is_due:
@@ -481,7 +501,7 @@ class Snapshots:
         elif self._applier.applied_index >= request.snapshot_index and not self.streams.is_sending(request.source):
             self._requests[request.source] = request
             yield from self.take_soon()
-            if not self.is_writing:
+            if not self._is_coming:
                 self._requests.pop(request.source, None)  # the peer repeats its request
 
     def close(self, error: Exception) -> Iterator[Fail]:

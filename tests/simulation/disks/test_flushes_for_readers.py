@@ -23,8 +23,8 @@ from replog.sqlite.service import machine as service
 from replog.sqlite.transaction import OpenTransaction
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
-from tests.simulation.disks.support import cluster_of, repairs, run_with_seeds, until, whole
-from tests.simulation.disks.test_disk_state import SMALL
+from tests.simulation.disks.support import cluster_of, repairs, run_with_seeds, until, virtual, whole
+from tests.simulation.disks.test_disk_state import SMALL, Journal, counts, fill
 from tests.simulation.disks.test_sql_rehearsals import Writer
 
 FAULTS = [(kills_all, power) for kills_all in (False, True) for power in (False, True)]
@@ -156,3 +156,42 @@ def test_a_crash_after_a_flush_neither_loses_nor_repeats_a_write(seed):
 def test_the_scenario_finds_its_mutant(mutant):
     with edited(mutant), pytest.raises(AssertionError, match=r"a write was|a node has diverged"):
         run_with_seeds(flushes_under_crashes)
+
+
+class BusyReaders(Journal):
+    """Needs the next flush as soon as one has ended."""
+
+    is_busy = False
+
+    def needs_checkpoint(self):
+        return self.is_busy
+
+    def _replog_needs_only_flush(self):
+        return self.is_busy
+
+
+@virtual
+async def test_a_follower_gets_a_snapshot_from_a_leader_that_keeps_flushing(monkeypatch):
+    flush = SnapshotThreads._flush
+
+    async def flush_slowly(threads, effect):
+        await asyncio.sleep(1)
+        await flush(threads, effect)
+        for each in threads._replica.state.snapshots.take_due():  # a write is waiting already
+            threads.take(each)
+
+    monkeypatch.setattr(SnapshotThreads, "_flush", flush_slowly)
+    async with cluster_of(BusyReaders, **SMALL) as cluster:
+        leader, behind, _ = await whole(cluster)
+        cluster.kill(behind)
+        await asyncio.sleep(2)
+        await fill(cluster)
+        machine = cluster.nodes[leader].state_machine
+        machine.is_busy = True
+        await cluster.nodes[leader].propose(b"x")
+        await cluster.start(behind)
+        try:
+            await until(lambda: cluster.nodes[behind].state_machine.restores, "the snapshot arrives", seconds=10)
+        finally:
+            machine.is_busy = False
+        assert await counts(cluster) == {161}
