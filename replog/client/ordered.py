@@ -19,7 +19,7 @@ from typing import Final, Generic, TypeVar
 from replog.client.call import OnFailure
 from replog.client.requests import BatchCall, ProposeCall
 from replog.client.sessions import NumberedBatch
-from replog.errors import Unavailable
+from replog.errors import DeadlineExceeded
 from replog.rpc import client_pb2 as pb
 from replog.validation.arguments import SECONDS_MAX
 
@@ -107,12 +107,8 @@ class OrderedProposals(Generic[_Call]):
         call, first = batch.call, self._batches[0].call
         for deadline, timeout, future in batch.deadlines:
             if deadline <= now and not future.done():
-                reason = f"no answer within {timeout:.3f} s"
-                if call is first:
-                    future.set_exception(call.error_of_giving_up(reason, Unavailable))
-                else:
-                    cause = "" if first.last_error is None else f"; last error: {first.last_error}"
-                    future.set_exception(Unavailable(f"an earlier request has {reason}, nothing was appended{cause}"))
+                # A queued command gets the error of the one in flight, as it would from `propose`.
+                future.set_exception(first.error_of_giving_up(f"no answer within {timeout:.3f} s", DeadlineExceeded))
         batch.deadlines = [each for each in batch.deadlines if not each[2].done()]
         batch.earliest = min((each[0] for each in batch.deadlines), default=math.inf)
         call.is_overdue = True

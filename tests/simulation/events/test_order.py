@@ -116,7 +116,7 @@ async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind):
         expired, cancelled, last = (start(access, b"%d" % seconds, timeout=seconds) for seconds in (1, 59, 60))
         began = now()
 
-        assert await outcomes(sent[0], expired) == [OutcomeUnknown, Unavailable]
+        assert await outcomes(sent[0], expired) == [OutcomeUnknown, OutcomeUnknown]
         assert now() - began == pytest.approx(1, abs=0.02)
         cancelled.cancel()
         cluster.heal()
