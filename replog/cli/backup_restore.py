@@ -233,7 +233,7 @@ def log(
 ) -> None:
     """Show the commands in a backup with their indexes and times, to find a point to restore.
 
-    Commands of the key-value store and the SQL service are decoded, without values and parameters.
+    Commands of objects, the key-value store, SQL and the event log are decoded, without their data.
     A command that was refused when it was applied is shown too.
     """
     start, end = _time("--since", since), _time("--until", until)

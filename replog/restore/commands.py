@@ -22,11 +22,14 @@ from replog.kv.commands import (
     end_of,
 )
 from replog.kv.store import KeyValueStore
+from replog.object_names import OBJECTS
 from replog.text.escaping import escape, quote
 from replog.types import EntryKind, Index
 
 _SHOWN_MAX: Final = 200
 _INVALID: Final = "(invalid)"
+_ARRAY_OF_ONE: Final = b"\x91"
+"""In MessagePack, the first byte of a call that has a tag and no arguments."""
 
 
 class LoggedCommand(NamedTuple):
@@ -46,7 +49,8 @@ def logged_commands(
     """The commands of the backup named `backup`, by default the newest. Raises like `Catalog`."""
     catalog = source if isinstance(source, Catalog) else Catalog(source)
     found = catalog.newest(backup)
-    search = _SEARCHES.get(found.source.state_machine, _search_bytes)
+    machine = found.source.state_machine
+    search = _search_objects if machine.startswith(OBJECTS) else _SEARCHES.get(machine, _search_bytes)
     for entry, time in catalog.entries(found, since, until):
         is_selected = entry.kind is EntryKind.COMMAND and (since or time) <= time <= (until or time)
         if is_selected and (text := search(entry.payload, containing)) is not None:
@@ -67,6 +71,47 @@ def _raw(payload: bytes) -> str:
 
 def _shortened(text: str) -> str:
     return text[:_SHOWN_MAX] + ("..." if len(text) > _SHOWN_MAX else "")
+
+
+def _search_described(text: str | None, payload: bytes, wanted: str) -> str | None:
+    """Show `text` if it or the command's bytes contain `wanted`. Without a text, show the bytes."""
+    as_bytes = _search_bytes(payload, wanted)
+    if text is None:
+        return as_bytes
+    return escape(_shortened(text)) if wanted in text or as_bytes is not None else None
+
+
+def _search_objects(payload: bytes, wanted: str) -> str | None:
+    """Arguments are left out, like the values of keys."""
+    from replog.objects.calls import EXACT, tag_of
+    from replog.objects.evolution.versions import name_of
+
+    tag = tag_of(payload)
+    arguments = "" if payload.startswith(_ARRAY_OF_ONE) else "..."
+    text = f"{name_of(tag.removesuffix(EXACT))}({arguments})" if tag else None
+    return _search_described(text, payload, wanted)
+
+
+def _search_events(payload: bytes, wanted: str) -> str | None:
+    return _search_described(_describe_events(payload), payload, wanted)
+
+
+def _describe_events(payload: bytes) -> str | None:
+    """The operation with its streams or its consumer. The data of records is left out."""
+    from replog.events import protocol
+
+    try:
+        command = protocol.unpack(protocol.COMMANDS, payload)
+    except ValueError:
+        return None
+    match command:
+        case protocol.Append(records, _, commit):
+            streams = ", ".join(dict.fromkeys(stream for stream, _ in records))
+            parts = [f"append {streams}"] if streams or commit is None else []
+            return "; ".join([*parts, f"commit consumer {commit.consumer}"] if commit else parts)
+        case protocol.SetRetention():
+            return "set retention"
+    return f"{type(command).__name__.removesuffix('Consumer').lower()} consumer {command.consumer}"
 
 
 def _search_sql(payload: bytes, wanted: str) -> str | None:
@@ -133,4 +178,4 @@ def _text_of(key: bytes) -> str:
     return key.decode(errors="surrogateescape")
 
 
-_SEARCHES: Final = {KeyValueStore.__name__: _search_store, "SQLService": _search_sql}
+_SEARCHES: Final = {KeyValueStore.__name__: _search_store, "SQLService": _search_sql, "EventLogService": _search_events}

@@ -16,8 +16,10 @@ from pathlib import Path
 
 import pytest
 
+from replog import Replicated, command
 from replog.cli.backup_restore import restore_local_nodes
 from replog.errors import ConfigError
+from replog.events import EventLog, EventLogService
 from replog.kv.client import KeyValueClient
 from replog.restore import plan_restore, restore_node
 from replog.rpc.etcd import api_pb2 as pb
@@ -228,8 +230,8 @@ async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
     async with real_node(tmp_path / "register") as node:
         await node.propose(b"first")
         await node.take_snapshot()
-        for command in ("INSERT; " * 100 + "DROP TABLE notes", "DELETE 'Zoë'", "other"):
-            await node.propose(command.encode())
+        for text in ("INSERT; " * 100 + "DROP TABLE notes", "DELETE 'Zoë'", "other"):
+            await node.propose(text.encode())
         backup = await node.create_backup(tmp_path / "register.rbk")
 
     assert grep(backup, "DROP TABLE") == ["...DROP TABLE notes"]
@@ -248,6 +250,50 @@ async def test_the_log_is_searched_for_whole_keys_as_they_are_typed(tmp_path):
     assert grep(backup, "put k") == [f"put {long[:200]}..."]
     assert len(grep(backup, "put O'Brien")) == 1
     assert grep(backup, "secret") == []
+
+
+class Inventory(Replicated):
+    def __init__(self) -> None:
+        self.items: list[str] = []
+
+    @command
+    def add(self, item: str) -> None:
+        self.items.append(item)
+
+    @command
+    def wipe(self) -> None:
+        self.items.clear()
+
+
+async def test_the_log_shows_calls_of_objects_and_finds_them_by_their_arguments(tmp_path):
+    inventory = Inventory()
+    async with real_node(tmp_path / "objects", lambda: [inventory]) as node:
+        await node.call(inventory.add, "first")
+        await node.take_snapshot()
+        await node.call(inventory.add, "x" * 300 + "Zoë")
+        await node.call(inventory.wipe)
+        backup = await node.create_backup(tmp_path / "b.rbk")
+
+    assert grep(backup, "") == ["Inventory.add(...)", "Inventory.wipe()"]
+    assert grep(backup, "wipe()") == grep(backup, "Inventory.wipe:") == ["Inventory.wipe()"]
+    assert grep(backup, "Zoë") == ["Inventory.add(...)"]
+    assert grep(backup, "absent") == []
+
+
+async def test_the_log_shows_commands_of_the_event_log_and_finds_them_by_their_data(tmp_path):
+    async with real_node(tmp_path / "events", EventLogService) as node:
+        log = EventLog(node)
+        await log.append("first", b"")
+        await node.take_snapshot()
+        await log.append_batch([("a", b"paid"), ("b\n", b""), ("a", b"")])
+        await log.set_retention(max_bytes=2**30)
+        await log.delete_consumer("mailer")
+        await node.propose_many([b"garbage"])
+        backup = await node.create_backup(tmp_path / "b.rbk")
+
+    append = r"append a, b\n"
+    assert grep(backup, "") == [append, "set retention", "delete consumer mailer", "garbage"]
+    assert grep(backup, "paid") == grep(backup, "append a") == [append]
 
 
 async def test_the_log_shows_sql_statements_and_finds_them_by_their_parameters(tmp_path):
