@@ -8,7 +8,7 @@ nothing about the cluster.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Final, Literal
 
 from replog.config import is_loopback
@@ -111,6 +111,18 @@ class Roles:
         if reason:
             self.audit.refused(address, caller, method, reason)
         return reason
+
+    def refusal_to_propose(self, caller: Principal, address: str, commands: Iterable[bytes]) -> str:
+        """Like `refusal`, for a proposal. A reader is told if the writer role would not suffice.
+
+        The commands of a writer are checked later, when the proposal begins.
+        """
+        is_reader = caller.identity is not None and caller.identity.role is ClientRole.READER
+        if is_reader and self.for_admins is not None and (names := self.for_admins(list(commands))):
+            refusal = self.refusal(caller, address, in_session(names))  # not in the table, so it needs an admin
+            return refusal and f"{names}: {refusal}"
+        refusal = self.refusal(caller, address, in_session("propose"))
+        return self.refusal_by_state(caller, address, "propose") if not refusal and self.is_bound(caller) else refusal
 
     def always_allowed(self, caller: Principal) -> Container[str]:
         """The request types that need no check per request for `caller`.

@@ -306,9 +306,11 @@ class ServedStream:
         content, caller = request.WhichOneof("content"), self._stream.caller
         span = self._requests.begin(request, content) if content is not None and content != "hello" else None
         if content is not None and content not in self._always_allowed:
-            refusal = self._shared.roles.refusal(caller, self._stream.peer, in_session(content))
-            if self._is_bound and not refusal and content == "propose":
-                refusal = self._shared.roles.refusal_by_state(caller, self._stream.peer, "propose")
+            if content == "propose":
+                commands = islice(request.propose.commands, REQUEST_ITEMS_MAX)
+                refusal = self._shared.roles.refusal_to_propose(caller, self._stream.peer, commands)
+            else:
+                refusal = self._shared.roles.refusal(caller, self._stream.peer, in_session(content))
             if refusal:
                 self._replies.reject(request.id, PermissionDenied(refusal))
                 return

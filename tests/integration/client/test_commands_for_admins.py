@@ -58,6 +58,22 @@ async def test_a_writer_changes_keys_and_leases_alone(tmp_path: Path, caplog: py
     assert traces(caplog, "refusal")[0][:2] == ("eve", "AddUser")
 
 
+async def test_a_reader_is_told_the_role_that_a_command_needs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "replog.audit")
+    authority = Authority(tmp_path)
+    async with (
+        etcd_nodes(authority=authority) as (cluster, _),
+        ReplogClient([cluster.nodes["n1"].bound_address], tls=authority.client("eve", ClientRole.READER)) as client,
+    ):
+        for command in FOR_ADMINS:
+            with pytest.raises(PermissionDenied, match="needs the role admin, and the certificate has the role reader"):
+                await client.propose_many([encode_put(b"k", b""), encode_command(command)])
+        with pytest.raises(PermissionDenied, match="needs the role writer"):
+            await client.propose(encode_put(b"k", b""))
+
+    assert traces(caplog, "refusal")[0][:2] == ("eve", "AddUser")
+
+
 async def test_an_admin_leaves_a_line_with_the_result(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "replog.audit")
     authority = Authority(tmp_path)
