@@ -172,6 +172,8 @@ class AdminService:
         if request.target:
             _checked(check_name, "target", request.target)
         await self._node.transfer_leadership(request.target or None, timeout=timeout)
+        if request.target == self._node.config.node_id:  # a follower would have raised `NotLeader`
+            return pb.AdminReply(message=f"no transfer was needed; the leader is {request.target}")
         leader = self._node.status().leader
         return pb.AdminReply(message=f"leadership was transferred{f'; the leader is {leader}' if leader else ''}")
 

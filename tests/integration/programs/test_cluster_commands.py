@@ -192,7 +192,7 @@ def test_status_shows_every_node_for_people_and_for_programs(up: Up) -> None:
 
 def test_the_operators_commands_find_the_cluster_by_its_directory(up: Up) -> None:
     assert "voter" in up("member", "list")
-    assert up("transfer-leader", "n2") == "leadership was transferred; the leader is n2"
+    assert up("transfer-leader", "n2").endswith("; the leader is n2")
     assert up("snapshot", "take").count("127.0.0.1:") == 3
 
 

@@ -96,7 +96,8 @@ def test_leadership_goes_where_it_is_told_to_go(live: Live, replog: Replog) -> N
 
     assert (done.code, done.out) == (0, f"leadership was transferred; the leader is {target}\n")
     assert live.leader == target
-    assert replog("transfer-leader", target, "-e", live.endpoints).code == 0, "it leads already: nothing to do"
+    again = replog("transfer-leader", target, "-e", live.endpoints)
+    assert (again.code, again.out) == (0, f"no transfer was needed; the leader is {target}\n")
 
 
 def test_a_member_comes_and_goes(live: Live, replog: Replog) -> None:
