@@ -1,5 +1,5 @@
 #!/bin/sh
-# Operations on the cluster of docker-compose.yml. docs/deployment.md is the guide.
+# Operations on the cluster of docker-compose.yml. docs/compose.md and docs/deployment.md are the guides.
 # Run it where you run Compose. It follows .env, override files and the COMPOSE_* variables.
 set -eu
 
@@ -13,7 +13,9 @@ usage: $0 upgrade [OPTION]...          deploy new code and settings, one node at
        $0 scale 3|5                    run this many nodes
        $0 recover                      stop all nodes, and show what each log has
        $0 recover NODE --yes           continue from NODE's log; this can lose writes
+       $0 backup list|log ARGUMENT...  run replog backup list or log, with --identity files from this machine
        $0 restore SOURCE [OPTION]...   replace all data; options as for replog backup restore
+           --no-check                  do not first try whether your code can replay the backup
        $0 unlock                       abandon an unfinished recovery or restore; empty nodes can then found a cluster
 END
 }
@@ -45,7 +47,11 @@ unlock() { # NODE, or a pattern
 
 start() { # NODE
     unlock "$1"
-    compose up --detach --no-deps --no-recreate "$1"
+    if [ -n "$locked" ]; then # the former container may have the code that the user is undoing
+        compose up --detach --no-deps "$1"
+    else
+        compose up --detach --no-deps --no-recreate "$1"
+    fi
 }
 
 record_size() { # 3|5, for compose-sizes.yml. The last line wins, so the user's file is never rewritten.
@@ -59,9 +65,13 @@ fail() {
     exit 1
 }
 
-# What to do if the script ends here. The last output may be that of `replog reset`, which says to start the node.
-remedy=
-trap '[ -z "$remedy" ] || echo "$0: unfinished: $remedy" >&2' EXIT
+remedy= # what to do if the script ends here
+unchecked= # the name of an image that has been built but not checked; $checked is the id that it had before
+finish() {
+    [ -z "$unchecked" ] || docker tag "$checked" "$unchecked" || true # the next `up` would deploy it to all nodes
+    [ -z "$remedy" ] || echo "$0: unfinished: $remedy" >&2
+}
+trap finish EXIT
 trap 'exit 1' HUP INT TERM
 
 find_contact() { # sets $contact to a running node that knows a leader
@@ -71,17 +81,41 @@ find_contact() { # sets $contact to a running node that knows a leader
     return 1
 }
 
-wait_for_voter() { # NODE
-    echo "Waiting until $1 is a voter. If that stalls, see: $program logs $1"
-    until compose exec -T "$1" sh -c 'python3 /opt/replog/healthcheck.py && replog member list --json' 2>/dev/null |
-        grep -q "\"voters\":\[[^]]*\"$1\""; do
+is_ready() { compose exec -T "$1" python3 /opt/replog/healthcheck.py >/dev/null 2>&1; } # NODE
+
+is_voter() { # NODE
+    compose exec -T "$1" sh -c 'python3 /opt/replog/healthcheck.py && replog member list --json' 2>/dev/null |
+        grep -q "\"voters\":\[[^]]*\"$1\""
+}
+
+restarts() { docker inspect --format '{{.RestartCount}}' "$(compose ps --all --quiet "$1")"; } # NODE
+
+wait_until() { # is_ready|is_voter NODE DESCRIPTION
+    echo "Waiting until $2 is $3. If that stalls, see: $program logs $2"
+    before=$(restarts "$2")
+    until "$1" "$2"; do
+        if [ "$(restarts "$2")" != "$before" ]; then
+            compose logs --tail 5 "$2" >&2
+            fail "$2 keeps stopping"
+        fi
         sleep 1
     done
+}
+
+wait_until_ready() { wait_until is_ready "$1" ready; } # NODE
+wait_for_voter() { wait_until is_voter "$1" "a voter"; } # NODE
+
+# The commands of replog advise someone who handles one node by hand. Here the script takes those steps.
+without_advice() { # COMMAND...
+    output=$("$@") || { printf '%s\n' "$output" && return 1; }
+    printf '%s\n' "$output" | sed -e 's/\. Start the node, and .*//' \
+        -e '/^restore the other nodes /d; /^the data in that directory /d; /^dry run: /d; /^restored; /d; /^$/d'
 }
 
 # Empty nodes start one at a time, and only as members, so that they cannot found another cluster.
 set_members() { # NODE...
     members=$(for node; do printf '%s=%s:7000,' "$node" "$node"; done)
+    echo "Setting the members. Nodes that have not started yet are reported as unreachable."
     compose exec -T "$contact" replog member set "${members%,}"
     record_size $#
     for node; do
@@ -93,7 +127,7 @@ set_members() { # NODE...
 
 reset_all_but() { # NODE
     for node in $five; do
-        [ "$node" = "$1" ] || offline "$node" reset $data --yes
+        [ "$node" = "$1" ] || without_advice offline "$node" reset $data --yes
     done
 }
 
@@ -134,7 +168,7 @@ scale() {
     else
         set_members $three
         compose rm --stop --force node4 node5
-        for node in node4 node5; do offline $node reset $data --yes; done
+        for node in node4 node5; do without_advice offline $node reset $data --yes; done
     fi
 }
 
@@ -144,13 +178,15 @@ stop_for_recovery() {
 }
 
 # Private keys reach the container through a pipe, so its user needs no access to their files.
-restore_node1() { # ARGUMENT...
+with_identities() { # ARGUMENT...: as for `offline`
     [ -z "$identities" ] || set -- "$@" --identity /dev/stdin
-    printf '%s' "$identities" | $program run --rm --no-deps -T node1 backup restore "$@"
+    printf '%s' "$identities" | $program run --rm --no-deps -T "$@"
 }
 
-restore() {
+# Sets $identities and $checks from the script's own options, and runs FUNCTION with the other arguments.
+with_backup_options() { # FUNCTION ARGUMENT...
     identities=
+    checks=yes
     previous=
     for option; do
         shift
@@ -160,6 +196,7 @@ restore() {
         --data-dir* | --node-id* | --cluster-id* | --initial-members*)
             fail "${option%%=*} is not allowed: the target is always this cluster; nothing was changed"
             ;;
+        --no-check) checks= && continue ;;
         --identity) continue ;;
         --identity=*)
             if [ -e "${option#*=}" ]; then # otherwise it is a path in the container
@@ -171,36 +208,53 @@ restore() {
         set -- "$@" "$option"
     done
     [ "$previous" != --identity ] || fail "--identity needs a file; nothing was changed"
-    restore_node1 "$@" --dry-run
-    for option; do
-        case $option in --dry-run | --help | -h) exit ;; esac
-    done
-    lock
-    reset_all_but none
-    restore_node1 "$@" --initial-members node1=node1:7000
-    continue_from node1
+    "$@"
 }
 
-is_ready() { compose exec -T "$1" python3 /opt/replog/healthcheck.py >/dev/null 2>&1; } # NODE
+# A restored node stops if its code gives the backup's commands other results, as after a bad release. To learn that
+# before the cluster is stopped, a temporary node restores and replays the backup. It listens only inside its container.
+rehearse() { # ARGUMENT...
+    with_identities --entrypoint sh node1 -euc '
+        export REPLOG_DATA_DIR="$REPLOG_DATA_DIR/rehearsal" REPLOG_BIND_ADDRESS="127.0.0.1:${REPLOG_BIND_ADDRESS##*:}"
+        export REPLOG_INITIAL_MEMBERS="node1=$REPLOG_BIND_ADDRESS" REPLOG_CERTIFICATES= REPLOG_INSECURE=true
+        export REPLOG_BACKUP_TO= REPLOG_HTTP_ADDRESS= REPLOG_AUDIT_FILE= REPLOG_READY_FILE= REPLOG_LOG_LEVEL=error
+        case ${REPLOG_APP:-kv} in kv | sql | events) exit ;; esac
+        echo "Trying whether this code can replay the backup."
+        rm -rf "$REPLOG_DATA_DIR"
+        trap "rm -rf \"\$REPLOG_DATA_DIR\"" EXIT
+        replog backup restore "$@" >/dev/null
+        replog serve >/dev/null &
+        until python3 -m replog.server.healthcheck >/dev/null 2>&1; do
+            kill -0 $! 2>/dev/null
+            sleep 1
+        done
+        kill -KILL $!
+        wait $! 2>/dev/null || true' rehearse "$@" ||
+        fail "this code cannot serve that point of the backup; nothing was changed.
+Put the code of that time into \`app\`, run \`$program build certificates\`, and repeat the command.
+If the cause above is another one, such as a lack of space, --no-check skips this trial."
+}
+
+restore() {
+    for option; do
+        case $option in --dry-run | --help | -h)
+            with_identities node1 backup restore "$@"
+            exit
+            ;;
+        esac
+    done
+    without_advice with_identities node1 backup restore "$@" --dry-run
+    [ -z "$checks" ] || rehearse "$@"
+    lock
+    reset_all_but none
+    without_advice with_identities node1 backup restore "$@" --initial-members node1=node1:7000
+    continue_from node1
+}
 
 # An election or a busy machine can fail one probe of a healthy node.
 is_down() { # NODE
     for _ in 1 2 3 4 5; do
         if is_ready "$1"; then return 1; fi
-        sleep 1
-    done
-}
-
-restarts() { docker inspect --format '{{.RestartCount}}' "$(compose ps --all --quiet "$1")"; } # NODE
-
-wait_until_ready() { # NODE
-    echo "Waiting until $1 is ready. If that stalls, see: $program logs $1"
-    before=$(restarts "$1")
-    until is_ready "$1"; do
-        if [ "$(restarts "$1")" != "$before" ]; then
-            compose logs --tail 5 "$1" >&2
-            fail "$1 keeps stopping"
-        fi
         sleep 1
     done
 }
@@ -236,13 +290,19 @@ upgrade() {
     remedy="no node was changed"
     existing=$(compose ps --all --quiet $five)
     [ -n "$existing" ] || fail "the cluster has no containers; start it with: $program up --build --detach"
-    [ -z "$builds" ] || compose build certificates
+    if [ -n "$builds" ]; then
+        image=$(docker inspect --format '{{.Config.Image}}' "$(printf '%s\n' "$existing" | head -n 1)")
+        if checked=$(docker image inspect --format '{{.Id}}' "$image" 2>/dev/null); then unchecked=$image; fi
+        compose build certificates
+    fi
     compose run --rm -T certificates >/dev/null
     check_new_image "$checks"
+    unchecked=
     warn_of_unknown_settings # after the long output of the build
 
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may need all of them.
     nodes=$(current_nodes)
+    echo "Checking which nodes are ready."
     down=
     for node in $nodes; do
         if is_down "$node"; then down="$down $node"; fi
@@ -304,7 +364,11 @@ recover)
     ;;
 "restore "?*)
     shift
-    restore "$@"
+    with_backup_options restore "$@"
+    ;;
+"backup list "?* | "backup log "?*)
+    with_backup_options with_identities node1 "$@"
+    exit
     ;;
 unlock)
     locked=yes

@@ -112,6 +112,7 @@ def test_from_a_class_to_a_restore(project):
     assert project.replog("node1", "status")  # the backup's times can be slightly late
     fetch(f"{web}/mistake", "POST")
     wait_for(lambda: project.shell(dry_run))
+    wait_for(lambda: follow("Find the mistake"), lambda found: "Visits.add(" in found)
     follow("Restore the backup", {"2026-03-01T14:30:00Z": moment})
     assert wait_for(lambda: fetch(web)) == kept
 

@@ -14,6 +14,8 @@ FAKE_DOCKER = """#!/bin/sh
 echo "$*" >> calls
 case "$*" in
     *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
+    *RestartCount*) [ ! -e crashes ] || grep -c RestartCount calls ;;
+    *" node1 sh -c"*) [ ! -e crashes ] && echo '{"voters":["node1"]}' ;;
     *pyrage*) for last; do :; done; "$PYTHON" -c "$last" ;;
     */dev/stdin) cat >> piped ;;
     *" certificates "*) sh -euc "${8#*;}" ;;
@@ -92,6 +94,39 @@ def test_the_other_nodes_stay_locked_until_they_are_members(run, tmp_path, finis
     assert locked_nodes(tmp_path) == ""
 
 
+def test_a_restore_ends_if_the_node_keeps_stopping(run, tmp_path):
+    (tmp_path / "crashes").touch()
+
+    done, _ = run("restore /backups")
+
+    assert (done.returncode, "node1 keeps stopping" in done.stderr) == (1, True)
+
+
+def test_a_restore_gives_nodes_the_present_image_and_scaling_does_not(run):
+    _, restoring = run("restore /backups")
+    _, both = run("scale 3")
+
+    assert "--no-recreate" not in restoring
+    assert both.count("--no-recreate") == 3
+
+
+def test_the_rehearsal_of_a_restore_can_be_skipped(run):
+    assert run("restore /backups", "rehearse")[0].returncode == 1
+
+    done, calls = run("restore /backups --no-check", "rehearse")
+
+    assert (done.returncode, "--no-check" in calls) == (0, False)
+
+
+def test_a_backup_is_searched_with_a_key_on_the_host(run, tmp_path):
+    (tmp_path / "a.key").write_text("KEY")
+
+    done, calls = run("backup log /backups --identity a.key --grep wipe")
+
+    assert (done.returncode, (tmp_path / "piped").read_text().split()) == (0, ["KEY"])
+    assert calls.endswith("node1 backup log /backups --grep wipe --identity /dev/stdin\n")
+
+
 def test_each_change_of_size_is_recorded_for_compose(run, tmp_path):
     (tmp_path / "calls").write_text("up --detach\n")
     (tmp_path / ".env").write_text("OTHER=kept")
@@ -122,8 +157,8 @@ def test_private_keys_on_the_host_reach_the_restore_through_a_pipe(run, tmp_path
     done, calls = run(f"restore /backups {options} --identity /in/container --to-index 7")
 
     assert done.returncode == 0
-    assert (tmp_path / "piped").read_text().split() == ["FIRST", "SECOND"] * 2
-    assert len(re.findall("/backups --identity=/in/container --to-index 7 .*--identity /dev/stdin", calls)) == 2
+    assert (tmp_path / "piped").read_text().split() == ["FIRST", "SECOND"] * 3  # dry run, rehearsal, restore
+    assert len(re.findall("/backups --identity=/in/container --to-index 7 .*--identity /dev/stdin", calls)) == 3
 
 
 def test_a_backup_key_is_private_and_never_overwritten(run, tmp_path):

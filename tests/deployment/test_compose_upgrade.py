@@ -15,6 +15,9 @@ case "$*" in
     *$FAILING*) exit 1 ;;
     *"ps --all --quiet node4 node5") [ "$SIZE" = 3 ] || echo node4 ;;
     *"ps --all"*) echo "$last" ;;
+    *Config.Image*) echo live-name ;;
+    "image inspect"*) echo former-id ;;
+    tag*) echo "$*" > tagged ;;
     inspect*) [ ! -e "down-$last" ] || echo >> restarts; cat restarts 2>/dev/null | wc -l ;;
     *healthcheck*) [ ! -e "down-$6" ] && ! rm "flaky-$6" ;;
     *" up "*)
@@ -55,11 +58,12 @@ def test_nodes_are_replaced_one_at_a_time_despite_a_failed_probe(upgrade, tmp_pa
 
 
 @pytest.mark.parametrize("step", ["build certificates", "-T certificates", "replog check"])
-def test_no_node_is_replaced_after_a_failed_check(upgrade, step):
+def test_no_node_is_replaced_after_a_failed_check(upgrade, tmp_path, step):
     done, replaced = upgrade(FAILING=step)
 
     assert (done.returncode, replaced) == (1, [])
     assert "no node was changed" in done.stderr
+    assert (tmp_path / "tagged").read_text() == "tag former-id live-name\n"  # so no later `up` deploys it
 
 
 @pytest.mark.parametrize(("option", "step"), [("--no-build", "build certificates"), ("--no-check", "check yes")])
@@ -68,11 +72,12 @@ def test_an_option_skips_its_step(upgrade, option, step):
 
 
 @pytest.mark.parametrize("broken", ["node1", "node3"])
-def test_no_second_node_is_stopped_and_a_repetition_begins_with_the_first(upgrade, broken):
+def test_no_second_node_is_stopped_and_a_repetition_begins_with_the_first(upgrade, tmp_path, broken):
     done, replaced = upgrade(AFTER_UP=f"touch down-{broken}")
 
     assert (done.returncode, replaced) == (1, ["node1"])
     assert broken in done.stderr
+    assert not (tmp_path / "tagged").exists()
     done, replaced = upgrade()
     assert (done.returncode, replaced[0]) == (0, broken)
 
