@@ -1,4 +1,4 @@
-"""The class that the nodes host. docs/deployment.md shows how to run it under Compose."""
+"""The class that the nodes host. docs/compose.md shows how to run it under Compose."""
 
 from slugify import slugify
 
