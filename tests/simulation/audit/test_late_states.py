@@ -42,8 +42,8 @@ async def test_a_leader_that_is_late_itself_keeps_what_it_has_acknowledged():
 
         await cluster.deploy(lambda amount: 50 if amount == 5 else amount)
 
-        assert cluster.direct_total(leader) == 13
-        assert cluster.nodes[leader].status().disputed_since
+        assert [cluster.direct_total(name) for name in cluster.names] == [13, 13, 13]
+        assert not cluster.nodes[leader].status().disputed_since
 
 
 @virtual
