@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from replog.errors import ReplayDiverged
 from replog.replica.audit.digester import Digester
 from replog.sqlite import SQLiteStateMachine, SQLService, protocol
 from replog.sqlite.protocol import SQLStep, Statement, Status, StepKind
@@ -172,5 +173,6 @@ def test_all_nodes_have_each_rehearsed_write_once(seed, adoptions):
     ids=["kept for another entry", "the version of the rehearsal stays"],
 )
 def test_the_scenario_finds_its_mutant(mutant):
-    with edited(mutant), pytest.raises(AssertionError):
+    # A node that restarts may notice the wrong state before the scenario compares the nodes.
+    with edited(mutant), pytest.raises((AssertionError, ReplayDiverged)):
         run_with_seeds(rehearsals_under_faults)
