@@ -24,15 +24,25 @@ class EtcdCluster:
     """Members are started by `start`, and killed at the end of the `with` block."""
 
     def __init__(
-        self, binary: str, directory: Path, tls: CertificateFiles | None = None, *, quota_bytes: int = 0
+        self,
+        binary: str,
+        directory: Path,
+        tls: CertificateFiles | None = None,
+        *,
+        quota_bytes: int = 0,
+        grpc_only: bool = False,
     ) -> None:
-        """With `tls`, members present it to clients, require theirs, and use TLS between peers."""
-        ports, scheme = free_ports(6), "https" if tls else "http"
+        """With `tls`, members present it to clients, require theirs, and use TLS between peers.
+
+        `grpc_only` moves plain HTTP to another port, as etcd 3.5 recommends for production. With
+        TLS on a shared port, gRPC goes through a slower server.
+        """
+        ports, scheme = free_ports(9), "https" if tls else "http"
         peers = {f"n{number}": f"{scheme}://127.0.0.1:{port}" for number, port in enumerate(ports[:3], 1)}
-        self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(peers, ports[3:], strict=True)}
+        self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(peers, ports[3:6], strict=True)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._commands: dict[str, list[str]] = {}
-        for name, peer in peers.items():
+        for (name, peer), http_port in zip(peers.items(), ports[6:], strict=True):
             options = {
                 "name": name,
                 "data-dir": str(directory / f"etcd-{name}"),
@@ -45,6 +55,8 @@ class EtcdCluster:
                 "log-level": "fatal",
                 "quota-backend-bytes": str(quota_bytes),  # 0: the default
             }
+            if grpc_only:
+                options["listen-client-http-urls"] = f"{scheme}://127.0.0.1:{http_port}"
             if tls is not None:
                 options |= {"cert-file": tls.certificate, "key-file": tls.key, "trusted-ca-file": tls.authority}
                 options |= {"client-cert-auth": "true", "peer-auto-tls": "true"}

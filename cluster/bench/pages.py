@@ -55,10 +55,16 @@ def headline(blocks: Mapping[str, str]) -> str:
         return NOT_MEASURED
 
     lines = [header("Workload", "replog", "etcd", "openraft (Rust)")]
+    for name, load, column in (
+        ("Mixed requests/s for a minute, with TLS, 64 in flight", "64 in flight", "Requests/s"),
+        ("The same at 2,000 requests/s: p99, ms", "2,000 requests/s", "p99,"),
+        ("The same at 2,000 requests/s: p99.9, ms", "2,000 requests/s", r"p99\.9"),
+    ):
+        lines.append(row(name, *(cell("sustained", f"{load};{each}[^;]*", column) for each in ("replog", "etcd")), ""))
     for name, labels in (
-        ("Puts/s through etcd's API, 1 in flight", "put;1"),
-        ("Puts/s, 1,024 in flight", "put;1,024"),
-        ("Linearizable reads/s, 1,024 in flight", "range;1,024"),
+        ("Peak puts/s to the leader, 1 in flight", "put;1"),
+        ("Peak puts/s, 1,024 in flight", "put;1,024"),
+        ("Peak linearizable reads/s, 1,024 in flight", "range;1,024"),
     ):
         lines.append(row(name, *(cell("etcd", labels, f"{each}.*requests/s") for each in ("replog", "etcd")), ""))
     pauses = (cell("failover", f"{each}[^;]*;etcd client", "Median") for each in ("replog", "etcd"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 import struct
 from collections.abc import Iterator, Sequence
 from types import TracebackType
@@ -13,6 +14,7 @@ from replog.kv.etcd.plain import varint
 from replog.net.http2 import wire
 from replog.net.http2.headers import write_headers
 from replog.net.http2.wire import frame
+from replog.security.identity import CERTIFIED_NAME
 
 SILENT_SECONDS_MAX: Final = 30.0
 """The socket timeout."""
@@ -52,13 +54,16 @@ def count_messages(data: bytes) -> int:
 class PlainConnection:
     """One HTTP/2 connection, with unlimited flow-control windows."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, tls: ssl.SSLContext | None = None) -> None:
         """Raises `OSError`."""
         self.address = address
         host, _, port = address.rpartition(":")
         self.socket = socket.create_connection((host, int(port)), timeout=SILENT_SECONDS_MAX)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._next_stream = 1
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=CERTIFIED_NAME)
+        self._scheme = "https" if tls else "http"
+        self.next_stream = 1
         self._rest = b""
         wanted = wire.write_settings({wire.INITIAL_WINDOW_SIZE: wire.WINDOW_MAX, wire.HEADER_TABLE_SIZE: 0})
         more = wire.U32.pack(wire.WINDOW_MAX - wire.WINDOW_FIRST)
@@ -66,12 +71,13 @@ class PlainConnection:
 
     def head(self, method: str) -> bytes:
         """The headers of a call of `method`, which is ``KV/Put``."""
-        pairs = {":method": "POST", ":scheme": "http", ":path": f"/etcdserverpb.{method}", ":authority": self.address}
+        path = f"/etcdserverpb.{method}"
+        pairs = {":method": "POST", ":scheme": self._scheme, ":path": path, ":authority": self.address}
         return write_headers(None, [*pairs.items(), ("content-type", "application/grpc"), ("te", "trailers")])
 
     def begin(self, head: bytes, messages: Sequence[bytes], *, ends: bool) -> bytes:
         """The frames of a new call. Send them in the order in which they were made."""
-        number, self._next_stream = self._next_stream, self._next_stream + 2
+        number, self.next_stream = self.next_stream, self.next_stream + 2
         parts = [frame(wire.HEADERS, wire.END_HEADERS, number, head)]
         parts += [frame(wire.DATA, 0, number, with_prefix(message)) for message in messages[:-1]]
         parts.append(frame(wire.DATA, wire.END_STREAM if ends else 0, number, with_prefix(messages[-1])))
@@ -88,23 +94,30 @@ class PlainConnection:
 
         Raises `OperatorError` if a call fails or the connection closes.
         """
+        return ((kind, payload) for kind, _, payload in self._receive())
+
+    def finished(self) -> list[int]:
+        """Like `receive`, but returns only the streams of the calls that have succeeded."""
+        return [stream for kind, stream, _ in self._receive() if kind == wire.HEADERS]
+
+    def _receive(self) -> Iterator[tuple[int, int, bytes]]:
         received = self.socket.recv(_RECEIVE_BYTES)
         if not received:
             raise OperatorError(f"{self.address} closed the connection")
         data, at = self._rest + received, 0
         while len(data) - at >= wire.HEAD_BYTES:
-            high, low, kind, flags, _ = wire.HEAD.unpack_from(data, at)
+            high, low, kind, flags, stream = wire.HEAD.unpack_from(data, at)
             begin = at + wire.HEAD_BYTES
             end = begin + (high << 8 | low)
             if end > len(data):
                 break
             payload, at = data[begin:end], end
             if kind == wire.DATA:
-                yield wire.DATA, payload
+                yield wire.DATA, stream, payload
             elif kind == wire.HEADERS and flags & wire.END_STREAM:
                 if _OK not in payload and _OK_HUFFMAN not in payload:
                     raise OperatorError(f"{self.address}: a call has failed: {payload!r}")
-                yield wire.HEADERS, payload
+                yield wire.HEADERS, stream, payload
             elif kind in (wire.SETTINGS, wire.PING) and not flags & wire.ACK:
                 self.socket.sendall(frame(kind, wire.ACK, 0, payload if kind == wire.PING else b""))
             elif kind in (wire.GOAWAY, wire.RST_STREAM):

@@ -29,6 +29,7 @@ from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
+from cluster.bench.sustained import sustained
 from cluster.bench.tables import Lines, header, progress, row
 from cluster.bench.watches import watches
 from cluster.bench.workloads import workloads
@@ -116,6 +117,10 @@ def _builds(peer: Peer) -> Check:
 _BUILDS: Final = {peer: _builds(peer) for peer in PEERS}
 
 # --- Sections
+
+
+def _sustained(run: Run) -> Lines:
+    return sustained(run.directory, keys=run.pick(100_000, 1_000), seconds=run.pick(60, 2), etcd=run.etcd)
 
 
 async def _etcd(run: Run) -> Lines:
@@ -207,6 +212,7 @@ async def _wal(run: Run) -> Lines:
 
 
 SECTIONS: Final = {
+    "sustained": Section(_sustained, 280, [_recent_etcd]),
     "etcd": Section(_etcd, 120, [_recent_etcd, _program("h2load", "nghttp2-client")]),
     "libraries": Section(_libraries, 180, [*_BUILDS.values()], draws_chart=True),
     "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _program("cc", "gcc")]),

@@ -113,7 +113,7 @@ def test_the_headline_takes_its_medians_from_the_tables():
     table = headline({"etcd": beside_etcd.table(ours, etcd), "delays": compare.table(found)})
 
     assert " 1 in flight | 2 | 3 |" in table
-    assert "Puts/s, 1,024 in flight | 7,000 | 5,000 |" in table
+    assert "puts/s, 1,024 in flight | 7,000 | 5,000 |" in table
     assert "fsync | 11 |  | 22 |" in table
     assert f"dies | {NOT_MEASURED} | {NOT_MEASURED} |" in table
 
