@@ -169,7 +169,7 @@ def _engines(run: Run) -> Lines:
 
 
 def _restart(run: Run) -> Lines:
-    return restart(Path(run.directory), keys=run.pick(1_000_000, 5_000), rounds=run.rounds, etcd=run.etcd)
+    return restart(Path(run.directory), keys=run.pick(1_000_000, 5_000), rounds=1, etcd=run.etcd)
 
 
 async def _sql(run: Run) -> Lines:
