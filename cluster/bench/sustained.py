@@ -32,7 +32,7 @@ from replog.server.local import LocalCluster
 
 IN_FLIGHT: Final = 64
 RATE: Final = 2_000
-"""About half of what etcd sustains on two cores. Near its limit, latency would only show a queue."""
+"""About half of what etcd sustains on two cores. Near that limit, latency only shows a queue."""
 _CONNECTIONS_PER_NODE: Final = 2
 _SNAPSHOTS_METRIC: Final = b"replog_snapshots_taken_total"
 _SNAPSHOT_ENTRIES: Final = 100_000
