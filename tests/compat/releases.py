@@ -24,6 +24,7 @@ RELEASES = (
     "e9967796",
     "18348bab",
     "fa7a3f99",
+    "1f1225f5",
 )
 """Add each new release here."""
 
