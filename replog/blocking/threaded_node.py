@@ -44,7 +44,6 @@ class ThreadedNode(NodeInThread, ObjectAccess):
 
     propose = threaded(Node.propose)
     propose_many = threaded(Node.propose_many)
-    _replog_propose_in_order = threaded(Node._replog_propose_in_order)
     query = threaded(Node.query)
     long_poll = threaded(Node.long_poll)
     read_barrier = threaded(Node.read_barrier)

@@ -40,7 +40,7 @@ from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
 from replog.object_access import ObjectAccess
 from replog.security.discovery import Tls, chosen
-from replog.types import INDEX_MAX, Index, Numbers, Page
+from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page
 from replog.validation.arguments import (
     check_bytes,
     check_many_bytes,
@@ -156,6 +156,8 @@ class ReplogClient(ObjectAccess):
         if idempotent is not None:
             attributes.warn_of_idempotent()
         if type(command) is not bytes:
+            if isinstance(command, OrderedCommand):
+                return await self._replog_propose_in_order(command, timeout)
             check_bytes("command", command)
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -169,6 +171,8 @@ class ReplogClient(ObjectAccess):
         flight. If the future is cancelled, the command may still be committed.
         """
         if type(command) is not bytes:
+            if isinstance(command, OrderedCommand):  # the `propose` of a subclass may have passed it on
+                return self._replog_propose_in_order(command, None)
             return asyncio.get_running_loop().create_task(self.propose(command))
         call = self._open_proposals.get(None)
         return call.add(command) if call is not None and call.open else self._propose_first(command, None)
@@ -184,16 +188,12 @@ class ReplogClient(ObjectAccess):
         self._attempts.begin(call)
         return future
 
-    def _replog_propose_in_order(
-        self, command: bytes, filler: bytes, timeout: float | None = None
-    ) -> asyncio.Future[bytes]:
-        """Like `propose`, but never applied before a command of an earlier call of this method.
-
-        `filler` is a command without effect, and is the same in all calls. See `OrderedCall`.
-        """
+    def _replog_propose_in_order(self, command: OrderedCommand, timeout: float | None) -> asyncio.Future[bytes]:
+        """Queue `command` behind the earlier ordered ones. See `OrderedCall`."""
         if timeout is not None:
             check_seconds("timeout", timeout)
         if (ordered := self._replog_ordered) is None:
+            filler = command.filler
 
             def new_call() -> OrderedCall:
                 self._enter()
@@ -203,7 +203,7 @@ class ReplogClient(ObjectAccess):
 
             self._enter()
             ordered = self._replog_ordered = OrderedProposals(new_call, self._attempts.begin, BATCH_BYTES_MAX)
-        return ordered.add(command, self._timeout if timeout is None else timeout)
+        return ordered.add(bytes(command), self._timeout if timeout is None else timeout)
 
     async def propose_many(
         self, commands: Sequence[bytes], *, timeout: float | None = None, idempotent: bool | None = None

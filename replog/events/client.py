@@ -18,13 +18,17 @@ from replog.events.reader import Reader, Subscriber, first_read
 from replog.events.requests import Access, answer_of, check_name, check_optional, checked_append
 from replog.events.values import ConsumerInfo, LogInfo, Record
 from replog.system.wall_clock import unix_ms
-from replog.types import Consistency
+from replog.types import Consistency, OrderedCommand
 from replog.validation.arguments import WrongArgument, check_bytes, check_number, check_type
 
 _STREAMS: Final = Decoder(list[tuple[str, int]])
 _INFO: Final = Decoder(LogInfo)
 _CONSUMERS: Final = Decoder(list[ConsumerInfo])
-_NO_RECORDS: Final = pack(protocol.Append([], {}, None))
+
+
+class _OrderedAppend(OrderedCommand):
+    __slots__ = ()
+    filler = pack(protocol.Append([], {}, None))
 
 
 class EventLog:
@@ -66,7 +70,7 @@ class EventLog:
             check_optional("expected_version", expected_version)
             expected[stream] = expected_version
         command = pack(protocol.Append([(stream, data)], expected, None, unix_ms()))
-        position: int = result_of(await self._access._replog_propose_in_order(command, _NO_RECORDS, timeout))
+        position: int = result_of(await self._access.propose(_OrderedAppend(command), timeout=timeout))
         return position
 
     async def append_batch(
@@ -82,7 +86,7 @@ class EventLog:
         may name streams to which the batch appends nothing. Order and errors are as in `append`.
         """
         command = checked_append(records, expected_versions)
-        first = result_of(await self._access._replog_propose_in_order(pack(command), _NO_RECORDS, timeout))
+        first = result_of(await self._access.propose(_OrderedAppend(pack(command)), timeout=timeout))
         return range(first, first + len(command.records))
 
     # -- reading ----------------------------------------------------------------------------------

@@ -33,11 +33,9 @@ _FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
 
 
 class Access(Protocol):
-    """A `ReplogClient`, a `Node` or a `ThreadedNode`."""
+    """A `ReplogClient`, a `Node`, a `ThreadedNode`, or an application's wrapper around one."""
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
-
-    def _replog_propose_in_order(self, command: bytes, filler: bytes, timeout: float | None, /) -> Awaitable[bytes]: ...
 
     async def query(self, request: bytes, consistency: Consistency = "linearizable") -> bytes: ...
 

@@ -52,7 +52,7 @@ from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.storage.repairs import ScrubReport
-from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
+from replog.types import EntryId, Index, NodeId, OrderedCommand, Page, SnapshotMeta, Term, Time
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
 if TYPE_CHECKING:
@@ -277,6 +277,8 @@ class Node(ObjectAccess):
         - `NodeStopped`: this node is not serving.
         """
         if type(command) is not bytes:
+            if isinstance(command, OrderedCommand):
+                return await self._replog_propose_in_order(command, timeout)
             check_bytes("command", command)
         if timeout is not None:
             return await within(timeout, self.propose(command))
@@ -307,14 +309,14 @@ class Node(ObjectAccess):
             return inbox.add(command)
         return asyncio.get_running_loop().create_task(self.propose(command))
 
-    async def _replog_propose_in_order(self, command: bytes, _filler: bytes, timeout: float | None = None) -> bytes:
-        """Like `propose`, but never applied before a command of an earlier call of this method."""
+    def _replog_propose_in_order(self, command: OrderedCommand, timeout: float | None) -> asyncio.Future[bytes]:
+        """Queue `command` behind the earlier ordered ones. See `replog.node.ordered`."""
         if timeout is not None:
             check_seconds("timeout", timeout)
         self._group.running()
         if self._replog_ordered is None:
             self._replog_ordered = ordered_proposals(self.propose_many, self.cluster.entry_bytes_max)
-        return await self._replog_ordered.add(command, timeout)
+        return self._replog_ordered.add(bytes(command), timeout)
 
     async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
         """Commit `commands` as one batch, and return their results in order.
