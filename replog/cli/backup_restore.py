@@ -234,6 +234,7 @@ def log(
     """Show the commands in a backup with their indexes and times, to find a point to restore.
 
     Commands of objects, the key-value store, SQL and the event log are decoded, without their data.
+    --json has that text as `summary`. Its `command` has the escaped bytes of objects and events.
     A command that was refused when it was applied is shown too.
     """
     start, end = _time("--since", since), _time("--until", until)
@@ -245,7 +246,11 @@ def log(
     matching = logged_commands(catalog, backup=backup, since=start, until=end, containing=grep)
     shown = deque(matching, maxlen=limit) if limit else matching
     if as_json:
-        emit(Form.JSON, ({"index": each.index, "time": format_time(each.time), "command": each.text} for each in shown))
+        rows = (
+            {"index": each.index, "time": format_time(each.time), "command": each.text, "summary": each.summary}
+            for each in shown
+        )
+        emit(Form.JSON, rows)
         return
     for each in shown:
-        say(f"{each.index:>10}  {format_time(each.time)}  {each.text}")
+        say(f"{each.index:>10}  {format_time(each.time)}  {each.summary}")

@@ -36,6 +36,9 @@ class LoggedCommand(NamedTuple):
     index: Index  # type: ignore[assignment]  # shadows tuple.index
     time: datetime
     text: str
+    """The field `command` of the JSON output. For objects and events, these are escaped bytes."""
+    summary: str
+    """What the table shows: `text`, or for objects and events the operation without its data."""
 
 
 def logged_commands(
@@ -50,11 +53,16 @@ def logged_commands(
     catalog = source if isinstance(source, Catalog) else Catalog(source)
     found = catalog.newest(backup)
     machine = found.source.state_machine
-    search = _search_objects if machine.startswith(OBJECTS) else _SEARCHES.get(machine, _search_bytes)
+    search = _SEARCHES.get(machine, _search_bytes)
+    summarize = _describe_call if machine.startswith(OBJECTS) else _SUMMARIES.get(machine)
     for entry, time in catalog.entries(found, since, until):
-        is_selected = entry.kind is EntryKind.COMMAND and (since or time) <= time <= (until or time)
-        if is_selected and (text := search(entry.payload, containing)) is not None:
-            yield LoggedCommand(entry.index, time, text)
+        if entry.kind is not EntryKind.COMMAND or not (since or time) <= time <= (until or time):
+            continue
+        text, summary = search(entry.payload, containing), summarize(entry.payload) if summarize else None
+        if text is None and summary is not None and containing in summary:
+            text = _raw(entry.payload)
+        if text is not None:
+            yield LoggedCommand(entry.index, time, text, text if summary is None else escape(_shortened(summary)))
 
 
 def _search_bytes(payload: bytes, wanted: str) -> str | None:
@@ -73,27 +81,14 @@ def _shortened(text: str) -> str:
     return text[:_SHOWN_MAX] + ("..." if len(text) > _SHOWN_MAX else "")
 
 
-def _search_described(text: str | None, payload: bytes, wanted: str) -> str | None:
-    """Show `text` if it or the command's bytes contain `wanted`. Without a text, show the bytes."""
-    as_bytes = _search_bytes(payload, wanted)
-    if text is None:
-        return as_bytes
-    return escape(_shortened(text)) if wanted in text or as_bytes is not None else None
-
-
-def _search_objects(payload: bytes, wanted: str) -> str | None:
+def _describe_call(payload: bytes) -> str | None:
     """Arguments are left out, like the values of keys."""
     from replog.objects.calls import EXACT, tag_of
     from replog.objects.evolution.versions import name_of
 
     tag = tag_of(payload)
     arguments = "" if payload.startswith(_ARRAY_OF_ONE) else "..."
-    text = f"{name_of(tag.removesuffix(EXACT))}({arguments})" if tag else None
-    return _search_described(text, payload, wanted)
-
-
-def _search_events(payload: bytes, wanted: str) -> str | None:
-    return _search_described(_describe_events(payload), payload, wanted)
+    return f"{name_of(tag.removesuffix(EXACT))}({arguments})" if tag else None
 
 
 def _describe_events(payload: bytes) -> str | None:
@@ -178,4 +173,5 @@ def _text_of(key: bytes) -> str:
     return key.decode(errors="surrogateescape")
 
 
-_SEARCHES: Final = {KeyValueStore.__name__: _search_store, "SQLService": _search_sql, "EventLogService": _search_events}
+_SEARCHES: Final = {KeyValueStore.__name__: _search_store, "SQLService": _search_sql}
+_SUMMARIES: Final = {"EventLogService": _describe_events}

@@ -221,9 +221,9 @@ async def test_copied_directories_start_at_new_addresses_after_one_command_each(
         assert await store.put(b"k", b"w") == revision + 1
 
 
-def grep(backup, text):
+def grep(backup, text, field="summary"):
     lines = replog("backup", "log", backup.path, "--grep", text, "--json").out.splitlines()
-    return [json.loads(line)["command"] for line in lines]
+    return [json.loads(line)[field] for line in lines]
 
 
 async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
@@ -234,7 +234,7 @@ async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
             await node.propose(text.encode())
         backup = await node.create_backup(tmp_path / "register.rbk")
 
-    assert grep(backup, "DROP TABLE") == ["...DROP TABLE notes"]
+    assert grep(backup, "DROP TABLE", "command") == grep(backup, "DROP TABLE") == ["...DROP TABLE notes"]
     assert grep(backup, "DELETE 'Zoë") == grep(backup, r"Zo\xc3") == [r"DELETE 'Zo\xc3\xab'"]
     assert grep(backup, "absent") == []
 
@@ -278,6 +278,8 @@ async def test_the_log_shows_calls_of_objects_and_finds_them_by_their_arguments(
     assert grep(backup, "wipe()") == grep(backup, "Inventory.wipe:") == ["Inventory.wipe()"]
     assert grep(backup, "Zoë") == ["Inventory.add(...)"]
     assert grep(backup, "absent") == []
+    assert "x" * 50 in grep(backup, "Inventory.add", "command")[0]
+    assert grep(backup, "wipe()", "command") == grep(backup, "Inventory.wipe:", "command") != ["Inventory.wipe()"]
 
 
 async def test_the_log_shows_commands_of_the_event_log_and_finds_them_by_their_data(tmp_path):
@@ -294,6 +296,8 @@ async def test_the_log_shows_commands_of_the_event_log_and_finds_them_by_their_d
     append = r"append a, b\n"
     assert grep(backup, "") == [append, "set retention", "delete consumer mailer", "garbage"]
     assert grep(backup, "paid") == grep(backup, "append a") == [append]
+    assert "paid" in grep(backup, "", "command")[0]
+    assert "paid" not in replog("backup", "log", backup.path).out
 
 
 async def test_the_log_shows_sql_statements_and_finds_them_by_their_parameters(tmp_path):
@@ -318,7 +322,7 @@ async def test_the_log_shows_sql_statements_and_finds_them_by_their_parameters(t
     assert grep(backup, "CREATE") == ["CREATE TABLE zoë (name)"]
     assert grep(backup, "Bob") == grep(backup, "INSERT")
     assert grep(backup, "INSERT") == [f"INSERT INTO zoë VALUES (?); {long}"[:200] + "..."]
-    assert grep(backup, "DROP TABLE") == ["...DROP TABLE zoë"]
+    assert grep(backup, "DROP TABLE", "command") == grep(backup, "DROP TABLE") == ["...DROP TABLE zoë"]
     assert grep(backup, "")[-2:] == ["stage DELETE FROM staged", "(invalid)"]
 
 
