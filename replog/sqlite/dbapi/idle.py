@@ -14,10 +14,12 @@ import time
 import weakref
 from collections import OrderedDict
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from replog import errors
 from replog.blocking.client import ReplogClient
+from replog.client import ReplogClient as AsyncClient
 from replog.sqlite import protocol
 
 _INTERVAL_SECONDS: Final = 0.05
@@ -84,19 +86,23 @@ class IdleConnections:
             if self._socket is not None and self._socket is self._current_socket():
                 self._set_timer()
             else:
-                client._loop_thread.submit(lambda: self._report(client, newest))
+                client._loop_thread.submit(partial(self._report, client._inner, newest))
 
-    async def _report(self, client: ReplogClient, secret: bytes) -> None:
-        inner, pause = client._inner, _RETRY_SECONDS
+    async def _report(self, inner: AsyncClient, secret: bytes) -> None:
+        """A reference to the blocking client would keep it running after its last connection."""
+        pause = _RETRY_SECONDS
         with suppress(errors.ReplogError, protocol.SQLFailed, OSError):  # the next timer tries again
             # A follower would answer a query, but a command leads the client to the leader.
             await inner.propose(protocol.pack(protocol.public_name(secret), protocol.Hello()), timeout=_TIMEOUT_SECONDS)
             socket = self._current_socket()
             with self._mutex:
-                if idle := self._by_secret.pop(secret, None):  # the `Hello` has made it a candidate again
-                    self._by_secret[secret] = idle._replace(since=time.monotonic())
                 unlocks = [protocol.pack(key, protocol.Unlock(each.serial)) for key, each in self._by_secret.items()]
             await asyncio.gather(*(inner.query(each, "stale", timeout=_TIMEOUT_SECONDS) for each in unlocks))
+            # The `Hello` has made the connection a candidate again. If a failed report renewed the
+            # entry too, it would never expire, and the retries would never end.
+            with self._mutex:
+                if idle := self._by_secret.pop(secret, None):
+                    self._by_secret[secret] = idle._replace(since=time.monotonic())
             self._socket, pause = socket, _INTERVAL_SECONDS
         self._set_timer(pause)
 

@@ -1,15 +1,20 @@
 """A transaction keeps the write lock when the leader changes."""
 
+import gc
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
 
 from replog.blocking import ReplogClient
+from replog.client import ReplogClient as AsyncClient
+from replog.errors import Unavailable
 from replog.server.local_files import free_ports
 from replog.sqlite import dbapi, protocol
+from replog.sqlite.dbapi import idle as idle_module
 from replog.sqlite.dbapi import renewal
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.service import handover
@@ -225,3 +230,37 @@ def test_an_idle_transaction_claims_the_lock_from_the_new_leader(cluster):
         time.sleep(0.01)
     db.commit()
     assert column(db) == ["first", "idle"]
+
+
+def test_the_client_ends_with_its_last_connection_also_while_the_cluster_is_down(tmp_path, monkeypatch):
+    monkeypatch.setattr(idle_module, "_TIMEOUT_SECONDS", AMPLE_SECONDS)
+    is_reporting, propose = threading.Event(), AsyncClient.propose
+    with sql_node(tmp_path / "n1") as node:
+        db = dbapi.connect(node.bound_address, tls="", isolation_level=None)
+        db.executescript("BEGIN; CREATE TABLE t (v); COMMIT")
+        monkeypatch.setattr(AsyncClient, "propose", lambda *args, **kw: is_reporting.set() or propose(*args, **kw))
+    client = weakref.ref(db._channel._client)
+    assert is_reporting.wait(AMPLE_SECONDS)
+
+    db.close()
+    gc.collect()
+
+    assert client() is None
+
+
+def test_reports_that_keep_failing_end_although_their_commands_succeed(connect, auto, monkeypatch):
+    async def refuse(*_, **__):
+        raise Unavailable("no queries")
+
+    db = connect()
+    with db:
+        db.execute(INSERT, [1])
+    subject = db._channel.renewal._idle
+    monkeypatch.setattr(protocol, "CANDIDATE_SECONDS", 0.6)
+    monkeypatch.setattr(AsyncClient, "query", refuse)
+    monkeypatch.setattr(subject, "_current_socket", object)  # as if the leader had changed
+
+    deadline = time.monotonic() + 20
+    while subject._has_timer:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
