@@ -14,7 +14,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Final
 
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_random_exponential
+from tenacity import AsyncRetrying, RetryCallState, retry_if_exception
 
 from replog.client.call import Call, Due
 from replog.client.connections import Connections
@@ -22,6 +22,7 @@ from replog.client.leader_tracker import LeaderTracker
 from replog.client.retry import Retry, decide, pause_seconds_max
 from replog.client.sessions import SessionSource
 from replog.errors import ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.net.backoff import jittered_backoff
 from replog.net.scheduling import Tasks, cancel_and_wait, sleep_unless
 
 HINTS_IN_A_ROW_MAX: Final = 4
@@ -203,4 +204,4 @@ def _backoff_seconds(call: Call, retry_state: RetryCallState) -> float:
         return 0.0
     call.hints_followed = 0
     longest = pause_seconds_max(call.last_error)
-    return wait_random_exponential(multiplier=_PAUSE_SECONDS_MIN, min=_PAUSE_SECONDS_MIN, max=longest)(retry_state)
+    return jittered_backoff(_PAUSE_SECONDS_MIN, longest, retry_state)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import socket
 import ssl
 import time
@@ -26,7 +25,7 @@ from replog.net.transports import switch_protocol
 from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, TrustStore, parse_peer_certificate
-from replog.system import platform
+from replog.system import platform, random
 from replog.text.escaping import quote
 from replog.types import NodeId
 

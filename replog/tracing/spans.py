@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import time
 from contextlib import AbstractContextManager
-from random import random
 from typing import TYPE_CHECKING, Final
 
 from replog.config import check_range
 from replog.errors import ConfigError
+from replog.system.random import random
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span, TracerProvider

@@ -23,9 +23,10 @@ from functools import partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
-from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
+from tenacity import AsyncRetrying, retry_if_exception_type
 
 from replog.errors import PeerError, PeerRefused, ReplogError
+from replog.net.backoff import jittered_backoff
 from replog.net.dial import ConnectFailed, dial
 from replog.net.frames import FramedConnection
 from replog.net.scheduling import cancel_and_wait, sleep_unless
@@ -168,9 +169,7 @@ class Peer:
         while True:
             await AsyncRetrying(
                 sleep=partial(sleep_unless, self._nudge),
-                wait=wait_random_exponential(
-                    multiplier=BACKOFF_SECONDS_MIN, min=BACKOFF_SECONDS_MIN, max=self._local.redial_seconds_max
-                ),
+                wait=partial(jittered_backoff, BACKOFF_SECONDS_MIN, self._local.redial_seconds_max),
                 retry=retry_if_exception_type((ConnectionEnded, PeerError)),
             )(self._one_connection)
 

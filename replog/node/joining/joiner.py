@@ -11,7 +11,6 @@ That happens a few times in the life of a node, before it serves.
 from __future__ import annotations
 
 import asyncio
-import random
 import secrets
 from collections.abc import Callable
 from typing import Final
@@ -34,6 +33,7 @@ from replog.storage.data_directory import data_directory_of
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage
 from replog.storage.join_record import NO_RECORD, JoinRecord, JoinRecordFile, Pledge
+from replog.system import random
 from replog.text.loggers import named_logger
 from replog.types import EntryKind, Membership, NodeId
 

@@ -7,7 +7,6 @@ leader has removed this node as dead, it asks to return (`replog.node.joining.re
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 from typing import Final
 
@@ -17,6 +16,7 @@ from replog.node.joining.returning import ask_to_return, tell_address
 from replog.node.joining.seeds import Seeds
 from replog.replica.admission.routes import Standing
 from replog.replica.replica import Replica
+from replog.system import random
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")

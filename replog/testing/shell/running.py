@@ -7,8 +7,9 @@ import gc
 import random
 from collections.abc import Coroutine, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
+from replog.system.random import drawing_from
 from replog.system.wall_clock import clocks
 from replog.testing.shell.loop import Deadlock, Livelock, VirtualLoop
 from replog.testing.shell.network import VirtualNetwork
@@ -126,13 +127,14 @@ class Steps:
 
     @contextmanager
     def repeatable(self) -> Iterator[None]:
-        """Seed the module `random`, so that its users are deterministic too."""
+        """Seed the module `random`, and let the library's jitter draw from it on this thread."""
         outside, collects = random.getstate(), gc.isenabled()
         random.setstate(self._random_state)
         # Collecting garbage runs code of the program, at moments that no seed controls.
         gc.disable()
         try:
-            yield
+            with drawing_from(cast("random.Random", random)):  # the module has the methods of its generator
+                yield
         finally:
             self._random_state = random.getstate()
             random.setstate(outside)
