@@ -155,8 +155,12 @@ class Applier:
         try:
             while True:
                 frames = self._begun or self._entries.piece(self.applied_index + 1, end, _READ_BYTES_MAX)
-                self._begun = frames
+                self._begun, before = frames, self.applied_index
                 self._apply_frames(frames)
+                if self.applied_index == before:
+                    # The command may wait for something that only the node can do. An SQL write
+                    # waits for the next request of a reader, or for a checkpoint.
+                    return
                 if self.applied_index == frames.last_index:
                     self.bytes_since_snapshot += frames.size_bytes - self._begun_bytes
                     self._begun, self._begun_bytes = None, 0

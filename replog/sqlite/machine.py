@@ -160,7 +160,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     ) -> _Results:
         stall = self.__stall
         if stall is not None and clock.monotonic() < stall.retry_at:
-            clock.sleep(_WAIT_SECONDS)  # the node calls again immediately
+            clock.sleep(_WAIT_SECONDS)  # or the node would spin
             return []
         try:
             return self.__apply(first_index, term, time, payloads, is_over)

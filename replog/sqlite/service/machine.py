@@ -296,7 +296,7 @@ class SQLService(SQLiteStateMachine):
             if (rehearsal := self._speculation.rehearsal) and rehearsal.payload == payloads[0]:
                 payloads = payloads[:1]
             if not self._pin_snapshots():
-                return []  # the node calls again immediately
+                return []  # the node calls again in its next turn
             self._batch_began_at = clock.monotonic() - (self._speculation.seconds if rehearsal else 0)
         outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
         is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS

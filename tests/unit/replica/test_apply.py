@@ -5,6 +5,7 @@ from itertools import count
 from replog.replica.application import Application, Failures
 from replog.replica.apply import Applier
 from replog.replica.log.entries import EntrySource
+from replog.statemachine import BuiltInStateMachine
 from replog.storage.batches import join
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryKind, Membership
@@ -38,3 +39,28 @@ def calls_to_replay(entries):
 
 def test_a_turn_does_not_scan_what_earlier_turns_have_applied():
     assert calls_to_replay(200) < 2.5 * calls_to_replay(100)
+
+
+class Waiting(Register, BuiltInStateMachine):
+    """Its commands wait for something outside, as an SQL write waits for a reader."""
+
+    _can_pause = True
+    attempts = 0
+
+    def apply_batch(self, first_index, term, time, payloads):
+        return [b""] * len(payloads)
+
+    def _apply_some(self, first_index, term, time, payloads, is_over):
+        self.attempts += 1
+        return self.apply_batch(first_index, term, time, payloads) if self.attempts > 3 else []
+
+
+def test_a_command_that_waits_ends_the_turn_so_that_the_node_can_receive():
+    machine = Waiting()
+    applier = Applier(Application.quiet(machine), OneBatch(), 0, Membership())
+    applier.add(1, 1)
+    for attempts in (1, 2, 3):
+        applier.apply_some()
+        assert (machine.attempts, applier.unapplied_entries, applier.is_stalled) == (attempts, 1, False)
+    applier.apply_some()
+    assert applier.applied_index == 1
