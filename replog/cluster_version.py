@@ -31,7 +31,9 @@ VERSION_10: Final = 10
 """Members follow each other to new addresses (`replog.replica.peers.routes`)."""
 VERSION_11: Final = 11
 """SQL commands can turn foreign keys off as SQLite does."""
-NEWEST_VERSION: Final = VERSION_11
+VERSION_12: Final = 12
+"""A SQL database may hold rows that lack their parent (`replog.sqlite.foreign_keys`)."""
+NEWEST_VERSION: Final = VERSION_12
 """The newest one that this release supports."""
 
 

@@ -18,7 +18,7 @@ from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10, VERSION_11
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10, VERSION_11, VERSION_12
 from replog.sqlite.budget import (
     BYTES_PER_STEP,
     CACHED_STATEMENTS,
@@ -33,7 +33,7 @@ from replog.sqlite.budget import (
 from replog.sqlite.catalog import Recursion, SchemaInfo, opcodes
 from replog.sqlite.dates import replace_date_function
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
-from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, REPLACES, ForeignKeys, OwnWrite
+from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ORPHANS_PRAGMA, REPLACES, ForeignKeys, OwnWrite
 from replog.sqlite.functions import (
     CLOCK_KEYWORDS,
     DATE_FUNCTIONS,
@@ -498,12 +498,17 @@ class Database:
             self._count_distinct(sql)
         rows = self._run_statement(run, sql, parameters, statement)
         if self._pragma is not None:
-            self._internally(partial(self._keys.apply_pragma, *self._pragma))
+            self._internally(partial(self._keys.apply_pragma, *self._pragma, keeps_orphans=self._keeps_orphans))
         return rows
+
+    @property
+    def _keeps_orphans(self) -> bool:
+        return self._cluster_version >= VERSION_12
 
     def _prepare(self, sql: str, statement: _Statement) -> None:
         self._sql, self._statement, self._refusal = sql, statement, ""
         self._may_recurse = self._is_in_action = False
+        self._keys.lookalikes = 0
         if self._cluster_version >= VERSION_8 and self._mode == "command":
             catalog = self._catalog = self._catalog or self._internally(SchemaInfo)
             if self._limits_recursion and not statement.is_pragma:  # that takes effect when it is compiled
@@ -523,6 +528,8 @@ class Database:
         self._prepare(sql, statement)
         cursor = self._connection.cursor()
         try:
+            if self._keeps_orphans and (own := statement.own_write) and self._keys.may_cascade_to(own):
+                self._measure_period(sql, statement, own)
             # The authorizer does not see a cached statement again, so its text has the mode.
             mode = self._mode if self._budget.rows is None else "exact"
             rows: Rows = run(cursor, f"/* {mode} {self._cluster_version} {self._keys.is_off} */ {sql}", parameters)
@@ -555,6 +562,12 @@ class Database:
                 self._abort(RefusedSQL(f"refused {TOO_LARGE}"))
         return rows
 
+    def _measure_period(self, sql: str, statement: _Statement, own: OwnWrite) -> None:
+        """Prepare a `DELETE` so that the authorizer can tell it from the cascades to its table."""
+        self._prepare(sql, statement._replace(own_write=own._replace(period=math.inf)))
+        opcodes(self._connection, sql, object())  # invalid parameters end it after exactly one compilation
+        self._prepare(sql, statement._replace(own_write=own._replace(period=self._keys.lookalikes)))
+
     def _check_definition(self) -> None:
         """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
         if (before := self._catalog) is not None:
@@ -570,7 +583,7 @@ class Database:
         if self._keys.is_off and self._pragma is not None:
             raise RefusedSQL("refused PRAGMA foreign_keys = OFF as the last statement: it ends with its command")
         if self._keys.is_deferred or self._probe.may_defer:
-            self._internally(self._keys.check)
+            self._internally(partial(self._keys.check, keeps_orphans=self._keeps_orphans))
 
     def _reset(self) -> None:
         """Forget what a command has set."""
@@ -654,6 +667,8 @@ class Database:
     def _allows_pragma(self, name: str, value: str) -> bool:
         if self._mode == "query" and name in _DIAGNOSTIC_PRAGMAS:
             return not (value and name == "schema_version")
+        if name == ORPHANS_PRAGMA:
+            return self._mode == "query" and self._keeps_orphans
         if name == "quick_check":  # ADD COLUMN uses it to check a new constraint
             return has_keyword(self._sql, r"^[\s;]*ALTER\b")
         if self._mode == "query" or self._cluster_version >= VERSION_6:

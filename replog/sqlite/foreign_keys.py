@@ -1,21 +1,29 @@
-"""Deferred and disabled foreign keys, for one command. All keys hold between commands.
+"""Deferred and disabled foreign keys, for one command.
 
 SQLite checks deferred keys at a commit, and ignores `PRAGMA foreign_keys` in a transaction. A
 command is only a savepoint, so both are emulated. While keys are *off*, they are deferred, and
 `DROP TABLE` finds no child rows.
 
+An *orphan* is a row that lacks its parent. Before cluster version 12 no command may leave one. From
+then on, a command keeps those that it makes while keys are off, and otherwise must not add any.
+SQLite's counts of violations are zero between commands in either case. So a checkpoint can always
+commit, and no result depends on when a node has last committed.
+
 SQLite compiles an action such as `ON DELETE CASCADE` as a trigger without a name. The authorizer
 sees the action's write, and next a read for its `WHERE`. From cluster version 11 on that read gives
 NULL while keys are off, so the action finds no rows. Earlier versions refuse the statement.
 
-An action on the statement's own table can look like the statement's own write. Their order cannot
-tell them apart, because SQLite may compile a statement again at any time. Such an action is
-prevented by refusing the write to its parent.
+An action on the statement's own table can look like the statement's own write. Their order alone
+cannot tell them apart, because SQLite may compile a statement again at any time. Such an action is
+prevented by refusing the write to its parent. From cluster version 12 on, a `DELETE` is instead
+compiled once in advance, which shows after how many deletes the next compilation begins.
 """
 
 from __future__ import annotations
 
+import math
 import sqlite3
+from contextlib import closing
 from typing import Final, NamedTuple
 
 from replog.sqlite.probe import Probe
@@ -24,6 +32,8 @@ from replog.sqlite.statements import has_keyword
 
 KEY_PRAGMAS: Final = ("foreign_keys", "defer_foreign_keys")
 BOOLEANS: Final = dict.fromkeys(("1", "on", "yes", "true"), True) | dict.fromkeys(("0", "off", "no", "false"), False)
+ORPHANS_PRAGMA: Final = "replog_keeps_orphans"
+"""A client's test for cluster version 12. SQLite ignores it, and earlier versions refuse it."""
 REPLACES: Final = r"\bREPLACE\b(?!\s*\()"
 """The resolution of a conflict, which deletes rows without asking the authorizer."""
 _Write = tuple[int, str, str]
@@ -37,6 +47,8 @@ class OwnWrite(NamedTuple):
     table: str
     deletes_all: bool
     replaces: bool
+    period: float = 0
+    """The deletes from `table` in one compilation, of which the first is its own. 0 if unknown."""
 
 
 class ForeignKeys:
@@ -47,6 +59,10 @@ class ForeignKeys:
         self.is_deferred = False
         """All keys are, until the command ends."""
         self.is_off = False
+        self.checks_while_off = False
+        """Keys that are off are still checked. The SQL service sets this for `DROP TABLE`."""
+        self._orphans_max: dict[str, float] | None = None
+        """The orphans that each table had when the check began. None if they are not checked."""
         self.children: set[str] = set()
         """While keys are off: the tables that have one, in lower case."""
         self._actions: set[_Write] = set()
@@ -56,16 +72,23 @@ class ForeignKeys:
         self._causes: set[tuple[_Write, int, str]] = set()
         """Each write to a parent, with the kind and the table of an action that it runs."""
         self._schema_replaces = False
+        self.lookalikes = 0
+        """The writes seen so far that are the statement's own, or actions that look the same."""
 
-    def apply_pragma(self, pragma: str, value: str, connection: sqlite3.Connection) -> None:
+    def apply_pragma(self, pragma: str, value: str, connection: sqlite3.Connection, *, keeps_orphans: bool) -> None:
         is_on, is_switch = BOOLEANS[value], pragma == "foreign_keys"
         if is_on != is_switch and not self.is_deferred:
-            self.check(connection)  # versions of SQLite differ in how they count across this change
+            # Versions of SQLite differ in how they count across this change.
+            self.check(connection, keeps_orphans=keeps_orphans)
             connection.execute("PRAGMA defer_foreign_keys = ON")
             self.is_deferred = True
         if is_switch:
             self.is_off = not is_on
             self.find_actions(connection)
+        if keeps_orphans and self.is_off and not self.checks_while_off:
+            self._orphans_max = None
+        elif self.is_deferred and self._orphans_max is None:
+            self._orphans_max = _orphans_by_table(connection) if keeps_orphans else {}
 
     def find_actions(self, connection: sqlite3.Connection) -> None:
         """Called after each change of a table, and after a new trigger."""
@@ -105,11 +128,22 @@ class ForeignKeys:
                 )
 
     def is_action(self, write: _Write, own: OwnWrite) -> bool:
-        """Whether a write outside of a named trigger is certainly an action."""
-        return write in self._actions and write[:2] != own[:2]
+        """Whether a write outside of a named trigger is certainly an action. This counts it."""
+        if write not in self._actions:
+            return False
+        if write[:2] != own[:2]:
+            return True
+        self.lookalikes += 1
+        return bool(own.period and (self.lookalikes - 1) % own.period)
+
+    def may_cascade_to(self, own: OwnWrite) -> bool:
+        """Whether it is a `DELETE` from a table from which an action deletes too."""
+        return self.is_off and own.action == sqlite3.SQLITE_DELETE and (own.action, own.table, "") in self._actions
 
     def may_hide_action(self, write: _Write, own: OwnWrite) -> bool:
         """Whether a write may run an action that looks like the statement's own write."""
+        if own.period:
+            return False
         if own.deletes_all:  # the action can only delete rows that the statement would delete
             return False
         may_replace = (own.replaces or self._schema_replaces) and write[:2] == own[:2]
@@ -124,22 +158,54 @@ class ForeignKeys:
         is_exempt = table == target and table not in self._may_cause_own_actions
         return not is_exempt and (action, table, column) in self._actions
 
-    def check(self, connection: sqlite3.Connection) -> None:
-        """Raise `IntegrityError` for a violated key, which would fail the next checkpoint."""
+    def check(self, connection: sqlite3.Connection, *, keeps_orphans: bool) -> None:
+        """Raise `IntegrityError` for a violation of the command's own."""
         if self.is_deferred:
-            for table in _tables(connection):
-                cursor = connection.execute(f"PRAGMA foreign_key_check({quoted(table)})")
-                is_violated = cursor.fetchone() is not None
-                cursor.close()
-                if is_violated:
-                    raise _violation(f" in table {table}")
+            if self._orphans_max is not None:
+                _check_orphans(connection, self._orphans_max)
             self.reset(connection)
         if self._probe.may_defer and self._probe.has_violations():
-            raise _violation("")
+            if keeps_orphans:
+                self._probe.clear_negative_count()
+            if not keeps_orphans or self._probe.has_violations():
+                raise _violation("")
 
     def reset(self, connection: sqlite3.Connection) -> None:
         connection.execute("PRAGMA defer_foreign_keys = OFF")  # it also clears SQLite's count of violations
-        self.is_deferred = self.is_off = False
+        self.is_deferred = self.is_off = self.checks_while_off = False
+        self._orphans_max = None
+
+
+def count_orphans(connection: sqlite3.Connection, table: str, count_max: float = math.inf) -> int:
+    """A row counts once for each key that it violates."""
+    count = 0
+    with closing(connection.execute(f"PRAGMA foreign_key_check({quoted(table)})")) as cursor:
+        while count < count_max and cursor.fetchone() is not None:
+            count += 1
+    return count
+
+
+def _orphans_by_table(connection: sqlite3.Connection) -> dict[str, float]:
+    """A table whose parent key is not unique cannot be checked, so it gets no limit."""
+    counts: dict[str, float] = {}
+    for table in _tables(connection):
+        try:
+            counts[table] = count_orphans(connection, table)
+        except sqlite3.OperationalError as error:
+            if not str(error).startswith("foreign key mismatch"):
+                raise
+            counts[table] = math.inf
+    return counts
+
+
+def _check_orphans(connection: sqlite3.Connection, before: dict[str, float]) -> None:
+    """Raise if a table has gained orphans. A new name may be that of a table that was renamed."""
+    tables = _tables(connection)
+    renamed = sum(before[table] for table in before.keys() - tables)
+    for table in tables:
+        allowed = before.get(table, renamed)
+        if allowed < math.inf and count_orphans(connection, table, allowed + 1) > allowed:
+            raise _violation(f" in table {table}")
 
 
 def _tables(connection: sqlite3.Connection) -> list[str]:

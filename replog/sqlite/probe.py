@@ -15,6 +15,10 @@ PROBE: Final = "_replog_7c1e94b05fd3"
 IGNORED_TABLE: Final = f"{PROBE}_ignored"
 """The authorizer turns an insert into it into a statement that does nothing."""
 NO_ROWID: Final = 2**63 - 1
+_ORPHAN: Final = 2
+"""A row of the child table with this value lacks its parent."""
+_ADOPTIONS_MAX: Final = 5000
+"""How far below zero a count is cleared. A command that violates a key costs this many rows."""
 _SCHEMA: Final = f"""
     ATTACH ':memory:' AS {PROBE};
     CREATE TABLE {PROBE}.{PROBE}_ignored (x);
@@ -67,15 +71,16 @@ class Probe:
         self.may_defer |= bool(re.search("(?i)DEFERRED", sql))
         self.may_lack_rowids |= bool(re.search("(?i)WITHOUT|VIRTUAL", sql))
 
-    def _on_scan(self, _: object) -> None:
+    def _on_scan(self, value: object) -> int | None:
         self._is_scanned = True
+        return _ORPHAN if value == _ORPHAN else None
 
     def _on_comparison(self, left: str, right: str) -> int:
         self._is_scanned = True
         return (left > right) - (left < right)
 
     def has_violations(self) -> bool:
-        """Whether a deferred foreign key would fail a commit, in constant time.
+        """Whether SQLite's count of violated deferred keys is not zero, in constant time.
 
         SQLite looks for the children of a new parent row only while it counts a violation.
         """
@@ -84,6 +89,20 @@ class Probe:
         is_scanned = self._is_scanned
         self._connection.execute(f"DELETE FROM {PROBE}.{PROBE}_parent")
         return is_scanned
+
+    def clear_negative_count(self) -> None:
+        """Raise a negative count of violations to zero, and leave a positive one as it is.
+
+        While the count is not zero, SQLite subtracts all children of a new parent, even orphans
+        from earlier commits. Here each insert adds one, and each delete subtracts one unless the
+        count is zero.
+        """
+        child = f"{PROBE}.{PROBE}_child"
+        self._connection.execute(
+            f"WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {_ADOPTIONS_MAX})"
+            f" INSERT INTO {child} SELECT {_ORPHAN} FROM n"
+        )
+        self._connection.execute(f"DELETE FROM {child} WHERE rowid > 1")
 
     def changes(self) -> int:
         """The rows that the last write changed, which `sqlite3` does not report after `WITH`."""

@@ -32,6 +32,11 @@ CANDIDATE_SECONDS: Final = 60.0
 
 A holder of the lock announces itself only between its statements, and an election may be slow.
 """
+UNCHECKED_DROP: Final = "/* foreign_keys = OFF */ "
+"""The prefix of a `DROP TABLE` that may leave orphans.
+
+`Statement.keys_off` cannot tell: the driver sets it for every `DROP TABLE`, so that none cascades.
+"""
 Bindings = list[Any] | dict[str, Any]
 encode: Final = msgpack.Encoder().encode
 

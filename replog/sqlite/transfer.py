@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from graphlib import CycleError, TopologicalSorter
 from io import BufferedReader, TextIOWrapper
-from itertools import chain, pairwise
+from itertools import chain, groupby, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -20,10 +20,13 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite import unsupported
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
-from replog.sqlite.protocol import OWN_TABLES, ExportFile, Statement
+from replog.sqlite.dbapi.script import keeps_orphans
+from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
 from replog.sqlite.statements import split, tokens
+from replog.text.loggers import named_logger
 
+_log: Final = named_logger("replog")
 _CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
 _DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
 _LEFT_OPEN: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|/\*.*?\*/|(['"`\[]|/\*).*""", re.DOTALL)
@@ -70,20 +73,24 @@ def import_file(connection: Connection, path: Path) -> int:
         source.execute("BEGIN")
         if (finding := source.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
             raise sqlite3.DatabaseError(f"the database is corrupt: {finding}")
-        if violation := source.execute("PRAGMA foreign_key_check").fetchone():
-            raise sqlite3.IntegrityError(
-                f"a row of {violation[0]} references a missing row of {violation[2]}; list all such rows with "
-                "`PRAGMA foreign_key_check` in sqlite3, delete or correct them in a copy, and import that"
-            )
+        orphans = sum(1 for _ in source.execute("PRAGMA foreign_key_check"))
         plan = _ImportPlan(source)
         connection.execute("BEGIN")
         try:  # a name that is taken, or refused SQL, should not wait for the upload
             for sql in plan.before + plan.after:
                 connection.execute(sql)
+            present = {name for (name,) in connection.execute("SELECT lower(name) FROM sqlite_master")}
+            if orphans and not keeps_orphans(connection):
+                raise sqlite3.IntegrityError(
+                    "the file has references to missing rows, which need cluster version 12; upgrade all"
+                    " nodes, or list the rows with `PRAGMA foreign_key_check` in sqlite3 and correct them in a copy"
+                )
         finally:
             connection.rollback()
-        reply = connection._open().write(plan.statements(), sequences=plan.sequences)
+        reply = connection._open().write(plan.statements(present), sequences=plan.sequences)
         unsupported.report(source.execute(unsupported.SCHEMA_QUERY))
+        if orphans:
+            _log.warning("imported references to missing rows: %d; `PRAGMA foreign_key_check` lists them", orphans)
         return max(0, reply.rowcount)
 
 
@@ -117,6 +124,16 @@ def _storage_of_virtual_tables(source: sqlite3.Connection, kinds: dict[str, str]
     return {name for name, kind in kinds.items() if kind == "shadow" and name.lower() not in external}
 
 
+def _stand_in(table: str, keys: set[tuple[str, ...]]) -> str:
+    """A table that has these unique keys. One whose names are empty is the primary key."""
+    columns, constraints = set(), []
+    for key in sorted(keys):
+        names = [quoted(name or f"_replog_{at}") for at, name in enumerate(key)]
+        columns.update(names)
+        constraints.append(f"{'UNIQUE' if key[0] else 'PRIMARY KEY'} ({', '.join(names)})")
+    return f"CREATE TABLE {quoted(table)} ({', '.join([*sorted(columns), *constraints])})"
+
+
 class _ImportPlan:
     """The statements that rebuild a database. Triggers come last, so that they do not fire."""
 
@@ -143,13 +160,24 @@ class _ImportPlan:
         rows = source.execute(counters).fetchall() if "sqlite_sequence" in self._kinds else []
         self.sequences = {name: value for name, value in rows if name in self._tables}
 
-    def statements(self) -> Iterator[Statement]:
-        for sql in ("PRAGMA defer_foreign_keys = ON", *self.before):
+    def statements(self, present: set[str]) -> Iterator[Statement]:
+        """`present` has the names of the service's and the file's objects, in lower case."""
+        stand_ins = self._missing_parents(present)
+        for sql in (*self.before, *stand_ins.values()):
             yield statement_of(sql, [[]])
         for table in self._parents_first():
             yield from self._inserts(table)
-        for sql in self.after:
-            yield statement_of(sql, [[]])
+        for sql in (*(f"{UNCHECKED_DROP}DROP TABLE {quoted(name)}" for name in stand_ins), *self.after):
+            yield statement_of(sql, [[]], keys_off=True)
+
+    def _missing_parents(self, present: set[str]) -> dict[str, str]:
+        """Define a stand-in for each missing parent table, which a write to a child needs."""
+        keys: dict[str, set[tuple[str, ...]]] = {}
+        sql = 'SELECT id, lower("table"), lower("to") FROM pragma_foreign_key_list(?) ORDER BY id, seq'
+        for table in self._tables:
+            for (_, parent), key in groupby(self._source.execute(sql, [table]), lambda row: row[:2]):
+                keys.setdefault(parent, set()).add(tuple([column or "" for *_, column in key]))
+        return {parent: _stand_in(parent, keys[parent]) for parent in keys if parent not in present}
 
     def _parents_first(self) -> list[str]:
         """While a row lacks its parent, SQLite searches the children for each new parent."""
@@ -177,12 +205,13 @@ class _ImportPlan:
         if self._kinds.get(f"{table}_config") == "shadow":  # the settings of FTS5, such as its ranking
             settings = self._source.execute(f"SELECT k, v FROM {quoted(f'{table}_config')} WHERE k != 'version'")
             for setting in settings:
-                yield statement_of(f"INSERT INTO {quoted(table)} ({quoted(table)}, rank) VALUES (?, ?)", [setting])
+                sql = f"INSERT INTO {quoted(table)} ({quoted(table)}, rank) VALUES (?, ?)"
+                yield statement_of(sql, [setting], keys_off=True)
         if (rowid := rowid_of(self._source, table)) and rowid not in columns:
             columns.insert(0, rowid)
         insert = f"INSERT INTO {quoted(table)} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})"
         for part in in_parts(self._source.execute(f"SELECT {', '.join(columns)} FROM {quoted(table)}")):
-            yield statement_of(insert, part)
+            yield statement_of(insert, part, keys_off=True)
 
 
 def export_file(connection: Connection, path: Path) -> None:

@@ -1,11 +1,12 @@
 """Runs the statements of a script, for `executescript` and `replog sql`.
 
-Scripts for SQLite expect foreign keys to be off, which is its default. The service checks them at
-each commit, and cannot write to a table whose parent is missing. Unless the connection itself has
-turned the keys on, a script gets around both:
+Scripts for SQLite expect foreign keys to be off, which is its default. The service has them on
+by default, checks them even while they are off before cluster version 12, and cannot write to a
+table whose parent is missing. Unless the connection itself has turned the keys on, a script gets
+around this:
 
-- While a key is violated, the script continues in an *implicit* transaction. Its own transactions
-  become savepoints in that one.
+- While its commit would fail, the script continues in an *implicit* transaction. Its own
+  transactions become savepoints in that one.
 - If a write lacks a parent table or its unique index, the statement that creates it runs early.
 """
 
@@ -22,6 +23,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from replog.sqlite.dbapi import dumps
 from replog.sqlite.dbapi.parsing import classify
 from replog.sqlite.dbapi.settings import ConnectionSettings
+from replog.sqlite.foreign_keys import ORPHANS_PRAGMA
 from replog.sqlite.statements import lazy_tokens, name_in, target_table, without_prefix
 from replog.sqlite.virtual_tables import Definition
 
@@ -39,6 +41,15 @@ class ScriptConnection(Protocol):
     def _running_script(self) -> AbstractContextManager[None]: ...
     def commit(self) -> None: ...
     def rollback(self) -> None: ...
+
+
+def keeps_orphans(connection: ScriptConnection) -> bool:
+    """Whether a commit with keys off may leave rows without a parent. Call it after a write."""
+    try:
+        connection.execute(f"PRAGMA {ORPHANS_PRAGMA}")
+    except sqlite3.ProgrammingError:
+        return False
+    return True
 
 
 class _Located(NamedTuple):
@@ -85,6 +96,8 @@ class Script:
         """The script's own transaction is open, as a savepoint."""
         self._is_deferring = False
         """The open transaction has deferred the keys, which are on."""
+        self._orphans_before = 0
+        """The database had this many when the script deferred the keys."""
         self._drops: list[_Located] = []
         """The `DROP TABLE` statements that are held back, since more of them may follow."""
         self._virtual_tables: list[tuple[_Located, Definition]] = []
@@ -158,10 +171,16 @@ class Script:
         return is_lenient and self._connection.in_transaction and self._has_violations() and self._has_ahead(0)
 
     def _has_violations(self) -> bool:
+        if self._connection._settings.keys_off and keeps_orphans(self._connection):
+            return False
+        count = self._count_orphans(self._orphans_before + 1)
+        return count is None or count > self._orphans_before
+
+    def _count_orphans(self, count_max: int | None = None) -> int | None:
         try:
-            return next(self._connection.execute("PRAGMA foreign_key_check"), None) is not None
+            return sum(1 for _ in islice(self._connection.execute("PRAGMA foreign_key_check"), count_max))
         except sqlite3.OperationalError:  # a parent may still lack its index; the commit decides
-            return True
+            return None
 
     def _execute_despite_keys(self, statement: _Located) -> None:
         has_deferred = False
@@ -190,6 +209,8 @@ class Script:
             self._execute("BEGIN")
             self._implicit = statement
         if not self._connection._settings.keys_off:
+            if self._implicit in (None, statement):
+                self._orphans_before = self._count_orphans() or 0
             self._execute("PRAGMA defer_foreign_keys = ON")
             self._is_deferring = True
 

@@ -11,7 +11,7 @@ from typing import Final
 from replog.sqlite.dbapi import schema_copy
 from replog.sqlite.dbapi.like import with_case_sensitive_like
 from replog.sqlite.foreign_keys import BOOLEANS
-from replog.sqlite.protocol import SQLReply, error_of
+from replog.sqlite.protocol import UNCHECKED_DROP, SQLReply, error_of
 from replog.sqlite.statements import tokens
 from replog.text.loggers import named_logger
 
@@ -122,7 +122,7 @@ class ConnectionSettings:
             self._check_calls(sql)
         if self.switches["case_sensitive_like"] and kind in ("read", "write"):
             return with_case_sensitive_like(sql)
-        return sql
+        return UNCHECKED_DROP + sql if kind == "drop_table" and self.keys_off else sql
 
     def check_against_schema(self, sql: str, kind: str, read_schema: Callable[[], schema_copy.Schema]) -> None:
         """Raise if a setting that the nodes lack could change what this statement does."""

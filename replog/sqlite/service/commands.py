@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 from zlib import crc32
 
@@ -12,6 +13,7 @@ from replog.sqlite.database import Database, RefusedSQL
 from replog.sqlite.protocol import Discard, RunStatements, SQLReply, Stage, Statement, Status, encode
 from replog.sqlite.rowids import ROWID_MAX, TOO_LARGE
 from replog.sqlite.rows import Rows
+from replog.sqlite.statements import lazy_tokens
 from replog.types import Entry
 
 SCHEMA: Final = """
@@ -124,12 +126,19 @@ def run(db: Database, statement: Statement) -> Rows:
     """Run a statement that may write."""
     if _RESERVED in statement.sql.lower():
         raise RefusedSQL(f"refused a write whose SQL contains {_RESERVED}: it is reserved; pass text as a parameter")
-    if statement.keys_off != db._keys.is_off:
+    is_checked = statement.keys_off and db._keeps_orphans and _is_checked_drop(statement.sql)
+    if (statement.keys_off, is_checked) != (db._keys.is_off, db._keys.checks_while_off):
+        db._keys.checks_while_off = is_checked
         db.execute(f"PRAGMA foreign_keys = {int(not statement.keys_off)}")
     prepare(db, statement)
     if len(statement.bindings) == 1:
         return db.execute(statement.sql, statement.bindings[0])
     return db.executemany(statement.sql, statement.bindings)
+
+
+def _is_checked_drop(sql: str) -> bool:
+    """Whether it is a `DROP TABLE` of a connection whose foreign keys are on."""
+    return not sql.startswith(protocol.UNCHECKED_DROP) and [*islice(lazy_tokens(sql), 2)] == ["drop", "table"]
 
 
 def prepare(db: Database, statement: Statement) -> None:

@@ -119,22 +119,6 @@ def test_an_import_keeps_rowids_generated_columns_and_virtual_tables(sql, auto, 
             assert auto.execute(query).fetchall() == source.execute(query).fetchall() != []
 
 
-@pytest.mark.long
-def test_a_file_with_orphans_is_imported_once_they_are_removed_as_advised(sql, connect, tmp_path):
-    with closing(sqlite3.connect(tmp_path / "in", isolation_level=None)) as source:
-        source.executescript("""
-            CREATE TABLE a (id INTEGER PRIMARY KEY); CREATE TABLE b (a REFERENCES a);
-            INSERT INTO a VALUES (1); INSERT INTO b VALUES (1), (2);
-        """)
-        assert "`PRAGMA foreign_key_check`" in sql("--import", tmp_path / "in")[2]
-
-        for table, rowid, *_ in source.execute("PRAGMA foreign_key_check").fetchall():
-            source.execute(f"DELETE FROM {table} WHERE rowid = ?", [rowid])
-
-    assert sql("--import", tmp_path / "in")[0] == 0
-    assert column(connect(), "SELECT a FROM b") == [1]
-
-
 def test_a_bad_import_changes_nothing(sql, connect, tmp_path):
     path = tmp_path / "in"
     text, image = "\n".join(dump(path, PLAIN)).encode(), path.read_bytes()
@@ -145,7 +129,6 @@ def test_a_bad_import_changes_nothing(sql, connect, tmp_path):
         (b"", "no tables"),
         (b"\x89PNG", "not SQL"),
         (f"ATTACH '{tmp_path}/other' AS other".encode(), "attached"),
-        (text + b"DELETE FROM pairs", "missing row"),
         (b"CREATE VIRTUAL TABLE f USING fts5 (x, content='')", "contentless"),
         (b"CREATE TABLE big (x); INSERT INTO big VALUES (zeroblob(2e6)), (zeroblob(9e6))", "too large"),
     ]:

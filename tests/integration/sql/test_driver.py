@@ -281,8 +281,7 @@ def test_foreign_keys_hold_at_a_commit_and_drop_table_never_cascades(auto, conne
     auto.executescript("""
         PRAGMA foreign_keys = OFF; BEGIN; CREATE TABLE new (id INTEGER PRIMARY KEY); INSERT INTO new SELECT id FROM t;
         DROP TABLE t; ALTER TABLE new RENAME TO t; PRAGMA foreign_key_check; COMMIT""")
-    with pytest.raises(sqlite3.IntegrityError):
-        auto.execute("DELETE FROM t")
+    auto.executescript("DELETE FROM t; INSERT INTO t VALUES (1)")
     assert column(auto, "SELECT * FROM child") == [1]
     auto.executescript("PRAGMA foreign_keys = ON; PRAGMA journal_mode = WAL; DELETE FROM t")
     assert column(auto, "SELECT * FROM child") == []

@@ -115,10 +115,10 @@ def test_an_error_has_its_statement_and_line(auto):
     assert column(auto) == []
 
 
-def test_a_script_that_leaves_an_orphan_fails(auto):
+def test_a_script_that_leaves_an_orphan_fails_while_keys_are_on(auto):
     with pytest.raises(sqlite3.IntegrityError) as caught:
-        auto.executescript(f"PRAGMA foreign_keys = OFF; {FAMILY} INSERT INTO ab VALUES (1, NULL)")
-    assert "INSERT INTO ab" in caught.value.__notes__[0]
+        auto.executescript(f"{FAMILY} BEGIN; INSERT INTO ab VALUES (1, NULL); COMMIT; SELECT 1")
+    assert "postponed in line 4: COMMIT" in caught.value.__notes__[0]
     assert (auto.in_transaction, column(auto, "SELECT a FROM ab")) == (False, [])
 
 
