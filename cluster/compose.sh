@@ -90,11 +90,15 @@ is_voter() { # NODE
 
 restarts() { docker inspect --format '{{.RestartCount}}' "$(compose ps --all --quiet "$1")"; } # NODE
 
-wait_until() { # is_ready|is_voter NODE DESCRIPTION
+wait_until() { # is_ready|is_voter NODE DESCRIPTION TOLERATED_RESTARTS
     echo "Waiting until $2 is $3. If that stalls, see: $program logs $2"
     before=$(restarts "$2")
+    tolerated=$4
     until "$1" "$2"; do
-        if [ "$(restarts "$2")" != "$before" ]; then
+        now=$(restarts "$2")
+        [ "$now" = "$before" ] || tolerated=$((tolerated - 1))
+        before=$now
+        if [ $tolerated -lt 0 ]; then
             compose logs --tail 5 "$2" >&2
             fail "$2 keeps stopping"
         fi
@@ -102,8 +106,8 @@ wait_until() { # is_ready|is_voter NODE DESCRIPTION
     done
 }
 
-wait_until_ready() { wait_until is_ready "$1" ready; } # NODE
-wait_for_voter() { wait_until is_voter "$1" "a voter"; } # NODE
+wait_until_ready() { wait_until is_ready "$1" ready 0; } # NODE
+wait_for_voter() { wait_until is_voter "$1" "a voter" 2; } # NODE. One crash must not abandon a procedure halfway.
 
 # The commands of replog advise someone who handles one node by hand. Here the script takes those steps.
 without_advice() { # COMMAND...
@@ -211,30 +215,6 @@ with_backup_options() { # FUNCTION ARGUMENT...
     "$@"
 }
 
-# A restored node stops if its code gives the backup's commands other results, as after a bad release. To learn that
-# before the cluster is stopped, a temporary node restores and replays the backup. It listens only inside its container.
-rehearse() { # ARGUMENT...
-    with_identities --entrypoint sh node1 -euc '
-        export REPLOG_DATA_DIR="$REPLOG_DATA_DIR/rehearsal" REPLOG_BIND_ADDRESS="127.0.0.1:${REPLOG_BIND_ADDRESS##*:}"
-        export REPLOG_INITIAL_MEMBERS="node1=$REPLOG_BIND_ADDRESS" REPLOG_CERTIFICATES= REPLOG_INSECURE=true
-        export REPLOG_BACKUP_TO= REPLOG_HTTP_ADDRESS= REPLOG_AUDIT_FILE= REPLOG_READY_FILE= REPLOG_LOG_LEVEL=error
-        case ${REPLOG_APP:-kv} in kv | sql | events) exit ;; esac
-        echo "Trying whether this code can replay the backup."
-        rm -rf "$REPLOG_DATA_DIR"
-        trap "rm -rf \"\$REPLOG_DATA_DIR\"" EXIT
-        replog backup restore "$@" >/dev/null
-        replog serve >/dev/null &
-        until python3 -m replog.server.healthcheck >/dev/null 2>&1; do
-            kill -0 $! 2>/dev/null
-            sleep 1
-        done
-        kill -KILL $!
-        wait $! 2>/dev/null || true' rehearse "$@" ||
-        fail "this code cannot serve that point of the backup; nothing was changed.
-Put the code of that time into \`app\`, run \`$program build certificates\`, and repeat the command.
-If the cause above is another one, such as a lack of space, --no-check skips this trial."
-}
-
 restore() {
     for option; do
         case $option in --dry-run | --help | -h)
@@ -243,8 +223,14 @@ restore() {
             ;;
         esac
     done
-    without_advice with_identities node1 backup restore "$@" --dry-run
-    [ -z "$checks" ] || rehearse "$@"
+    # The image may be that of a release without --check, as when an upgrade is undone.
+    if [ -n "$checks" ] && ! offline node1 backup restore --help | grep -e --check >/dev/null; then
+        echo "$0: the replay is not checked, because the image's release of replog cannot do that" >&2
+        checks=
+    fi
+    without_advice with_identities node1 backup restore "$@" --dry-run ${checks:+--check} ||
+        fail "no node was stopped. If the backup needs other code, put that into \`app\`, and run
+\`$program build certificates\` before you restore."
     lock
     reset_all_but none
     without_advice with_identities node1 backup restore "$@" --initial-members node1=node1:7000

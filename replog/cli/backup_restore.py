@@ -14,8 +14,10 @@ import typer
 from replog.backup import Catalog
 from replog.backup.manifest import format_time
 from replog.cli import values
+from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, Form, ProgressLine, emit, print_result, print_warning, say
+from replog.cli.restore_trial import TrialInconclusive, try_replay
 from replog.errors import ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
@@ -126,6 +128,14 @@ def restore(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Verify the source and show the plan. It needs no node settings.")
     ] = False,
+    check: Annotated[
+        bool,
+        typer.Option(
+            "--check",
+            help="First replay the backup on a temporary node, and change nothing if the code in `app` cannot. "
+            "With --dry-run, the old node may be running.",
+        ),
+    ] = False,
     force: Force = False,
     keep_revisions: Annotated[
         bool,
@@ -152,7 +162,7 @@ def restore(
     no_seeds = {PREFIX + "JOIN": "", PREFIX + "EXPECTED_SIZE": "0"}
     environment = {PREFIX + "INSECURE": "true", **os.environ, **no_seeds, **given}
     has_node = config is not None or bool(given) or PREFIX + "NODE_ID" in environment
-    if not has_node and not dry_run:
+    if not has_node and (check or not dry_run):
         raise typer.BadParameter("name the new node with --config, or with --node-id, --data-dir and --initial-members")
     target = load(config, environment) if has_node else None
     if target is not None:  # before the source is read, which may take long
@@ -169,6 +179,16 @@ def restore(
             )
         is_new = not os.path.exists(node.directory)
         replaces = check_target(cluster, node, OS_FILE_SYSTEM, force=True)
+        if check:
+            try:
+                try_replay(plan, target, config, environment)
+            except TrialInconclusive as reason:
+                if replaces and not dry_run:
+                    raise NegativeAnswer(
+                        f"the replay was not checked: {reason}; nothing was changed. Set the old data aside with "
+                        "`replog reset`, or omit --check to delete it anyway"
+                    ) from reason
+                print_warning(f"the replay was not checked: {reason}")
         with keeping_owner(node.directory), ProgressLine("restored", quiet_seconds=QUIET_SECONDS) as line:
             restore_node(
                 plan,

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.long
 FAKE_DOCKER = """#!/bin/sh
 case "$*" in
     *" stop "*) touch stopped; exit 1 ;;
-    *"--entrypoint sh node1"*) shift 8; exec sh "$@" ;;
+    *"restore --help") exec replog backup restore --help ;;
     *"node1 backup"*) shift 6; exec replog "$@" ;;
 esac
 """
@@ -62,6 +62,7 @@ def script(tmp_path, monkeypatch):
     environment = {
         "PATH": f"{tmp_path}:{Path(sys.executable).parent}:{os.environ['PATH']}",
         "PYTHONDONTWRITEBYTECODE": "1",
+        "PYTHONPATH": os.pathsep.join([str(tmp_path), *filter(None, [os.environ.get("PYTHONPATH")])]),
         "REPLOG_APP": "stock:Stock",
         "REPLOG_NODE_ID": "node1",
         "REPLOG_DATA_DIR": str(tmp_path / "data"),
@@ -71,8 +72,8 @@ def script(tmp_path, monkeypatch):
         "REPLOG_INSECURE": "true",
     }
 
-    def run(*arguments):
-        command = [ROOT / "cluster/compose.sh", *arguments]
+    def run(*arguments, program=ROOT / "cluster/compose.sh"):
+        command = [program, *arguments]
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200)
 
     return run
@@ -91,8 +92,71 @@ def test_code_that_cannot_replay_the_backup_stops_no_node_until_it_is_reverted(s
     accepted = script("restore", "b.rbk")
 
     assert (tmp_path / "stopped").exists(), accepted.stderr
-    assert not (tmp_path / "data/rehearsal").exists()
+    assert not [*tmp_path.glob("data/*trial*")]
     assert not (tmp_path / "backups").exists()
     assert "point: index" in accepted.stdout
     assert "--force" not in accepted.stdout
     assert "dry run" not in accepted.stdout
+    assert "not checked" not in accepted.stderr
+
+
+def limit_space(directory, free_bytes):
+    """Programs that start from now on see this expression as the free space of every disk."""
+    (directory / "sitecustomize.py").write_text(
+        f"import glob, replog.system\nreplog.system.platform.disk_space = lambda path: ({free_bytes}, 10**12)\n"
+    )
+
+
+def test_a_lack_of_space_for_the_trial_does_not_refuse_the_restore(script, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(
+        "import errno, os\n"
+        "def full(*_): raise OSError(errno.ENOSPC, 'No space left on device')\n"
+        "os.pwrite = os.pwritev = full\n"
+    )
+
+    done = script("restore", "b.rbk")
+
+    assert (tmp_path / "stopped").exists(), done.stderr
+    assert "not checked" in done.stderr
+
+
+@pytest.mark.parametrize("full_once_there_is", ["", "*trial*", "*trial*/authority"])
+def test_the_trial_leaves_space_to_the_running_node(script, tmp_path, full_once_there_is):
+    (tmp_path / "stock.py").write_text(STOCK.format("2 * count"))
+    limit_space(tmp_path, f"200 << 20 if glob.glob('data/{full_once_there_is}') else 10**11")
+
+    done = script("restore", "b.rbk")
+
+    assert (tmp_path / "stopped").exists(), done.stderr
+    assert "would leave less than" in done.stderr
+    assert not [*tmp_path.glob("data/*trial*")]
+
+
+@pytest.mark.parametrize(
+    ("code", "is_refused"),
+    [("import missing", True), ("import os; os._exit(1)", False)],
+    ids=["cannot be loaded", "is killed"],
+)
+def test_only_a_fault_of_the_code_refuses_the_restore(script, tmp_path, code, is_refused):
+    (tmp_path / "stock.py").write_text(code)
+
+    done = script("restore", "b.rbk")
+
+    assert (tmp_path / "stopped").exists() != is_refused, done.stderr
+
+
+def test_a_checked_restore_deletes_data_only_after_a_replay(script, tmp_path):
+    def restore():
+        return script("backup", "restore", "b.rbk", "--check", "--force", program="replog")
+
+    before = (tmp_path / "data/hard_state").read_bytes()
+    (tmp_path / "stock.py").write_text(STOCK.format("2 * count"))
+    assert "does not replay" in restore().stderr
+    (tmp_path / "stock.py").write_text(STOCK.format("count"))
+    limit_space(tmp_path, 200 << 20)
+    assert "omit --check" in restore().stderr
+    assert (tmp_path / "data/hard_state").read_bytes() == before
+
+    (tmp_path / "sitecustomize.py").unlink()
+
+    assert "was deleted" in restore().stdout

@@ -16,6 +16,7 @@ case "$*" in
     *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
     *RestartCount*) [ ! -e crashes ] || grep -c RestartCount calls ;;
     *" node1 sh -c"*) [ ! -e crashes ] && echo '{"voters":["node1"]}' ;;
+    *"restore --help") [ -e old-image ] || echo " --check " ;;
     *pyrage*) for last; do :; done; "$PYTHON" -c "$last" ;;
     */dev/stdin) cat >> piped ;;
     *" certificates "*) sh -euc "${8#*;}" ;;
@@ -102,6 +103,16 @@ def test_a_restore_ends_if_the_node_keeps_stopping(run, tmp_path):
     assert (done.returncode, "node1 keeps stopping" in done.stderr) == (1, True)
 
 
+def test_a_node_that_restarts_once_while_it_joins_is_awaited(run, tmp_path):
+    recovers = '[ ! -e crashes ] || [ "$(grep -c RestartCount calls)" -lt 3 ] || rm crashes\ncase '
+    (tmp_path / "docker").write_text(FAKE_DOCKER.replace("case ", recovers))
+    (tmp_path / "crashes").touch()
+
+    done, _ = run("recover node1 --yes")
+
+    assert done.returncode == 0, done.stderr
+
+
 def test_a_restore_gives_nodes_the_present_image_and_scaling_does_not(run):
     _, restoring = run("restore /backups")
     _, both = run("scale 3")
@@ -111,11 +122,19 @@ def test_a_restore_gives_nodes_the_present_image_and_scaling_does_not(run):
 
 
 def test_the_rehearsal_of_a_restore_can_be_skipped(run):
-    assert run("restore /backups", "rehearse")[0].returncode == 1
+    assert run("restore /backups", " --check")[0].returncode == 1
 
-    done, calls = run("restore /backups --no-check", "rehearse")
+    done, calls = run("restore /backups --no-check", " --check")
 
     assert (done.returncode, "--no-check" in calls) == (0, False)
+
+
+def test_an_image_of_an_earlier_release_restores_without_the_rehearsal(run, tmp_path):
+    (tmp_path / "old-image").touch()
+
+    done, _ = run("restore /backups", " --check")
+
+    assert (done.returncode, "not checked" in done.stderr) == (0, True)
 
 
 def test_a_backup_is_searched_with_a_key_on_the_host(run, tmp_path):
@@ -157,8 +176,8 @@ def test_private_keys_on_the_host_reach_the_restore_through_a_pipe(run, tmp_path
     done, calls = run(f"restore /backups {options} --identity /in/container --to-index 7")
 
     assert done.returncode == 0
-    assert (tmp_path / "piped").read_text().split() == ["FIRST", "SECOND"] * 3  # dry run, rehearsal, restore
-    assert len(re.findall("/backups --identity=/in/container --to-index 7 .*--identity /dev/stdin", calls)) == 3
+    assert (tmp_path / "piped").read_text().split() == ["FIRST", "SECOND"] * 2  # dry run, restore
+    assert len(re.findall("/backups --identity=/in/container --to-index 7 .*--identity /dev/stdin", calls)) == 2
 
 
 def test_a_backup_key_is_private_and_never_overwritten(run, tmp_path):
