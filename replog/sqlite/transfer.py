@@ -14,7 +14,7 @@ from graphlib import CycleError, TopologicalSorter
 from io import BufferedReader, TextIOWrapper
 from itertools import chain, groupby, pairwise
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite import unsupported
@@ -124,6 +124,15 @@ def _storage_of_virtual_tables(source: sqlite3.Connection, kinds: dict[str, str]
     return {name for name, kind in kinds.items() if kind == "shadow" and name.lower() not in external}
 
 
+class _Key(NamedTuple):
+    """A foreign key. The names of the parent are in lower case."""
+
+    parent: str
+    columns: tuple[str, ...]
+    parent_columns: tuple[str, ...]
+    """Empty names stand for the primary key."""
+
+
 def _stand_in(table: str, keys: set[tuple[str, ...]]) -> str:
     """A table that has these unique keys. One whose names are empty is the primary key."""
     columns, constraints = set(), []
@@ -162,22 +171,39 @@ class _ImportPlan:
 
     def statements(self, present: set[str]) -> Iterator[Statement]:
         """`present` has the names of the service's and the file's objects, in lower case."""
-        stand_ins = self._missing_parents(present)
-        for sql in (*self.before, *stand_ins.values()):
+        order = self._parents_first()
+        scaffolding = [*self._stand_ins(present), *self._child_indexes(order)]
+        for sql in (*self.before, *(create for create, _ in scaffolding)):
             yield statement_of(sql, [[]])
-        for table in self._parents_first():
+        for table in order:
             yield from self._inserts(table)
-        for sql in (*(f"{UNCHECKED_DROP}DROP TABLE {quoted(name)}" for name in stand_ins), *self.after):
+        for sql in (*(drop for _, drop in scaffolding), *self.after):
             yield statement_of(sql, [[]], keys_off=True)
 
-    def _missing_parents(self, present: set[str]) -> dict[str, str]:
-        """Define a stand-in for each missing parent table, which a write to a child needs."""
+    def _keys(self, table: str) -> Iterator[_Key]:
+        sql = 'SELECT id, lower("table"), "from", lower("to") FROM pragma_foreign_key_list(?) ORDER BY id, seq'
+        for _, rows in groupby(self._source.execute(sql, [table]).fetchall(), lambda row: row[0]):
+            _, parents, columns, parent_columns = zip(*rows, strict=True)
+            yield _Key(parents[0], columns, tuple([name or "" for name in parent_columns]))
+
+    def _stand_ins(self, present: set[str]) -> Iterator[tuple[str, str]]:
+        """Create and drop each missing parent table, which a write to its child needs."""
         keys: dict[str, set[tuple[str, ...]]] = {}
-        sql = 'SELECT id, lower("table"), lower("to") FROM pragma_foreign_key_list(?) ORDER BY id, seq'
-        for table in self._tables:
-            for (_, parent), key in groupby(self._source.execute(sql, [table]), lambda row: row[:2]):
-                keys.setdefault(parent, set()).add(tuple([column or "" for *_, column in key]))
-        return {parent: _stand_in(parent, keys[parent]) for parent in keys if parent not in present}
+        for key in chain.from_iterable(map(self._keys, self._tables)):
+            if key.parent not in present:
+                keys.setdefault(key.parent, set()).add(key.parent_columns)
+        for parent, columns in keys.items():
+            yield _stand_in(parent, columns), f"{UNCHECKED_DROP}DROP TABLE {quoted(parent)}"
+
+    def _child_indexes(self, order: list[str]) -> Iterator[tuple[str, str]]:
+        """Create and drop an index for each key whose parent is not complete before its child."""
+        unfilled = {table.lower() for table in order}
+        for at, table in enumerate(order):
+            for number, key in enumerate(self._keys(table)):
+                if key.parent in unfilled:
+                    name, columns = f"_replog_import_{at}_{number}", ", ".join(map(quoted, key.columns))
+                    yield f"CREATE INDEX {name} ON {quoted(table)} ({columns})", f"DROP INDEX {name}"
+            unfilled.discard(table.lower())
 
     def _parents_first(self) -> list[str]:
         """While a row lacks its parent, SQLite searches the children for each new parent."""

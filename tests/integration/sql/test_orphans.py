@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy as sa
 
 from replog.cluster_version import VERSION_11
-from replog.sqlite import dbapi
+from replog.sqlite import Database, dbapi
 from replog.sqlite.transfer import export_file, import_file
 from tests.integration.sql.conftest import column, sql_node
 
@@ -72,6 +72,18 @@ def test_an_import_keeps_and_counts_orphans(route, auto, tmp_path, caplog):
         with closing(sqlite3.connect(tmp_path / "out")) as exported:
             assert orphans(exported) == orphans(auto) == orphans(source)
     assert column(auto, "SELECT name FROM sqlite_master WHERE name LIKE '%gone%'") == []
+
+
+def test_an_orphan_does_not_make_the_import_of_a_tree_quadratic(tmp_path, monkeypatch):
+    with closing(sqlite3.connect(tmp_path / "file")) as source, source:
+        source.execute("CREATE TABLE tree (id INTEGER PRIMARY KEY, up INTEGER REFERENCES tree)")
+        source.executemany("INSERT INTO tree VALUES (?, ?)", [(n + 1, n) for n in range(4000)])
+    steps, on_tick = [], Database._on_tick
+    monkeypatch.setattr(Database, "_on_tick", lambda db, count: steps.append(count) or on_tick(db, count))
+    with sql_node(tmp_path / "n1") as node, closing(dbapi.connect(node.bound_address, tls="")) as db:
+        assert import_file(db, tmp_path / "file") == 4000
+        assert column(db, "SELECT name FROM sqlite_master WHERE tbl_name = 'tree'") == ["tree"]
+    assert 0 < sum(steps) < 4000 * 1000
 
 
 def test_an_older_cluster_still_refuses_orphans(tmp_path):
