@@ -456,9 +456,10 @@ def _initial_values(versions: Versions, name: str, generation: Generation, skipp
 
 
 def _comparable(versions: Versions, own: str, theirs: Iterable[str]) -> set[str]:
-    """Those of the members' defaults that must equal `own`.
+    """Return the members' defaults in `theirs` that must equal this node's default, `own`.
 
-    Before cluster version 5, a log may show a single value becoming a compound one.
+    Before cluster version 5, a log may show a single value becoming a compound one, so that
+    difference is tolerated.
     """
     is_exempt = versions.cluster_version < VERSION_5 and is_compound(own)
     return {each for each in theirs if is_compound(each) or not is_exempt}

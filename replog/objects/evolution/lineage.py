@@ -119,7 +119,10 @@ class Generation:
         self.shapes: dict[str, Shape] = {name: shape for name, _, shape in self.schema.state[2:]}
 
     def reader(self, tag: str) -> CallReader | None:
-        """That of the method of the same kind that takes over the calls with `tag`."""
+        """Return the reader of the method that now handles calls with `tag`, if there is one.
+
+        A query never takes over the calls of a command, nor a command those of a query.
+        """
         found = self._readers.get(self.schema.method_name(split(tag)[1]) or "")
         return found if found is not None and (found.method.kind == "command") == (":" in tag) else None
 
@@ -305,7 +308,7 @@ def check_unique(where: str, former: dict[str, Any]) -> None:
 
 
 def _as_decoded(schema: _S) -> _S:
-    """`schema` as it compares after a trip through the log."""
+    """Return `schema` as it would be read back from the log, so that the two compare equal."""
     return msgspec.msgpack.decode(encode(schema), type=type(schema))
 
 

@@ -10,7 +10,7 @@ _ROLLED_BACK: Final = "If this is an older version of the application, start the
 
 
 def missing(path: str) -> str:
-    """For an attribute, field or parameter that the code lacks."""
+    """The message for a stored attribute, field or parameter that the code lacks."""
     owner, _, name = path.rpartition(".")
     target = "method" if owner.endswith("()") else "class"
     return (
@@ -28,7 +28,7 @@ def missing_object(name: str) -> str:
 
 
 def missing_method(name: str) -> str:
-    """For a command or query that callers may use."""
+    """The message for a command or query that callers may use, and that the code lacks."""
     old = name.rpartition(".")[2]
     return (
         f"the cluster uses {name}, which this version of the application does not have. Declare"
@@ -46,7 +46,7 @@ def removed_but_logged(name: str) -> str:
 
 
 def unreadable(problem: str, version: int) -> str:
-    """For state whose type has changed; `version` is that of the class."""
+    """The message for state whose type has changed. `version` is the class's state version."""
     return (
         f"{problem}. To change a type, keep the old class and declare @replog.migration({version + 1},"
         " previous=OldClass)"
@@ -54,7 +54,7 @@ def unreadable(problem: str, version: int) -> str:
 
 
 def rounded(path: str) -> str:
-    """For an `int` that is widened before cluster version 7."""
+    """The message for an `int` that is widened to `float` before cluster version 7."""
     return (
         f"{path} is widened to float, which rounds integers above 2**53 in data from before cluster version 7. Wait"
         " until that version is in force, and run `replog snapshot take` on each node first"
@@ -62,7 +62,7 @@ def rounded(path: str) -> str:
 
 
 def changed_default(path: str, old: str, new: str) -> str:
-    """For a field or parameter that data in the log lacks."""
+    """The message for a changed default of a field or parameter that data in the log lacks."""
     return (
         f"the default of {path} changed from {old} to {new}, and the log has data from before it was added, which"
         " other nodes completed with the old default. Restore it, or first run `replog snapshot take` on each node"
@@ -70,7 +70,7 @@ def changed_default(path: str, old: str, new: str) -> str:
 
 
 def reassigned(difference: Difference) -> str:
-    """For an enum member that has taken the value of a deleted one."""
+    """The message for an enum member that has taken the value of a deleted one."""
     return (
         f"{difference.path} changed {difference.detail}, which stood for a member that was deleted. Give the remaining"
         " members their old values"

@@ -73,7 +73,11 @@ def varying_constructors(code: Code, versions: Versions) -> Iterator[UpgradeFind
 
 
 def varying_migrations(code: Code, versions: Versions) -> Iterator[str]:
-    """`code` must hold the state that `versions` describes."""
+    """Yield a message for each pending migration that gives another state each time it runs.
+
+    Such a migration would make the nodes diverge. `code` must hold the state that `versions`
+    describes.
+    """
     for name, lineage in code.lineages.items():
         stored = versions.stored(lineage.names)
         is_due = stored is not None and stored.version < lineage.newest.schema.version

@@ -59,9 +59,9 @@ class Announcement(msgspec.Struct, omit_defaults=True):
 
     members: list[str]
     commands: dict[str, Commands]
-    """By member, for those that the leader has heard from."""
+    """The commands of each member that the leader has heard from."""
     schemas: dict[str, Schema] = {}
-    """By member, from cluster version 4 on."""
+    """The schema of each such member. It is empty before cluster version 4."""
     migrate: list[str] = []
     """The objects to migrate. The leader has tried their migrations on a copy."""
     targets: dict[str, Target] = {}
@@ -73,7 +73,7 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     repeats the leader's, so that all nodes have the same from then on.
     """
     cluster_version: int = 0
-    """From cluster version 5 on, the first announcement under each version states it."""
+    """The cluster version, which the first announcement under each version from 5 on states."""
 
 
 class RecordedState(msgspec.Struct):
@@ -89,26 +89,26 @@ class Stored(NamedTuple):
     name: str
     version: int
     state: Shape | None
-    """None if no schema is recorded."""
+    """The shape of the object's state, or None if no schema is recorded."""
 
 
 class Versions(msgspec.Struct, omit_defaults=True):
     """The announcements so far and what they admit. Part of every snapshot."""
 
     announced: dict[str, Commands] = {}
-    """By member."""
+    """The commands that each member was last announced to have."""
     members: list[str] = []
     """The members in the last announcement; empty before the first."""
     admitted: dict[str, Commands] = {}
     """By command name. A command has several tags if its parameters changed, the newest last."""
     schemas: dict[str, Schema] = {}
-    """By member; empty before cluster version 4."""
+    """The last announced schema of each member. It is empty before cluster version 4."""
     parameters: dict[str, Shape] = {}
     """The parameters of each signature (`MethodSchema.key`) that a member has ever had."""
     recorded: dict[str, RecordedState] = {}
-    """By object."""
+    """The state of each object, by its name, as all members last agreed on it."""
     state_versions: dict[str, int] = {}
-    """By object; 1 if absent."""
+    """The version of each object's state, by its name. An absent object has version 1."""
     cluster_version: int = 0
     """The highest that an announcement has stated. It selects the rules for changed code."""
 
@@ -325,7 +325,7 @@ def agreed_parameters(schemas: Iterable[Schema]) -> dict[str, Shape]:
 
 
 def targets_of(schemas: Iterable[Schema]) -> dict[str, Target]:
-    """See `Announcement.targets`."""
+    """Return the lowest state version of each object among `schemas`, where that is above 1."""
     found: dict[str, Target] = {}
     for schema in schemas:
         for name, each in schema.objects.items():
@@ -335,10 +335,10 @@ def targets_of(schemas: Iterable[Schema]) -> dict[str, Target]:
 
 
 def name_of(tag: Tag) -> str:
-    """`Flags.put` for the tag `Flags.put:1f0c3a`."""
+    """Return the name of a command, such as `Flags.put` for the tag `Flags.put:1f0c3a`."""
     return tag.partition(":")[0]
 
 
 def object_of(tag: Tag) -> str:
-    """`Flags` for the tag `Flags.put:1f0c3a`."""
+    """Return the name of a command's object, such as `Flags` for the tag `Flags.put:1f0c3a`."""
     return name_of(tag).rpartition(".")[0]

@@ -53,9 +53,10 @@ _NOTE_MS: Final = 10_000
 _CONFLICT_MS: Final = 10_000
 """A conflict is reported for this long after the last contact with its node."""
 _NODES_MAX: Final = 100
-"""Limits what is remembered of nodes that need not be members."""
+"""Bounds the tables that are keyed by node id, since a stranger can call under any number of ids.
+"""
 _CLAIMANTS_MAX: Final = 16
-"""So many fit into the hard state."""
+"""The number of claimants (see `readmission`) that fit into the hard state."""
 _ANY_LOG: Final = EntryId(1, 1)
 
 
@@ -74,7 +75,7 @@ class Admission:
         memberships: Iterable[Membership],
         random_bits: Callable[[], int],
     ) -> None:
-        """`memberships`: those that are on the disk, oldest first."""
+        """`memberships` are all memberships in this node's snapshot and log, oldest first."""
         core, log = context.core, context.log
         found = log.storage.recovered
         self.sampler = Sampler(core, log)
@@ -100,16 +101,19 @@ class Admission:
         self._followed = record.history
         """The history of the last leader. A log that is still catching up may end in its parent."""
         self._leader_term: Term = 0
-        """That of the leader whose history this node has adopted. It ends an earlier leadership."""
+        """The term of the leader whose history this node has adopted.
+
+        If this node still leads an earlier term, it steps down in the next turn.
+        """
         self._known_commit = max(record.committed, found.salvaged_commit)
         self._is_contradicted = False
         self._witness: Claim | None = None
         """A claim with a later committed entry than this node knew, until the next turn."""
         self._holders: set[NodeId] = {record.listed_by} if record.listed_by else set()
-        """Nodes that had data while this one had none."""
+        """The peers that had data while this node had none. They prove that the cluster exists."""
         self._listed_by = record.listed_by
         self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
-        """By node: the tick of the last contact, the rule, and the difference."""
+        """For each conflicting peer: the tick of the last contact, the rule, and the difference."""
         self._copies: dict[tuple[NodeId, str], tuple[int, str]] = {}
         """By node and difference: the tick of the last contact with a copy, and the rule."""
         self._samples: dict[NodeId, tuple[Sample, ...]] = {}
@@ -119,22 +123,23 @@ class Admission:
         if found.epoch > self.epoch:
             self.fence = table.superseded(self.epoch, found.epoch)
         self.durable_fence = self.fence
-        """`fence`, once it would survive a restart and this node has stepped down."""
+        """The value of `fence`, once it would survive a restart and this node has stepped down."""
         self.is_rolled_back = False
         """A member has shown that this directory went back in time in this incarnation."""
         self._is_renumbered = False
         self._refused_runs: dict[NodeId, Run] = {}
         self.verified_term: Term = -1
-        """The latest term whose leader has passed the table."""
+        """The latest term whose leader has passed the rules in `table`."""
         self._verified_leader = ""
         self.refused: set[NodeId] = set()
         """Peers that were refused after their handshake. Their messages are dropped."""
         self._refused_until = 0
         self.must_reconnect = False
         self.generation = 0
-        """Rises whenever the open connections no longer reflect a decision."""
+        """A counter that rises whenever open connections were accepted under an outdated decision.
+        """
         self.recipients: set[NodeId] = set()
-        """The peers to which a claim is due."""
+        """The peers to which this node must send its claim."""
         self._asked = "", 0
         self._has_claimed_loss = False
         self._noted_end = found.last_index
@@ -157,7 +162,11 @@ class Admission:
 
     @property
     def history(self) -> History | None:
-        """None until a leader has minted it, also after a recovery or a restore."""
+        """The identity of the history that this node belongs to.
+
+        It is None until a leader has created one, which is also needed after a recovery or a
+        restore.
+        """
         candidates = (self._bound, self._timeline.current().history, self._followed)
         return next((each for each in candidates if each is not None and each.epoch == self.epoch), None)
 
@@ -189,7 +198,7 @@ class Admission:
         return max(self._known_commit, self._timeline.current().stamp(self._timeline.committed_index))
 
     def claim(self, target: NodeId) -> Claim:
-        """What this node tells `target` now."""
+        """Return this node's current description of its identity and its log, for `target`."""
         core, found, timeline = self._core, self._storage.recovered, self._timeline.current()
         self._has_claimed_loss |= core.may_have_lost_entries
         return Claim(
@@ -276,7 +285,10 @@ class Admission:
             del self._samples[next(iter(self._samples))]
 
     def decide(self, peer: Claim, *, is_dialled: bool) -> FieldMismatch | None:
-        """Why no connection with `peer` is allowed. `is_dialled`: it answers at its address."""
+        """Return the reason to refuse a connection with `peer`, or None to accept it.
+
+        `is_dialled` is true if the peer has answered this node's call, and false if it has called.
+        """
         contact = self._meet(peer, is_dialled=is_dialled)
         rule = self._compare(contact, is_answer=is_dialled)
         if not is_dialled:
@@ -365,7 +377,7 @@ class Admission:
         return peer.node not in core.membership.members and not is_ahead
 
     def cluster_seen(self, node: NodeId) -> None:
-        """`node` has or had data, so the cluster exists already."""
+        """Note that `node` has or had data, so the cluster exists and must not be founded again."""
         if not self._has_data and node not in self._holders and len(self._holders) < _NODES_MAX:
             self._holders.add(node)
             self.is_due = True
@@ -520,7 +532,10 @@ class Admission:
     # -- messages ---------------------------------------------------------------------------------
 
     def admits(self, message: Message) -> bool:
-        """Whether to process `message`. Skip it for `verified_term` while no peer is `refused`."""
+        """Whether the node may process `message`. A leader's messages wait until it is verified.
+
+        While no peer is `refused`, the caller may skip this check for messages of `verified_term`.
+        """
         source = message.source
         is_from_leader = isinstance(message, AppendEntries | Heartbeat | TimeoutNow) or (
             isinstance(message, SnapshotChunk) and not message.requested
@@ -569,7 +584,7 @@ class Admission:
                 self._core.probe_again(source)  # it has dropped the first append if it lacked a sample
 
     def send_claims(self) -> Send:
-        """The claims that are due. The term must be durable."""
+        """Return the effect that sends the pending claims. The term must be durable first."""
         recipients, self.recipients = sorted(self.recipients), set()
         source, term = self._node_id, self._core.term
         return Send(
@@ -597,7 +612,10 @@ class Admission:
     # -- turns ------------------------------------------------------------------------------------
 
     def tick(self, now_ticks: int, cluster_version: int, cluster_time: Time) -> None:
-        """`now_ticks` counts from the node's start. The others are the applied ones."""
+        """Advance the timers. `now_ticks` counts from the node's start.
+
+        `cluster_version` and `cluster_time` are those of the applied state.
+        """
         core, cluster = self._core, self._cluster
         self._now_ticks = now_ticks
         self.routes.tick(now_ticks)
@@ -625,7 +643,10 @@ class Admission:
             self._is_end_due = self.has_notes = True
 
     def settle(self) -> Iterator[Effect]:
-        """Put into force what claims have shown. A fence is durable on return."""
+        """Tell the core and the disk what the peers' claims have shown since the last turn.
+
+        If the node was fenced, the fence is durable once the effects have been carried out.
+        """
         core, saved = self._core, self._saved
         self.is_due = False
         core.learn_term(self._leader_term)

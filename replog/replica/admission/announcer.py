@@ -36,7 +36,8 @@ class Announcer:
         self._auditor = state.auditor
         self._proposals = proposals
         self.history: Callable[[], History | None] = lambda: None
-        """The history that this node leads."""
+        """Returns the history that this node belongs to, which it logs with a new cluster version.
+        """
         self._supported: dict[NodeId, int] = {}
         """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
@@ -48,7 +49,7 @@ class Announcer:
         self._awaited: Index = 0
         """Once this is applied, the state shows all announcements in the log of `_term`."""
         self._logged: set[bytes] = set()
-        """What this leader has appended, and not applied yet."""
+        """The announcements that this leader has appended, and has not applied yet."""
         self._raised_to = VERSION_2
 
     def required_version(self) -> int:
@@ -90,7 +91,7 @@ class Announcer:
         self.tick()
 
     def tick(self) -> None:
-        """As the leader, log what has changed."""
+        """If this node leads, append a higher cluster version or the members' changed commands."""
         if not self._is_due:
             return
         if not self._core.is_leader:

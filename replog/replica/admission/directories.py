@@ -36,9 +36,9 @@ class Directories:
     """The directories that nodes have presented, and those in the membership."""
 
     def __init__(self, core: RaftCore, own: NodeId, found: Recovered, memberships: Iterable[Membership]) -> None:
-        """`memberships`: those that are on the disk, oldest first."""
+        """`memberships` are all memberships in this node's snapshot and log, oldest first."""
         self.seen: dict[NodeId, int] = {own: found.incarnation}
-        """The incarnation that each node presented last, including this one."""
+        """The incarnation that each node presented last. It includes this node's own."""
         self.known: dict[int, None] = {}
         """The incarnations that the memberships of this epoch have recorded, oldest first."""
         self._epoch = 0
@@ -73,7 +73,10 @@ class Directories:
         return self.expected(node) or (self._runs[node].incarnation if node in self._runs else 0)
 
     def recorded_at(self) -> EntryId:
-        """As in `Claim`."""
+        """Return this node's last committed entry, if the membership there records its incarnation.
+
+        Otherwise return `EntryId(0, 0)`.
+        """
         core = self._core
         index = core.committed_index
         member = core.membership_at(index).members.get(self._own)
@@ -81,7 +84,7 @@ class Directories:
         return EntryId(core.term_at(index) or 0, index) if is_recorded else EntryId(0, 0)
 
     def last_run(self, node: NodeId, incarnation: int) -> Run | None:
-        """The latest known run of that directory."""
+        """Return the latest known process start of the directory `incarnation` of `node`."""
         met = self._runs.get(node)
         return met.run if met is not None and met.incarnation == incarnation else None
 

@@ -36,12 +36,13 @@ class Processes:
     """The processes that have answered and called under each id. A run identifies a process."""
 
     def __init__(self, is_connected: Callable[[NodeId], bool]) -> None:
-        """`is_connected`: whether a node has an accepted connection to this one."""
+        """`is_connected` tells whether a node has an accepted connection to this one."""
         self._is_connected = is_connected
         self._answerers: dict[NodeId, Run] = {}
         """The process that answered last at each node's address."""
         self._callers: dict[NodeId, tuple[Run, bool]] = {}
-        """The process whose connection was accepted last, and whether it has ever answered."""
+        """Each node's process whose call was accepted last, and whether it has ever answered.
+        """
         self._rivals: dict[tuple[NodeId, Run], _Rival] = {}
 
     def has_answered(self, peer: Claim) -> bool:
@@ -94,7 +95,7 @@ class Processes:
                 self._rivals[key] = _Rival.PROVEN
 
     def forget(self, node: NodeId) -> None:
-        """The process that has answered for `node` is not that member."""
+        """Discard the processes of `node`, because the one that has answered is not that member."""
         self._answerers.pop(node, None)
         self._callers.pop(node, None)
 

@@ -87,7 +87,7 @@ class Readmission:
     def __init__(
         self, context: ReplicaContext, directories: Directories, is_connected: Callable[[NodeId], bool]
     ) -> None:
-        """`is_connected`: whether a member's recorded directory has a connection to this node."""
+        """`is_connected` tells whether a member's recorded directory is connected to this node."""
         cluster, config, found = context.cluster, context.config, context.storage.recovered
         self._is_enabled = config.auto_readmit
         self._node_id = config.node_id
@@ -99,17 +99,26 @@ class Readmission:
         self._leaderless_ticks_min = _LEADERLESS_TIMEOUTS * cluster.election_timeout_ticks_max
         self._answer_ticks_max = max(1, _ANSWER_MS_MAX // cluster.tick_ms)
         self._applicants: dict[NodeId, _Applicant] = {}
-        """Every node tracks them, so that a new leader need not start over."""
+        """The members that answer with another directory than the recorded one.
+
+        Followers track them too, so that a new leader need not begin the wait again.
+        """
         self._incomplete: dict[NodeId, int] = {}
         """Members that have said that they may have lost entries, since the last leader."""
         self._claims: dict[int, tuple[int, Claim]] = {}
         """By incarnation: the tick and claim of nodes that know this one by another directory."""
         self._current: list[tuple[int, Claim]] = []
-        """Those that no other succeeds."""
+        """The entries of `_claims` that still claim this node, and are not outdated.
+
+        A claim is outdated if the cluster of another claimant has removed its node, or was
+        recovered without it. Such a node has no veto.
+        """
         self._unheard = set(found.history.claimants)
-        """The claimants of an earlier run that this one has not heard from."""
+        """The nodes that claimed this one before its restart, and have been silent since.
+        """
         self.resumed_with: tuple[NodeId, ...] = ()
-        """The members, if this process has resumed the incarnation that it has now."""
+        """The cluster's members, if this process has resumed its former incarnation.
+        """
         self._now_ticks = 0
 
     def tick(self, now_ticks: int) -> NodeId | None:
@@ -144,7 +153,10 @@ class Readmission:
         )
 
     def _admit(self, node: NodeId, applicant: _Applicant) -> bool:
-        """The core refuses unless a majority of the remaining voters is reachable."""
+        """Try to record the applicant's directory as a learner, and return whether that was logged.
+
+        The core refuses unless a majority of the remaining voters is reachable.
+        """
         core = self._core
         if not core.is_leader:
             return False
@@ -156,7 +168,11 @@ class Readmission:
         return True
 
     def attest(self, node: NodeId) -> Attestation | None:
-        """What to tell `node`, in case its directory is not the recorded one."""
+        """Return the bounds on what `node` may have promised, in case it has lost its directory.
+
+        The result is None while a leader may still readmit it, or if this node cannot know the
+        bounds.
+        """
         core, directories = self._core, self._directories
         if not self._is_enabled or core.leaderless_ticks < self._leaderless_ticks_min or self._is_connected(node):
             return None
@@ -185,7 +201,7 @@ class Readmission:
         return member is not None and member.incarnation == self._former
 
     def heard(self, peer: Claim) -> None:
-        """Note the attestation of a node that is not of another history."""
+        """Record the claim and the attestation of `peer`, which must not have another history."""
         if peer.incarnation == self._directories.recorded(peer.node):
             self._incomplete.pop(peer.node, None)
             if peer.may_have_lost_entries:
@@ -204,7 +220,7 @@ class Readmission:
         return peer.records not in (0, self._directories.seen[self._node_id])
 
     def claimants(self) -> tuple[NodeId, ...]:
-        """The nodes that have a veto."""
+        """Return the nodes that claim this one as a member. Each can veto its resumption."""
         return tuple(sorted({*self._unheard, *(claim.node for _, claim in self._current)}))
 
     def _witnesses(self) -> list[_Witness]:
@@ -232,16 +248,16 @@ class Readmission:
         )
 
     def latest_claim(self) -> Claim | None:
-        """Among the witnesses with a final id, the claim with the latest commit."""
+        """Return the claim with the latest commit, among intact witnesses with a final id."""
         bound = [each.claim for each in self._witnesses() if each.claim.is_bound and each.attestation.voters]
         return max(bound, key=lambda each: each.committed, default=None)
 
     def agreed_members(self) -> tuple[NodeId, ...]:
-        """Those that the witnesses name. Call it only while `resumption` has a result."""
+        """Return the members that the witnesses name. `resumption` must have a result."""
         return (self._of_every_quorum() or self._of_this_log())[0].attestation.members
 
     def resumed(self, members: tuple[NodeId, ...]) -> None:
-        """The result of `resumption` is durable."""
+        """Note that the hard state from `resumption` is durable, so the node is a member again."""
         self._former, self.resumed_with = 0, members
 
     def _of_every_quorum(self) -> list[_Witness]:
@@ -271,7 +287,7 @@ class Readmission:
         return is_ahead and tuple(sorted(core.membership.members)) != intact[0].attestation.members
 
     def _of_this_log(self) -> list[_Witness]:
-        """The members that agree with this node's log on who the members are."""
+        """Return the witnesses that name the same members as this node's log does."""
         members = self._core.membership.members
         return [
             _Witness(claim, attestation)
@@ -310,7 +326,7 @@ class Readmission:
         return sorted(awaited) if not self.dispute() else []
 
     def problem(self) -> str:
-        """Names the members whose attestations are overdue; empty if there are none."""
+        """Return a message that names the members whose attestations are overdue, if any."""
         is_overdue = self._core.leaderless_ticks >= self._leaderless_ticks_min + self._answer_ticks_max
         awaited = ", ".join(self._awaited()) if is_overdue else ""
         action = "replace the lost hard state" if self._has_lost_hard_state else "rejoin"

@@ -42,7 +42,8 @@ class _Route:
     on_trial_since: int | None
     """The tick since which it is dialled; None once the member has answered there."""
     replaces: str | None
-    """The recorded address. It is None until this node has caught up."""
+    """The address in the membership that this route overrides; None until this node has caught up.
+    """
     is_offered: bool = False
     """The address comes from an offer, and no leader has stated it. A copy may be there."""
 
@@ -76,7 +77,7 @@ class Routes:
         is_connected: Callable[[NodeId], bool],
         lacks_commit: Callable[[], bool],
     ) -> None:
-        """`lacks_commit`: whether a peer has reported a committed entry beyond this log."""
+        """`lacks_commit` tells whether a peer has reported a committed entry beyond this log."""
         cluster = context.cluster
         self.moved: Callable[[], Mapping[NodeId, str]] = dict
         """The addresses that an operator has set offline, until they are committed."""
@@ -105,9 +106,12 @@ class Routes:
         self._routes: dict[NodeId, _Route] = {}
         self._offers: dict[NodeId, _Offer] = {}
         self._leaders_commit: Index = 0
-        """The leader's addresses are newer than the membership until the log reaches this."""
+        """The leader's commit index. Until the log reaches it, the leader's addresses apply.
+
+        The memberships in the log are older until then, and their addresses may be dead.
+        """
         self._is_reached = False
-        """A peer has dialled `own_address` with success."""
+        """Whether a peer has reached this node by dialling `own_address`."""
         self._now_ticks = 0
 
     # -- lookups ----------------------------------------------------------------------------------
@@ -127,7 +131,11 @@ class Routes:
         return {node: address for node in sorted(nodes) if (address := self.address_of(node))}
 
     def stated_to(self, target: NodeId) -> tuple[tuple[NodeId, str], ...]:
-        """`Claim.addresses` for `target`, whose own entry is the address that this node dials."""
+        """Return the addresses for a claim to `target`.
+
+        The entry for `target` is the address at which this node dials it, so that it learns which
+        of its addresses works.
+        """
         addresses = self.others()
         if target in addresses:
             addresses[target] = (self._dialled or {}).get(target, addresses[target])
@@ -180,7 +188,11 @@ class Routes:
         return self.moved().get(node, member.address) if member is not None else None
 
     def new_address(self) -> str:
-        """This node's address, unless the recorded one is that or has proved to lead here."""
+        """Return the address to which this node has moved, or an empty string if it has not moved.
+
+        A node behind a proxy has not moved: its recorded address differs, but has proved to lead to
+        it.
+        """
         recorded = self._recorded(self._node_id)
         has_moved = recorded not in (None, self.own_address) and self.forwarded != (recorded, self.own_address)
         return self.own_address if has_moved else ""
@@ -196,7 +208,7 @@ class Routes:
     # -- what claims show -------------------------------------------------------------------------
 
     def reached_by(self, peer: Claim) -> None:
-        """`peer` has dialled this node."""
+        """Learn from a call of `peer` which of this node's addresses leads to it."""
         self.is_duplicate &= not peer.is_leader  # an operator has given it the member's place
         address = dict(peer.addresses).get(self._node_id)
         if address and address == self.own_address:

@@ -70,7 +70,7 @@ class HistoryRelation(Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class Contact:
-    """The two claims, and what this node remembers of the peer."""
+    """The input of the rules: both nodes' claims, and what this node remembers of the peer."""
 
     own: Claim
     peer: Claim
@@ -80,15 +80,16 @@ class Contact:
     is_dialled: bool = False
     """The peer is the process that has answered at its address."""
     is_rival: bool = False
-    """As in `Processes`."""
+    """The peer has data, and calls under the id of another process that is connected."""
     is_duplicate: bool = False
-    """As in `Processes`."""
+    """The peer is a proven copy: it has run at the same time as the member with its id."""
     is_elsewhere: bool = False
-    """As in `Routes`."""
+    """The peer has at least half of the shared voters at other addresses, as a cloned cluster does.
+    """
     is_former_member: bool = False
     """This node's log has removed or replaced the peer's directory."""
     address: str = ""
-    """This node's, in its own membership."""
+    """The address of this node, as its own membership records it."""
     age_ms: int = 0
     """A lower bound on the age of this node's history."""
     expected: int | None = 0
@@ -217,7 +218,7 @@ OF_COPY: Final = (
         lambda m: _caller(m, "addresses", "a node that has the members at their known addresses"),
     ),
 )
-"""These apply to every claim, before all other rules."""
+"""The rules above apply to every claim, before all other rules."""
 
 
 # -- histories -----------------------------------------------------------------------------------
@@ -304,7 +305,11 @@ def _is_fork(m: Contact) -> bool:
 
 
 def _must_yield(m: Contact) -> bool:
-    """Of two branches without writes of their own, the shorter one yields."""
+    """Whether the logs have forked, and this node's branch is the one to give up.
+
+    A branch yields if it lacks a client's write that the other has. If neither lacks one, the
+    branch with the lower commit index yields.
+    """
     is_shorter = m.own.committed.index <= m.peer.committed.index
     return _is_fork(m) and (m.lacks_writes or (is_shorter and not _lacks_writes(m.peer, m.own)))
 
@@ -408,11 +413,12 @@ OF_DIRECTORY: Final = (
     Rule("run", _lacks_run, _runs),
     Rule("acknowledged", _has_forgotten, _acknowledgements),
 )
-"""These follow them when a connection is opened."""
+"""The rules above check the peer's data directory when a connection opens, after the other rules.
+"""
 OF_ROLLBACK: Final = ("run", "acknowledged")
 """The rules, and the fields of their refusals, that show a directory to have gone back in time."""
 
 
 def first_match(rules: Sequence[Rule], contact: Contact) -> Rule | None:
-    """The rule that refuses the peer; None if it is accepted."""
+    """Return the first rule that refuses the peer, or None if the peer is accepted."""
     return next((rule for rule in rules if rule.applies(contact)), None)

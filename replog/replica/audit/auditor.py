@@ -51,12 +51,12 @@ class _IdlePoint(NamedTuple):
     at: Index = -1
     tick: int = 0
     digests: int = 0
-    """How many were made at that index."""
+    """The number of digests that the idle node has computed at the index `at`."""
 
 
 class Auditor(Audit):
     def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, repair: StateRepair) -> None:
-        """Tells `core` what the record shows to be committed."""
+        """This also advances the core's commit index to the last entry with a recorded outcome."""
         node_id, cluster = context.node_id, context.cluster
         self.is_enabled = bool(cluster.state_digest_entries)
         self.is_blocked = False
@@ -85,7 +85,7 @@ class Auditor(Audit):
         """The peers that wait for this node's recent points."""
         self._events: list[StateDiverged] = []
         self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
-        """The last verdict that was reported."""
+        """The outvoted nodes and the index of the last divergence that was reported."""
         self.has_digest = application.is_built_in
         self._sent_tick = -cluster.heartbeat_ticks
         self._quiet: tuple[Index, int] = (-1, 0)
@@ -97,7 +97,7 @@ class Auditor(Audit):
         self._digested_tick = -INDEX_MAX
         self._marked = self._marked_digest = applier.applied_index
         self._loaded_tick, self._loaded_index = -1, applier.applied_index
-        """Of the last snapshot or checkpoint that the state was read from."""
+        """The tick and the index at which the state was last read from a snapshot or checkpoint."""
         if not self.is_enabled:
             if repair.outvoted_index:
                 logger.warning("%s: serves a state that was outvoted, because state_digest_entries is 0", node_id)

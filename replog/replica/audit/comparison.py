@@ -34,7 +34,7 @@ POINTS_KEPT: Final = 128
 _PARTS_KEPT: Final = 65_536
 """At one index. An idle node sweeps over a large state, and adds parts with each report."""
 _SETTLING_MS: Final = 2_000
-"""The wait for the other voters, which may yet form a majority."""
+"""How long a disagreement waits for the other voters, which may yet form a majority."""
 _EXPIRY_MS: Final = 3_600_000
 """A part that is never compared again, such as a dropped table, is forgotten after this time."""
 _PARTS_MAX: Final = 1_000
@@ -49,7 +49,7 @@ class PartVerdict:
     right: tuple[NodeId, ...]
     wrong: tuple[NodeId, ...]
     has_majority: bool
-    """`right` includes a majority of the voters."""
+    """Whether `right` includes a majority of the voters."""
 
 
 def _rank(point: Point) -> int:

@@ -33,12 +33,12 @@ def boundary(before: Time, after: Time) -> tuple[int, int]:
 
 
 def interval_between(cost: float) -> float:
-    """The seconds between the boundaries that a digest of `cost` seconds can use."""
+    """Return the interval in seconds at which a node can afford a digest of `cost` seconds."""
     return _PERIOD_SECONDS * 2.0 ** ceil(log2(max(1, cost / _SHARE / _PERIOD_SECONDS)))
 
 
 class Digester:
-    """At most one digest is in flight."""
+    """Decides when a digest is affordable, and runs it in steps. At most one is in flight."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
@@ -48,14 +48,14 @@ class Digester:
         self._cost = 0.0
         """The faster of the last two digests, so that one stall does not suspend them for long."""
         self._paid_at = application.now() - _SAVED_SECONDS
-        """When the share will have covered all digests so far."""
+        """The time at which the node's time budget will have paid for all digests so far."""
 
     @property
     def is_busy(self) -> bool:
         return self._steps is not None
 
     def interval_seconds(self, *, is_urgent: bool = False) -> float:
-        """The time between digests that the share allows."""
+        """Return the shortest time between digests that keeps them within the time budget."""
         return self._cost / _SHARE / (_URGENCY if is_urgent else 1)
 
     def is_due(self, level: int, *, is_urgent: bool = False) -> bool:

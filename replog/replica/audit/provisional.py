@@ -51,15 +51,16 @@ class CodeStanding:
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
         self.is_awaited = False
-        """A local read waits for the next comparison."""
+        """Whether a local read is waiting for the next comparison with a peer."""
         self.compared_index: Index = 0
         """The last index at which a deciding peer had the same checksums."""
         self.last_command: Index = 0
-        """The last command that this process has applied provisionally."""
+        """The index of the last command that this process has applied provisionally."""
         self.is_overruled = False
         """The cluster has adopted outcomes that contradict this node's, so its state is kept."""
         self.authored: tuple[Term, Index] | None = None
-        """The last switch entry that describes this very state."""
+        """The term and index of the last `CodeSwitch` entry that describes this node's state.
+        """
         self._node_id = context.node_id
         self._core = context.core
         self._applier = applier
@@ -103,7 +104,7 @@ class CodeStanding:
 
     @property
     def readable_index(self) -> Index:
-        """The highest read index that the local state may answer; -1 for none."""
+        """The highest read index that the local state may answer, or -1 if it may answer none."""
         if not self.is_provisional:
             return INDEX_MAX
         return -1 if self.differs or self.compared_index < self.record.provisional_from else self.compared_index
@@ -116,7 +117,10 @@ class CodeStanding:
     # -- applying ---------------------------------------------------------------------------------
 
     def may_apply(self, first: Index, last: Index) -> bool:
-        """Called before commands whose outcome this node does not decide. False: they wait."""
+        """Whether the node may now apply commands whose outcome another node's code decides.
+
+        If so, this marks the state as provisional from `first` on.
+        """
         if self._applier.pending.runs or self.now_ticks < self._frozen_until:
             return False  # the callers must first be sent to a node that decides
         self.last_command = last
@@ -130,7 +134,7 @@ class CodeStanding:
             self._records.store_provisional_from(index)
 
     def contradicted(self, index: Index, difference: str) -> None:
-        """The right state at `index` is not this node's."""
+        """Note that a deciding peer or this node's own record has another state at `index`."""
         record, application = self.record, self._application
         if not self.differs and application.has_other_code:
             text = "%s: code version %s has other outcomes than %s, which is in force: %s. Reads are forwarded"

@@ -41,7 +41,8 @@ class StateRepair:
         self._records = records
         self.donors: tuple[NodeId, ...] = ()
         self.outvoted_index = records.outvoted_index()
-        """Where a majority has contradicted this state, or 0. A restart preserves it."""
+        """The index at which a majority has contradicted this state, or 0. A restart preserves it.
+        """
         others = tuple(sorted(core.membership.all_voters - {node_id}))
         if self.outvoted_index and applied_index and others:
             self.diverged(self.outvoted_index, others)
@@ -50,7 +51,7 @@ class StateRepair:
 
     @property
     def diverged_since(self) -> Index | None:
-        """As `wrong_since`, but only for a fault."""
+        """The value of `wrong_since`, unless the state differs only because of a rollout."""
         return None if self.is_for_rollout else self.wrong_since
 
     def _store(self, index: Index) -> None:
@@ -70,7 +71,10 @@ class StateRepair:
             self.wrong_since = index
 
     def fetch_for_rollout(self, index: Index, donors: tuple[NodeId, ...]) -> None:
-        """As `diverged`, without a quarantine or an alert."""
+        """Fetch a snapshot from one of `donors`, because other code has built this node's state.
+
+        That is routine during a rollout, so there is no quarantine and no alert.
+        """
         self.diverged(index, donors)
         self.is_for_rollout = True
 
@@ -79,7 +83,7 @@ class StateRepair:
         self.wrong_since = None
 
     def acquit(self) -> None:
-        """The state was replaced or confirmed."""
+        """End the repair, because the state was replaced or has been confirmed."""
         self.wrong_since = None
         self._store(0)
 
@@ -88,7 +92,7 @@ class StateRepair:
         return max(snapshot_index + 1, self._core.first_index, self.wrong_since) if self.wrong_since else 0
 
     def restored(self, index: Index) -> Iterator[Effect]:
-        """The state was replaced by a snapshot at `index`."""
+        """End the repair, because a snapshot at `index` has replaced the state."""
         was_wrong = self.diverged_since is not None
         self.acquit()
         if was_wrong:
@@ -120,7 +124,7 @@ class Quarantine:
         return self.restore_error is None and not self.state_ahead and self._state_repair.diverged_since is None
 
     def reason(self) -> Unavailable | None:
-        """Why the state here must not be used; None while it may be."""
+        """Return the error for callers while this node's state must not be used, or else None."""
         if self.restore_error is not None:
             return Unavailable(f"{self._node_id}: {self.restore_error}; the restore will be retried, use another node")
         if self.state_ahead:

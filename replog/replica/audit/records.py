@@ -17,7 +17,7 @@ from replog.types import Index, Term
 
 
 class AuditRecords:
-    """Without a data directory, nothing is remembered."""
+    """Stores the audit's records in the data directory. Without one, nothing is remembered."""
 
     def __init__(self, files: DiskStorage | None, *, is_enabled: bool) -> None:
         self.queued: list[Callable[[], None]] = []
@@ -29,7 +29,7 @@ class AuditRecords:
             self.queued.append(files._replog_outcomes.clear)
 
     def write(self) -> None:
-        """For the driver. The files ignore their failures."""
+        """Carry out the queued writes, for the driver. The files ignore their own I/O errors."""
         while self.queued:
             self.queued.pop(0)()
 

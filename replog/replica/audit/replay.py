@@ -33,7 +33,7 @@ _REMEDY: Final = (
 
 
 def recorded(parts: Parts) -> dict[int, int]:
-    """`parts` in the form of `Mark.parts`."""
+    """Convert `parts` to the form of `Mark.parts`, whose keys are checksums of the names."""
     return dict(zip(map(_key, islice(parts, PARTS_MAX)), parts.values(), strict=False))
 
 
@@ -73,13 +73,16 @@ def acceptance_command(node: NodeId, directory: str) -> str:
 
 
 class Replay(Audit):
-    """Invariant: `stop` is the index of the next mark."""
+    """Compares a replay of the log with the marks that were recorded when it was first applied.
+
+    Invariant: `stop` is the index of the next mark.
+    """
 
     def __init__(self, application: Application, marks: Iterable[Mark], applied_index: Index) -> None:
         self._application = application
         self._marks = deque(marks)
         self.last_index = self._marks[-1].index if self._marks else 0
-        """The end of the record."""
+        """The index of the last recorded mark, or 0. Later commands cannot be checked here."""
         self._last_digest = max((mark.index for mark in self._marks if mark.parts), default=0)
         self.same_digest_index: Index = 0
         """The last mark whose digest covers the whole state, and was reproduced by the replay."""
@@ -88,14 +91,14 @@ class Replay(Audit):
         self.skip_to(applied_index)
 
     def skip_to(self, index: Index) -> None:
-        """The state at `index` was not replayed, but restored."""
+        """Drop the marks up to `index`, because a snapshot has provided that state."""
         while self._marks and self._marks[0].index <= index:
             self._marks.popleft()
         self.stop = self._marks[0].index if self._marks else INDEX_MAX
         self._same_outcomes = self._same_state = index
 
     def at_stop(self, index: Index, time: Time) -> None:
-        """Raises `ReplayDiverged`."""
+        """Compare the state with the mark at `index`. Raises `ReplayDiverged` if they differ."""
         mark = self._marks.popleft()
         self.stop = self._marks[0].index if self._marks else INDEX_MAX
         if mark.time != time:

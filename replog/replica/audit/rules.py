@@ -2,6 +2,10 @@
 
 A command is *late* if the node applies it after its start and has no record of it. A peer may have
 applied and acknowledged it first, with other code. All other commands are *first-hand*.
+
+Suppose that a follower is down while the others commit `withdraw(10)`, and restarts with a release
+that adds a fee. Its log matches theirs, and it has no outcome of its own to compare with. If it
+served at once, clients would read two balances. So it waits for a peer to confirm its state.
 """
 
 from __future__ import annotations
@@ -14,13 +18,19 @@ from replog.types import Index
 
 class Phase(Enum):
     TRUSTED = auto()
-    """No command is late, or the peers have agreed."""
+    """The node has applied no late command, or its peers have confirmed the resulting state."""
     HELD = auto()
-    """It has applied late commands, and serves and stores nothing."""
+    """The node waits for a peer to confirm the late commands that it has applied.
+
+    Meanwhile it serves and stores nothing, so that its previous code could still start.
+    """
     RELEASED = auto()
-    """It serves without agreement, so it stays late. Restarts and copies preserve that."""
+    """The node serves although no peer could confirm its late commands.
+
+    Its state still counts as late in comparisons, also after a restart or in a peer's copy.
+    """
     HELD_AGAIN = auto()
-    """It was released, and has applied further late commands."""
+    """The node was released, and now waits for the confirmation of further late commands."""
 
     @property
     def is_held(self) -> bool:
@@ -33,22 +43,25 @@ class Phase(Enum):
 
 
 class Fact(Flag):
-    """What a late node knows."""
+    """What a node with late commands knows about its peers. These are the inputs of `TABLE`."""
 
     CONTRADICTED = auto()
-    """It is held and differs from a voter of a higher rank, and no majority decides."""
+    """The node is held and differs from a voter that ranks higher, and no majority decides.
+
+    A voter ranks higher if, for example, it has applied the same commands first-hand.
+    """
     AGREED = auto()
     """A voter that is neither late nor in doubt has the same state, or all voters have."""
     COMPARED = auto()
     """All voters have compared their states with it, or one that is not late has agreed."""
     FINAL = auto()
-    """No further report is expected."""
+    """The node expects no further report: every voter has answered, or the wait has timed out."""
     SILENT = auto()
-    """A voter that may have run other code has not been compared."""
-    LOST = auto()
+    """A voter that may have run other code has not compared its state with this node's."""
+    PEER_REFUTED = auto()
     """A peer has applied the late commands first, and cannot reproduce its own state."""
     OWN_STATE = auto()
-    """It has started with a stored state or a record, and still has it."""
+    """The node has started with a stored state or a record of outcomes, and still has it."""
 
 
 class TrustAction(Enum):
@@ -66,12 +79,12 @@ TABLE: Final = (
     (Fact.CONTRADICTED, TrustAction.WAIT),
     (Fact.AGREED, TrustAction.TRUST),
     (Fact.COMPARED, TrustAction.RELEASE),
-    (Fact.FINAL | Fact.LOST, TrustAction.STOP),
+    (Fact.FINAL | Fact.PEER_REFUTED, TrustAction.STOP),
     (Fact.FINAL | Fact.SILENT, TrustAction.RELEASE),
     (Fact.FINAL, TrustAction.TRUST),
     (Fact(0), TrustAction.WAIT),
 )
-"""The first row whose facts all hold applies."""
+"""The action for a node with late commands is that of the first row whose facts all hold."""
 
 
 def decide(facts: Fact) -> TrustAction:

@@ -50,7 +50,10 @@ class _Sweep:
         agreeing: Collection[NodeId] | None,
         verdicts: Sequence[PartVerdict],
     ) -> bool:
-        """`agreeing` is None if too few nodes agree. Any difference restarts the sweep."""
+        """Add a comparison, and return whether the nodes have now agreed on every part.
+
+        `agreeing` is None if too few nodes agree. Any difference restarts the sweep.
+        """
         if verdicts:
             self.pending = None
         if agreeing is None or all_parts is None:
@@ -80,13 +83,13 @@ class StateTrust:
         """
         self.is_live = not cluster.state_digest_entries
         self.error: ApplicationOutdated | None = None
-        """Why the node is refuted."""
+        """The error that describes how the replay has contradicted the record, if it has."""
         self.refuted_index: Index = 0
-        """The end of the record that it cannot reproduce, or 0."""
+        """The last index of the record that this node's code cannot reproduce, or 0."""
         self.on_refuted: Callable[[ApplicationOutdated, Index], None] = lambda _error, _index: None
         self.may_change = may_change
         self.takes_part: Callable[[NodeId], bool | None] = lambda _: None
-        """Whether a peer sends reports; None if it is not connected."""
+        """Tells whether a peer sends state reports, or returns None if it is not connected."""
         self.now_ticks = 0
         self.patience_ticks = max(_PATIENCE_MS_MIN // cluster.tick_ms, 2 * cluster.election_timeout_ticks_max)
         self._node_id = node_id
@@ -94,20 +97,21 @@ class StateTrust:
         self._repair = repair
         self._records = records
         self.late_from, self.is_copy = records.standing()
-        """The first late command. Invariant: it is 0 exactly in `Phase.TRUSTED`."""
+        """`late_from` is the index of the first late command. It is 0 exactly in `Phase.TRUSTED`.
+        """
         self.phase = Phase.RELEASED if self.late_from else Phase.TRUSTED
         self.is_held = False
         """A cache of `phase.is_held`."""
         self._late_upto = self.late_from
         self._snapshot_late_from = self.late_from
-        """Of the snapshot that is restored next."""
+        """The value of `late_from` for the snapshot that is restored next."""
         self._has_own_state = bool(stored_index)
         self.all_parts: Callable[[], Iterable[str]] | None = None
-        """As in this node's last `Digest`."""
+        """Returns the names of all parts of the state, as of this node's last `Digest`."""
         self._doubt_sweep, self._late_sweep = _Sweep(node_id), _Sweep(node_id)
         self._reports: dict[NodeId, tuple[StateReport, int]] = {}
         self._against: PartVerdict | None = None
-        """The evidence for `Fact.CONTRADICTED`."""
+        """The verdict against this node that makes `Fact.CONTRADICTED` true."""
         self._deadline = 0
         if self.late_from > stored_index:
             self._enter(Phase.TRUSTED, 0)
@@ -154,7 +158,7 @@ class StateTrust:
         self._reports[node] = report, self.now_ticks
 
     def reports(self) -> dict[NodeId, StateReport]:
-        """The last one of each member, if it is recent."""
+        """Return the last report of each member, and drop those that are no longer recent."""
         members, since = self._core.membership.members, self.now_ticks - self.patience_ticks
         self._reports = {node: each for node, each in self._reports.items() if node in members and each[1] >= since}
         return {node: report for node, (report, _) in sorted(self._reports.items())}
@@ -199,7 +203,7 @@ class StateTrust:
         self._store(syncs=True)
 
     def restored(self, index: Index) -> None:
-        """That snapshot has replaced the state."""
+        """Note that the snapshot announced by `before_copy` has replaced the state."""
         self.is_live &= self._repair.diverged_since is None
         self.error, self.refuted_index, self._has_own_state = None, 0, False
         self._late_upto, self._late_sweep.pending = index, None
@@ -230,7 +234,7 @@ class StateTrust:
     def _act(self, found: Mapping[Fact, bool]) -> None:
         facts = {
             Fact.CONTRADICTED: self._against is not None,
-            Fact.LOST: bool(self._lost(self.reports())),
+            Fact.PEER_REFUTED: bool(self._refuted_peers(self.reports())),
             Fact.OWN_STATE: self._has_own_state,
             **found,
         }
@@ -247,7 +251,7 @@ class StateTrust:
                 pass
 
     def _confirm(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> None:
-        """End the doubt if `points` allow it."""
+        """Give a copied or outvoted state its vote back, once enough voters have agreed with it."""
         wrong, voters = {node for each in verdicts for node in each.wrong}, self._core.membership.all_voters
         agreeing = {node for node, each in points.items() if each.is_digest} - wrong
         originals = [node for node in voters & agreeing if not (points[node].doubt or points[node].late_from)]
@@ -276,7 +280,7 @@ class StateTrust:
         peers = {node: each for node, each in points.items() if each.is_digest and each is not own and node in voters}
         agreeing = {node for node in peers if not any(node in each.wrong for each in verdicts)}
         is_right = not any(self._node_id in each.wrong for each in verdicts)
-        is_complete = awaited <= peers.keys() and not self._lost(reports)
+        is_complete = awaited <= peers.keys() and not self._refuted_peers(reports)
         first_hand = [peers[node] for node in agreeing if is_right and not peers[node].late_from]
         is_agreed = any(not each.doubt for each in first_hand) or (is_right and is_complete and agreeing == {*peers})
         # For an ordinary catch-up one sample must do, or a large state would nearly always be late.
@@ -285,12 +289,12 @@ class StateTrust:
         return {Fact.AGREED: is_agreed, Fact.COMPARED: is_complete or bool(first_hand)}
 
     def _refusal(self) -> tuple[ApplicationOutdated, Index]:
-        """The error of a node that is contradicted or whose peer is lost, and its index."""
+        """The error of a node that is contradicted or whose peer is refuted, and its index."""
         if (verdict := self._against) is not None:
             peers = ", ".join(verdict.right)
             difference = f"{verdict.part!r:.200} differs from that of {peers}, unless the state of {peers} is corrupt"
             return refusal(self.late_from, verdict.index, difference), verdict.index
-        node, index = min(self._lost(self.reports()).items())
+        node, index = min(self._refuted_peers(self.reports()).items())
         reason = f"only {node} has a record of it, and {node} cannot reproduce its own state"
         return refusal(self.late_from, index, reason, is_certain=False), index
 
@@ -314,7 +318,7 @@ class StateTrust:
             donors = tuple(node for node in self._repair.donors if node in healthy) or tuple(healthy)
         self._repair.diverged(index, donors)
 
-    def _lost(self, reports: Mapping[NodeId, StateReport]) -> dict[NodeId, Index]:
+    def _refuted_peers(self, reports: Mapping[NodeId, StateReport]) -> dict[NodeId, Index]:
         """The peers that have applied late commands of this node first, and cannot repeat that."""
         found = {node: each.refuted_index for node, each in reports.items() if each.refuted_index >= self.late_from}
         return found if self.may_change else {}
