@@ -498,7 +498,8 @@ class Database:
             self._count_distinct(sql)
         rows = self._run_statement(run, sql, parameters, statement)
         if self._pragma is not None:
-            self._internally(partial(self._keys.apply_pragma, *self._pragma, keeps_orphans=self._keeps_orphans))
+            apply = partial(self._keys.apply_pragma, *self._pragma, self._catalog, keeps_orphans=self._keeps_orphans)
+            self._internally(apply)
         return rows
 
     @property
@@ -592,6 +593,7 @@ class Database:
         if is_fine:
             self._set_tick()
         self._now, self._random, self._pragma = None, None, None
+        self._keys.checks_while_off = False  # it is set before a pragma, which may have failed
         if self._keys.is_deferred and self._failure is None:
             self._internally(self._keys.reset)
 

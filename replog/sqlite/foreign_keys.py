@@ -26,6 +26,7 @@ import sqlite3
 from contextlib import closing
 from typing import Final, NamedTuple
 
+from replog.sqlite.catalog import SchemaInfo
 from replog.sqlite.probe import Probe
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import has_keyword
@@ -72,10 +73,14 @@ class ForeignKeys:
         self._causes: set[tuple[_Write, int, str]] = set()
         """Each write to a parent, with the kind and the table of an action that it runs."""
         self._schema_replaces = False
+        self._schema: SchemaInfo | None = None
+        """The schema in which these were found, if it is known."""
         self.lookalikes = 0
         """The writes seen so far that are the statement's own, or actions that look the same."""
 
-    def apply_pragma(self, pragma: str, value: str, connection: sqlite3.Connection, *, keeps_orphans: bool) -> None:
+    def apply_pragma(
+        self, pragma: str, value: str, schema: SchemaInfo | None, connection: sqlite3.Connection, *, keeps_orphans: bool
+    ) -> None:
         is_on, is_switch = BOOLEANS[value], pragma == "foreign_keys"
         if is_on != is_switch and not self.is_deferred:
             # Versions of SQLite differ in how they count across this change.
@@ -84,17 +89,21 @@ class ForeignKeys:
             self.is_deferred = True
         if is_switch:
             self.is_off = not is_on
-            self.find_actions(connection)
+            # Earlier versions always search, which affects the cached statements and so the steps.
+            self.find_actions(connection, schema if keeps_orphans else None)
         if keeps_orphans and self.is_off and not self.checks_while_off:
             self._orphans_max = None
         elif self.is_deferred and self._orphans_max is None:
             self._orphans_max = _orphans_by_table(connection) if keeps_orphans else {}
 
-    def find_actions(self, connection: sqlite3.Connection) -> None:
-        """Called after each change of a table, and after a new trigger."""
+    def find_actions(self, connection: sqlite3.Connection, schema: SchemaInfo | None = None) -> None:
+        """Called after each change of a table, and a new trigger. It searches a `schema` once."""
         if not self.is_off:
             return
         connection.execute("PRAGMA defer_foreign_keys = ON")  # cached statements are authorized again
+        if schema is not None and schema is self._schema:
+            return
+        self._schema = None
         self._actions.clear()
         self.children.clear()
         self._causes.clear()
@@ -113,6 +122,7 @@ class ForeignKeys:
                 if on_delete.startswith("SET") or on_update.startswith(("SET", "CASCADE")):
                     self._actions.add((sqlite3.SQLITE_UPDATE, table.lower(), column.lower()))
                 self._add_causes(connection, table.lower(), parent, key, on_update, on_delete)
+        self._schema = schema
 
     def _add_causes(
         self, connection: sqlite3.Connection, child: str, parent: str, key: str | None, on_update: str, on_delete: str

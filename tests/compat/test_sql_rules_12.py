@@ -9,6 +9,8 @@ import pytest
 
 from replog.cluster_version import VERSION_11, VERSION_12
 from replog.sqlite import RefusedSQL
+from replog.sqlite.dbapi.channel import statement_of
+from replog.sqlite.service import commands
 from tests.unit.sqlite.test_containment import opened
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
 
@@ -163,3 +165,39 @@ def test_an_update_that_would_cascade_to_its_own_table_is_refused_but_runs_with_
         run(machine, f"{OFF}; UPDATE n SET id = 2")
     run(machine, "UPDATE n SET id = 2")
     assert rows(machine, "SELECT * FROM n") == "[(2, 2)]"
+
+
+def test_turning_keys_off_does_not_read_an_unchanged_schema_again(machine):
+    def statements():
+        trace = []
+        run(machine, f"{OFF}; DELETE FROM p")
+        machine.trace = trace.append
+        run(machine, "python:db._connection.set_trace_callback(self.trace)")
+        run(machine, f"{OFF}; DELETE FROM p")
+        return len(trace)
+
+    before = statements()
+    run(machine, "".join(f"CREATE TABLE more_{number} (p REFERENCES p);" for number in range(10)))
+    assert statements() == before
+
+
+def test_keys_that_are_off_follow_each_change_of_the_schema(machine):
+    child = "CREATE TABLE {0} (p REFERENCES p ON DELETE CASCADE); INSERT INTO {0} VALUES (1)"
+    run(machine, f"{OFF}; INSERT INTO p VALUES (1)")
+    run(machine, child.format("added"))
+    run(machine, f"{OFF}; DELETE FROM p; INSERT INTO p VALUES (1)")
+    assert not succeeds(machine, f"DROP TABLE added; {OFF}; INSERT INTO p VALUES (1)")
+    run(machine, f"{OFF}; DELETE FROM p; INSERT INTO p VALUES (1); {child.format('later')}; DELETE FROM p")
+    assert rows(machine, "SELECT * FROM added, later") == "[(1, 1)]"
+
+
+def test_a_failed_drop_does_not_change_the_steps_of_the_next_command(machine):
+    def steps(*statements):
+        machine.work = lambda db: [commands.run(db, each) for each in statements]
+        run(machine, "python:self.work(db); self.steps = db._budget.steps")
+        return machine.steps
+
+    before = steps(delete := statement_of("DELETE FROM p", [[]]))
+    with pytest.raises(sqlite3.IntegrityError):
+        steps(statement_of("INSERT INTO late VALUES (1, 7)", [[]]), statement_of("DROP TABLE t", [[]], keys_off=True))
+    assert steps(delete) == before  # as on a node that has restarted since

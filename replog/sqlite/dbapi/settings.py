@@ -122,7 +122,9 @@ class ConnectionSettings:
             self._check_calls(sql)
         if self.switches["case_sensitive_like"] and kind in ("read", "write"):
             return with_case_sensitive_like(sql)
-        return UNCHECKED_DROP + sql if kind == "drop_table" and self.keys_off else sql
+        if kind == "drop_table" and self.keys_off:
+            return UNCHECKED_DROP + sql
+        return f" {sql}" if sql.startswith(UNCHECKED_DROP) else sql  # the application's own comment
 
     def check_against_schema(self, sql: str, kind: str, read_schema: Callable[[], schema_copy.Schema]) -> None:
         """Raise if a setting that the nodes lack could change what this statement does."""

@@ -8,6 +8,7 @@ import sqlalchemy as sa
 
 from replog.cluster_version import VERSION_11
 from replog.sqlite import Database, dbapi
+from replog.sqlite.protocol import UNCHECKED_DROP
 from replog.sqlite.transfer import export_file, import_file
 from tests.integration.sql.conftest import column, sql_node
 
@@ -47,6 +48,12 @@ def test_a_rebuild_with_keys_on_fails_only_for_new_orphans(auto, connect):
         auto.executescript(REBUILD.format("false"))
     auto.rollback()
     assert (column(auto, "SELECT id FROM a"), column(auto, "SELECT a FROM b")) == ([1], [1, 2])
+
+
+def test_a_comment_of_the_application_does_not_turn_keys_off(auto):
+    auto.executescript(FAMILY)
+    with pytest.raises(sqlite3.IntegrityError, match="in table b"):
+        auto.execute(f"{UNCHECKED_DROP}DROP TABLE a")
 
 
 @pytest.mark.parametrize("pragma", ["", "PRAGMA foreign_keys = OFF;"])
