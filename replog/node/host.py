@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -17,6 +18,7 @@ from replog.net.slots import ConnectionSlots
 from replog.node.driver.owner import Owner
 from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.ticker import Ticker
+from replog.node.driver.watchdog import Watchdog
 from replog.security.audit import AuditLog
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport import PeerTransport, WireLimits
@@ -47,6 +49,7 @@ class Host:
         self.writer = OneThread("replog-persist", asyncio.get_running_loop())
         self.listeners: list[Listener] = []
         self._peers: tuple[PeerTransport, Ticker] | None = None
+        self._watchdog: Watchdog | None = None
 
     def connect(self, handshake: Handshake) -> tuple[PeerTransport, Ticker]:
         """Create the connections to the peers, and the ticker, which counts from now."""
@@ -93,9 +96,14 @@ class Host:
             await listener.start()
         await transport.start(owner.receive, owner.peer_lost, owner.peer_down)
         ticker.start(owner.on_tick)
+        if self._clock is time.monotonic:  # a thread has no place in virtual time
+            self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index)
+            self._watchdog.start()
 
     async def stop(self) -> None:
         """Finish the last write, and close all connections. The workers are still needed."""
+        if self._watchdog is not None:
+            self._watchdog.stop()
         self.writer.shutdown()
         if self._peers is not None:
             transport, ticker = self._peers

@@ -1,0 +1,180 @@
+"""A node whose event loop is stuck logs where, while it is still stuck."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+import pytest
+
+from replog import BytesSnapshot, ClusterConfig, Entry, Node, NodeConfig, SnapshotWriter, StateMachine
+from replog.node.driver import watchdog
+from replog.node.driver.watchdog import Watchdog
+from replog.testing import cluster
+
+POLL_SECONDS = 0.01
+
+
+class Warnings(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: list[str] = []
+        self.has_seen_command = threading.Event()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if "has been stuck" in (line := record.getMessage()):
+            self.lines.append(line)
+            if "first: wait (" in line and f"apply ({__file__}:" in line:
+                self.has_seen_command.set()
+
+
+class Hanging(StateMachine):
+    """Each command blocks until `released` is set."""
+
+    def __init__(self, released: threading.Event) -> None:
+        self.released = released
+
+    def apply(self, entry: Entry) -> bytes:
+        self.released.wait(10)
+        return b"%d" % entry.index
+
+    def snapshot(self) -> SnapshotWriter:
+        return BytesSnapshot(b"")
+
+    def restore(self, source: BinaryIO) -> None:
+        source.read()
+
+
+@pytest.fixture
+def warnings(monkeypatch: pytest.MonkeyPatch) -> Iterator[Warnings]:
+    monkeypatch.setattr(watchdog, "_POLL_SECONDS", POLL_SECONDS)
+    monkeypatch.setattr(watchdog, "_POLLS_BETWEEN_WARNINGS", 10_000)
+    handler = Warnings()
+    watchdog.logger.addHandler(handler)
+    yield handler
+    watchdog.logger.removeHandler(handler)
+
+
+def watchdogs() -> set[threading.Thread]:
+    return {each for each in threading.enumerate() if each.name == "replog-watchdog"}
+
+
+async def new_watchdog() -> Watchdog:
+    return Watchdog("n1", lambda: 0)
+
+
+@pytest.mark.slow
+def test_a_command_that_hangs_is_logged_with_its_index_and_without_its_data(
+    warnings: Warnings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A slow sync in the same turn may get the first warning.
+    monkeypatch.setattr(watchdog, "_POLLS_BETWEEN_WARNINGS", 20)
+
+    async def propose() -> int:
+        members = ClusterConfig(cluster_id="test", initial_members={"n1": "127.0.0.1:1"})
+        config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address="127.0.0.1:0")
+        async with Node(members, config, Hanging(warnings.has_seen_command)) as node:
+            return int(await node.propose(b"confidential", timeout=30))
+
+    before = watchdogs()
+    index = asyncio.run(propose())
+
+    assert warnings.has_seen_command.is_set()
+    line = next(each for each in warnings.lines if f"apply ({__file__}:" in each)
+    assert line.startswith("n1: the event loop has been stuck for ")
+    assert f"applying the log from index {index};" in line
+    assert "confidential" not in line
+    assert watchdogs() <= before
+
+
+def test_a_stall_outside_a_command_is_logged_once_and_without_an_index(warnings: Warnings) -> None:
+    async def block() -> None:
+        dog = await new_watchdog()
+        dog.start()
+        deadline = time.monotonic() + 10
+        while not warnings.lines and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        time.sleep(15 * POLL_SECONDS)
+        dog.stop()
+
+    asyncio.run(block())
+
+    [line] = warnings.lines
+    assert f"block ({__file__}:" in line
+    assert "applying the log" not in line
+
+
+def test_a_loop_that_is_not_running_is_not_stuck_and_closing_it_ends_the_thread(warnings: Warnings) -> None:
+    before = watchdogs()
+    with asyncio.Runner() as runner:
+        runner.run(new_watchdog()).start()
+        [thread] = watchdogs() - before
+        time.sleep(15 * POLL_SECONDS)
+        assert not warnings.lines
+
+    thread.join(10)
+    assert not thread.is_alive()
+
+
+def test_a_cluster_in_virtual_time_has_no_watchdog() -> None:
+    before = watchdogs()
+    with cluster(lambda: Hanging(threading.Event())):
+        assert watchdogs() <= before
+
+
+SUSPENDED = """
+import asyncio, os, signal
+from replog.node.driver import watchdog
+
+async def main():
+    watchdog._POLL_SECONDS = 0.1
+    dog = watchdog.Watchdog("n1", lambda: 0)
+    dog.start()
+    os.kill(os.getpid(), signal.SIGSTOP)
+    await asyncio.sleep(0.3)
+    dog.stop()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGSTOP")
+def test_a_suspended_process_is_not_stuck() -> None:
+    with subprocess.Popen([sys.executable, "-c", SUSPENDED], stderr=subprocess.PIPE) as process:
+        os.waitpid(process.pid, os.WUNTRACED)
+        time.sleep(1)
+        process.send_signal(signal.SIGCONT)
+        assert process.communicate(timeout=30)[1] == b""
+    assert process.returncode == 0
+
+
+UNDER_GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import asyncio, threading
+from replog.node.driver.watchdog import Watchdog
+
+async def main():
+    dog = Watchdog("n1", lambda: 0)
+    dog.start()
+    print(threading.active_count())
+    dog.stop()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_no_watchdog_runs_under_gevent() -> None:
+    pytest.importorskip("gevent")
+    assert subprocess.check_output([sys.executable, "-c", UNDER_GEVENT], timeout=60).strip() == b"1"
