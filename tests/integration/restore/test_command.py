@@ -402,7 +402,7 @@ async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
             while "put later" not in (await asyncio.to_thread(replog, "backup", "log", store_path)).out:
                 await asyncio.sleep(0.2)
     section = GUIDE.read_text().partition("### Undoing an accidental deletion")[2].partition("\n## ")[0]
-    find, preview, rehearse, restore = re.findall(r"(?m)^\$ replog ((?:backup|up) .*)$", section)
+    find, preview, rehearse, trial, restore = re.findall(r"(?m)^\$ replog ((?:backup|up) .*)$", section)
 
     def arguments(line, index=0):
         line = re.sub(r"--to-index \d+", f"--to-index {index}", line)
@@ -424,9 +424,19 @@ async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
         up.send_signal(signal.SIGINT)
         await up.communicate()
 
-    for config in configs:
-        done = replog(*arguments(restore.replace("/etc/replog/node.toml", str(config)), index))
-        assert done.code == 0, done.err
+    # As after a recovery and a replacement: n1's list is outdated, and the others have none.
+    members = load(str(configs[0]), {}).cluster.initial_members
+    outdated = {"n1": members["n1"], "n2": members["n2"], "gone": "127.0.0.1:1"}
+    for config, listed in zip(configs, (outdated, {}, {}), strict=True):
+        sections = tomllib.loads(config.read_text())
+        sections["cluster"]["initial_members"] = listed
+        config.write_text(render(sections))
+    voters = ",".join(f"{name}={address}" for name, address in members.items())
+    for step in (trial, restore):
+        line = re.sub(r"--initial-members \S+", f"--initial-members {voters}", step)
+        for config in configs:
+            done = replog(*arguments(line.replace("/etc/replog/node.toml", str(config)), index))
+            assert done.code == 0, done.err
     async with running(configs) as (_, store):
         assert await keys_of(store) == ORDERS
         assert await store.put(b"k", b"") > lost
