@@ -73,7 +73,7 @@ def import_file(connection: Connection, path: Path) -> int:
         source.execute("BEGIN")
         if (finding := source.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
             raise sqlite3.DatabaseError(f"the database is corrupt: {finding}")
-        orphans = sum(1 for _ in source.execute("PRAGMA foreign_key_check"))
+        orphans = _count_orphans(source)
         plan = _ImportPlan(source)
         connection.execute("BEGIN")
         try:  # a name that is taken, or refused SQL, should not wait for the upload
@@ -92,6 +92,17 @@ def import_file(connection: Connection, path: Path) -> int:
         if orphans:
             _log.warning("imported references to missing rows: %d; `PRAGMA foreign_key_check` lists them", orphans)
         return max(0, reply.rowcount)
+
+
+def _count_orphans(source: sqlite3.Connection) -> int:
+    try:
+        return sum(1 for _ in source.execute("PRAGMA foreign_key_check"))
+    except sqlite3.OperationalError as error:
+        if not str(error).startswith("foreign key mismatch"):
+            raise
+        raise sqlite3.OperationalError(
+            f"{error}; in a copy of the file, give the parent's columns a unique index, or remove that foreign key"
+        ) from None
 
 
 @contextmanager

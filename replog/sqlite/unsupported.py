@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from replog.sqlite.functions import DATE_FUNCTIONS, OF_CONNECTION
 from replog.sqlite.rowids import quoted
-from replog.sqlite.statements import lazy_tokens, name_in, tokens
+from replog.sqlite.statements import has_keyword, lazy_tokens, name_in, tokens
 from replog.sqlite.virtual_tables import Definition
 from replog.text.loggers import named_logger
 
@@ -46,19 +46,35 @@ def _built_in_functions() -> frozenset[str]:
         return frozenset(name for name, *_ in plain.execute("PRAGMA function_list")).difference(OF_CONNECTION)
 
 
+def may_remove_parent_key(sql: str, *, is_complete: bool) -> bool:
+    """Whether a statement may break the foreign keys of tables that it does not name.
+
+    A rebuild ends with a rename. Until then, its `DROP TABLE` leaves the schema incomplete.
+    """
+    drops = r"(?:INDEX|TABLE)" if is_complete else "INDEX"
+    return has_keyword(sql, rf"(?s)^[\s;]*(?:DROP\s+{drops}|ALTER\b.*\bRENAME\s+TO)\b")
+
+
 def defined_names(sql: str) -> set[str]:
     """The names of what a statement creates or alters, among some keywords."""
     return {name_in([word]) for word in takewhile(lambda word: word not in ("(", "on", "as"), lazy_tokens(sql))}
 
 
-def report(rows: Iterable[Any], names: Collection[str] | None = None, *, is_complete: bool = True) -> None:
+def report(
+    rows: Iterable[Any], names: Collection[str] | None = None, *, is_complete: bool = True, all_keys: bool = False
+) -> None:
     """Log a warning for each failing object among the `rows` of `SCHEMA_QUERY`.
 
-    `names` selects objects, in lower case. Unless the schema `is_complete`, a
-    missing parent table may still follow.
+    `names` selects objects, in lower case, and `all_keys` adds the tables that have a foreign key.
+    Unless the schema `is_complete`, a missing parent table may still follow.
     """
     schema = [Definition(*row) for row in rows]
-    suspects = [each for each in schema if (names is None or each.name.lower() in names) and is_suspect(each.sql)]
+    suspects = [
+        each
+        for each in schema
+        if ((names is None or each.name.lower() in names) and is_suspect(each.sql))
+        or (all_keys and has_keyword(each.sql, r"\bREFERENCES\b"))
+    ]
     if not suspects:
         return
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as copy:

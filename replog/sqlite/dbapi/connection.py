@@ -28,6 +28,7 @@ from replog.sqlite.dbapi.transaction import ClientTransaction
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import keywords, split, write_verb
+from replog.text.loggers import named_logger
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
 
@@ -36,6 +37,11 @@ if TYPE_CHECKING:
 
 _READ_COMMITTED: Final = "READ COMMITTED"
 _LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED)
+_RELEASE_IS_NO_COMMIT: Final = (
+    "rolled back the writes of a released savepoint, which sqlite3 would have committed at the RELEASE;"
+    " to keep them, call commit() after it"
+)
+_log: Final = named_logger("replog")
 
 
 class _SharedClient(ReplogClient):
@@ -122,7 +128,10 @@ class Connection:
         self._last_rowid: int | None = 0
         """None after `executemany`, whose reply does not have it."""
         self._ends_at_release = False
-        """A savepoint has begun the transaction."""
+        """Without an isolation level, releasing the outermost savepoint commits."""
+        self._began_with_savepoint = False
+        self._has_released_writes = False
+        """At `READ COMMITTED`: `sqlite3` would have committed writes that are still open here."""
         self._definitions: list[str] = []
         """The schema changes that have not been checked for objects that will fail."""
         self._is_in_script = False
@@ -238,6 +247,8 @@ class Connection:
             self._definitions = []
         if transaction is not None:
             transaction.unlock()  # first, since a cancelled task may not get past one request
+            if self._has_released_writes:
+                _log.warning(_RELEASE_IS_NO_COMMIT)
         channel.delete_spools()
 
     def close(self) -> None:
@@ -274,13 +285,13 @@ class Connection:
         if not self._definitions or self._is_in_script or self._transaction is not None:
             return
         definitions, self._definitions = self._definitions, []
-        if any(map(unsupported.is_suspect, definitions)):
+        all_keys = any(unsupported.may_remove_parent_key(sql, is_complete=is_complete) for sql in definitions)
+        if all_keys or any(map(unsupported.is_suspect, definitions)):
             names = {name for sql in definitions for name in unsupported.defined_names(sql)}
             with suppress(sqlite3.Error):  # the commit has succeeded
                 channel, step = self._open(), SQLStep(StepKind.READ, statement_of(unsupported.SCHEMA_QUERY, [[]]))
-                unsupported.report(
-                    channel.rows(channel.query(Read(channel.serial(), [step]))), names, is_complete=is_complete
-                )
+                rows = channel.rows(channel.query(Read(channel.serial(), [step])))
+                unsupported.report(rows, names, is_complete=is_complete, all_keys=all_keys)
 
     def _open(self) -> SQLChannel:
         if self._channel is None:
@@ -294,7 +305,7 @@ class Connection:
         if self._transaction is None:
             locks = level in ("IMMEDIATE", "EXCLUSIVE")
             self._transaction = ClientTransaction(self._open(), locks=locks, checks_reads=level != _READ_COMMITTED)
-            self._ends_at_release = level is None
+            self._ends_at_release, self._began_with_savepoint, self._has_released_writes = level is None, False, False
         return self._transaction
 
     def _schema(self) -> schema_copy.Schema:
@@ -329,7 +340,7 @@ class Connection:
         self.total_changes += max(reply.rowcount, 0)
         if reply.lastrowid is not None:
             self._last_rowid = reply.lastrowid
-        if kind == "definition":
+        if kind in ("definition", "drop_table"):
             self._definitions.append(sql)
             self._report_schema(is_complete=False)
         return reply
@@ -393,15 +404,23 @@ class Connection:
             case "rollback":
                 self.rollback()
             case "savepoint" | "release" | "rollback_to":
-                if self._transaction is None and kind != "savepoint":
-                    raise sqlite3.OperationalError(f"no such savepoint: {argument}")
-                transaction = self._begin(self._level)
-                transaction.savepoint(StepKind[kind.upper()], argument)
-                if self._ends_at_release and not transaction.depth:
-                    self.commit()
+                self._savepoint(StepKind[kind.upper()], argument)
             case "pragma":
                 return self._settings.pragma(*argument.split("=", 1))
         return SQLReply()
+
+    def _savepoint(self, kind: StepKind, name: str) -> None:
+        begins = self._transaction is None
+        if begins and kind is not StepKind.SAVEPOINT:
+            raise sqlite3.OperationalError(f"no such savepoint: {name}")
+        transaction = self._begin(self._level)
+        self._began_with_savepoint |= begins
+        transaction.savepoint(kind, name)
+        if self._began_with_savepoint and not transaction.depth:
+            if self._ends_at_release:
+                self.commit()
+            elif self._level == _READ_COMMITTED and not transaction.has_only_read:
+                self._has_released_writes = True
 
 
 class Cursor:

@@ -408,3 +408,26 @@ def test_the_columns_of_a_full_text_index_do_not_depend_on_when_a_node_opened_it
     auto.execute("CREATE VIRTUAL TABLE f USING fts4 (content=other)")
     auto.executescript(f"DROP TABLE other; CREATE TABLE other (v, added); {on_leader}")
     assert auto.execute("INSERT INTO f (docid, added) VALUES (1, 1)").rowcount == 1
+
+
+@pytest.mark.parametrize(
+    ("steps", "warns"),
+    [
+        ("SAVEPOINT a; INSERT INTO t (v) VALUES (1); RELEASE a", True),
+        ("SAVEPOINT a; INSERT INTO t (v) VALUES (1); RELEASE a; COMMIT; INSERT INTO t (v) VALUES (2)", False),
+        ("SAVEPOINT a; INSERT INTO t (v) VALUES (1); ROLLBACK TO a; RELEASE a", False),
+        ("INSERT INTO t (v) VALUES (1); SAVEPOINT a; RELEASE a", False),
+    ],
+)
+def test_a_rollback_warns_if_sqlite3_would_have_committed_at_a_release(steps, warns, auto, connect, caplog):
+    db, local = connect(isolation_level="READ COMMITTED"), sqlite3.connect(":memory:")
+    local.execute("CREATE TABLE t (v)")
+    for each in (db, local):
+        for sql in steps.split("; "):
+            if sql == "COMMIT":
+                each.commit()  # the statement would fail in sqlite3, which has committed already
+            else:
+                each.execute(sql)
+        each.rollback()
+    assert (column(auto) != column(local, "SELECT v FROM t")) == warns == ("call commit()" in caplog.text)
+    local.close()

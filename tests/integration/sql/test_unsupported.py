@@ -64,3 +64,39 @@ def test_an_import_and_a_restore_are_reported(connect, caplog, tmp_path):
         service.open(str(tmp_path / "restored"))
         service.restore(io.BytesIO((tmp_path / "out.db").read_bytes()))
     assert reported(caplog) == expected
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "DEFERRED"])
+@pytest.mark.parametrize(
+    ("migration", "expected"),
+    [
+        ("CREATE TABLE new (n); INSERT INTO new SELECT n FROM p; DROP TABLE p; ALTER TABLE new\nRENAME TO p", True),
+        ("CREATE TABLE new (n UNIQUE); DROP TABLE p; ALTER TABLE new RENAME TO p", False),
+        ("DROP INDEX names", True),
+    ],
+)
+def test_a_migration_that_removes_another_tables_parent_key_is_reported(migration, expected, level, connect, caplog):
+    db = connect(isolation_level=level)
+    db.executescript("CREATE TABLE p (n); CREATE UNIQUE INDEX names ON p (n); CREATE TABLE c (n REFERENCES p (n))")
+    with db:
+        for sql in ["PRAGMA foreign_keys = OFF", *migration.split(";")]:
+            db.execute(sql)
+    assert reported(caplog) == ["table c"] * expected
+
+
+def test_an_empty_parent_table_makes_a_child_writable_again(connect):
+    db = connect(isolation_level=None)
+    db.executescript("PRAGMA foreign_keys = OFF; CREATE TABLE c (user REFERENCES users_old (id))")
+    with pytest.raises(sqlite3.OperationalError, match="no such table"):
+        db.execute("INSERT INTO c VALUES (1)")
+    db.execute("CREATE TABLE users_old (id PRIMARY KEY)")
+    assert db.execute("INSERT INTO c VALUES (1)").rowcount == 1
+
+
+def test_an_import_names_the_remedy_for_a_parent_key_that_is_not_unique(connect, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "in.db")) as source:
+        source.executescript("CREATE TABLE p (n); CREATE TABLE c (n REFERENCES p (n))")
+        with pytest.raises(sqlite3.OperationalError, match=r"foreign key mismatch.*a unique index"):
+            import_file(connect(isolation_level=None), tmp_path / "in.db")
+        source.execute("CREATE UNIQUE INDEX names ON p (n)")
+    assert import_file(connect(isolation_level=None), tmp_path / "in.db") == 0
