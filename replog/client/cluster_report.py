@@ -116,7 +116,7 @@ class ClusterReport:
     """The leader's `BackupStatus`; None without continuous backup."""
     nodes: tuple[NodeRow, ...] = ()
     notes: tuple[str, ...] = ()
-    """Problems that need attention."""
+    """Problems that need attention. Those that stop service come first."""
 
     def as_json(self) -> dict[str, Any]:
         report = asdict(self)
@@ -244,9 +244,11 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     elif witness is None:
         notes.append("no leader: no reachable node has heard from one for " + duration(_leaderless_seconds(by_node)))
     notes += dict.fromkeys(f"the alarm {each['kind']} is active: {each['text']}" for each in best.get("alarms", ()))
-    if best["transfer_target"]:
-        notes.append(f"leadership is being transferred to {best['transfer_target']}")
+    blocked, rolling = _rollout_notes(best, by_node)
+    notes += blocked + _divergence_notes(by_node)
     for row in rows:
+        if row.failure:
+            notes.append(f"{row.node}: failed: {row.failure}")
         if row.fenced:
             notes.append(f"{row.node}: {row.fenced}")
         elif row.fenced_by_epoch:  # an earlier release gives no reason
@@ -261,6 +263,12 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         elif row.member == "none" and not row.bootstrap_pending.startswith("joining"):
             add = f"`replog member add-learner {row.node} ADDRESS`"  # peers may dial another one than we did
             notes.append(f"{row.node}: running, but not a member: add it ({add}) or stop it")
+        elif advice := restore_advice(best, row.node):
+            notes.append(f"{row.node}: {advice}")
+    # The notes above are about a cluster or a node that does not serve. Those below may be effects.
+    if best["transfer_target"]:
+        notes.append(f"leadership is being transferred to {best['transfer_target']}")
+    for row in rows:
         if row.corruption:
             notes.append(f"{row.node}: {row.corruption}")
         if row.bootstrap_pending:
@@ -276,11 +284,10 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         notes += [f"{row.node}: {each['last']}" for each in row.application_failures if each["hook"] != "apply"]
         if row.certificate_seconds_left is not None:
             notes += _expiry_notes(by_node[row.node])
-        if row.failure:
-            notes.append(f"{row.node}: failed: {row.failure}")
-        elif row.disk_stalls:
+        if row.disk_stalls and not row.failure:
             notes.append(f"{row.node}: disk stalled: a write has taken longer than an election timeout")
         is_reported = any(repair["kind"] == "directory_restored" for repair in row.repairs)
+        is_reported |= _is_of_another_restore(best, row.node)
         if row.incarnation and row.incarnation_shown and row.incarnation != row.incarnation_shown and not is_reported:
             notes.append(
                 f"{row.node}: its data directory ({row.incarnation_shown}) is not the recorded one "
@@ -307,7 +314,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     ]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("disk_low"))]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("memory_low"))]
-    notes += _rollout_notes(best, by_node) + _divergence_notes(by_node)
+    notes += rolling
     silent = {row.node for row in rows if not row.answers}
     fenced = {row.node for row in rows if row.fenced_by_epoch or row.fenced}
     for node, status in by_node.items():
@@ -322,6 +329,24 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     return notes
 
 
+def _is_of_another_restore(best: Status, node: str) -> bool:
+    return "restored_from: " in best["peer_errors"].get(node, "")
+
+
+def restore_advice(best: Status, node: str) -> str:
+    """The remedy if `node` and the leader refuse each other for `restored_from`; otherwise empty.
+
+    Without a leader, no majority is known to have the data, so a reset is not advised.
+    """
+    if best["role"] != "leader" or not _is_of_another_restore(best, node):
+        return ""
+    return (
+        "its data is not from the same restore as the leader's, so it cannot be readmitted. To keep the leader's "
+        f"data, stop {node}, run `replog reset DATA_DIR --yes` there, and start it. To go back to a backup, restore "
+        "it on every node"
+    )
+
+
 def _expiry_notes(status: Status) -> list[str]:
     left = timedelta(seconds=status["certificate_seconds_left"])
     # Earlier releases report only the time.
@@ -331,11 +356,14 @@ def _expiry_notes(status: Status) -> list[str]:
     return [f"{status['node_id']}: its {expiring} {verb} {remaining(left)}: {advice}"] if expiring else []
 
 
-def _rollout_notes(best: Status, by_node: _ByNode) -> list[str]:
-    """Every node describes the same rollout, so only one is quoted: a blocked one, or `best`."""
+def _rollout_notes(best: Status, by_node: _ByNode) -> tuple[list[str], list[str]]:
+    """The notes on a blocked rollout, and on one in progress.
+
+    Every node describes the same rollout, so only one is quoted: a blocked one, or `best`.
+    """
     reports = [status["rollout"] for status in (best, *by_node.values()) if status["rollout"]]
     blocked = [f"the rollout is {each}" for each in reports if each.startswith("blocked:")]
-    return blocked[:1] or [f"a rollout is in progress: {each}" for each in reports[:1]]
+    return (blocked[:1], []) if blocked else ([], [f"a rollout is in progress: {each}" for each in reports[:1]])
 
 
 def _divergence_notes(by_node: _ByNode) -> list[str]:

@@ -17,7 +17,7 @@ from replog.cli.exit_codes import EXIT_FAILURE
 from replog.cli.options import Request
 from replog.cli.output import Form, console, emit_one, print_result, say
 from replog.client.admin import AdminClient, Unreachable
-from replog.client.cluster_report import Status, members, newest, report_of
+from replog.client.cluster_report import Status, members, newest, report_of, restore_advice
 from replog.config import check_name
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, PeerRefused, ReplogError, Unavailable
 from replog.net.dial import machines_of
@@ -184,7 +184,7 @@ def do_at_leader(
     """
 
     async def done(calls: ClusterCalls) -> str:
-        progress = asyncio.create_task(_print_progress(calls, watch)) if watch and sys.stderr.isatty() else None
+        progress = asyncio.create_task(_print_progress(calls, watch)) if watch else None
         try:
             return await calls.at_leader(call, repeatable=repeatable)
         finally:
@@ -217,11 +217,18 @@ def checked_name(name: str) -> str:
 
 
 async def _print_progress(calls: ClusterCalls, node: str) -> None:
-    """Print each second how much of the log `node` has."""
+    """Print why the leader cannot reach `node`, and on a terminal how much of the log it has."""
+    reasons: set[str] = set()
     while True:
         await asyncio.sleep(_PROGRESS_SECONDS)
         best = newest((await calls.statuses()).values())
-        peers = best["peers"] if best is not None else ()
-        for peer in peers:
-            if best is not None and peer["node"] == node:
-                say(f"  {node} has {peer['match_index']:,} of {best['last_index']:,} entries", stderr=True)
+        if best is None:
+            continue
+        if reason := restore_advice(best, node) or best["peer_errors"].get(node):
+            if reason not in reasons:
+                reasons.add(reason)
+                say(f"waiting for {node}: {reason}", stderr=True)
+        elif sys.stderr.isatty():
+            for peer in best["peers"]:
+                if peer["node"] == node:
+                    say(f"  {node} has {peer['match_index']:,} of {best['last_index']:,} entries", stderr=True)

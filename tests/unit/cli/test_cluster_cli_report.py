@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from replog.cli.cluster import calls
 from replog.cli.cluster.tables import print_members, print_status
 from replog.client.cluster_report import members, report_of
 from replog.node.metrics.definitions import METRICS
@@ -18,6 +19,7 @@ from replog.node.status_page.view import PAGE
 from replog.raft.status import PeerStatus
 from replog.storage.repairs import Repair
 from replog.types import Member, Membership
+from tests.integration.cluster_of_nodes import until
 
 BIG = 1_234_567_890
 MEMBERSHIP = Membership(
@@ -456,7 +458,7 @@ def test_the_gauge_tells_a_blocked_rollout_from_one_in_progress(rollout, value):
 
 @pytest.mark.parametrize(("version", "command"), [(8, "replog reset"), (9, "replog accept")])
 def test_the_remedy_for_a_dispute_is_one_that_the_cluster_supports(version, command):
-    assert command in report_of(answers(replace(LEADER, disputed_since=5, cluster_version=version))).notes[-1]
+    assert command in report_of(answers(replace(LEADER, disputed_since=5, cluster_version=version))).notes[0]
 
 
 @pytest.mark.parametrize(
@@ -511,3 +513,56 @@ def test_the_intended_size_is_shown_if_the_voters_differ_from_it(intended, shown
 
     assert shown in console.file.getvalue()
     assert report.as_json()["intended_voters"] == intended
+
+
+def restored_alone(**fields: Any) -> dict[str, Any]:
+    """The statuses after a backup was restored on n3 only. `fields` are those of n1."""
+    errors = {"n3": "n3 at 10.0.0.3:7000 refused this node: restored_from: found '(nothing)', expected '5-92be'"}
+    n3 = status("n3", incarnation=77, leader=None, membership=replace(MEMBERSHIP, origin="5-92be"))
+    return answers(replace(LEADER, peer_errors=errors, **fields), status("n2", term=6), n3)
+
+
+def test_a_member_that_was_restored_alone_is_told_to_reset_only_if_there_is_a_leader():
+    notes = report_of(restored_alone()).notes
+    leaderless = report_of(restored_alone(role="candidate", leader=None)).notes
+
+    assert "stop n3, run `replog reset DATA_DIR --yes`" in notes[0]
+    assert "replog reset" not in " ".join(leaderless)
+    assert "member readmit" not in " ".join(notes + leaderless)
+
+
+def test_readmit_says_once_what_it_waits_for(replog, monkeypatch):
+    polls = []
+
+    async def statuses(_):
+        polls.append(None)
+        return restored_alone()
+
+    async def at_leader(*_, **__):
+        await until(lambda: len(polls) > 2)
+        return "done"
+
+    monkeypatch.setattr(calls, "_PROGRESS_SECONDS", 0)
+    monkeypatch.setattr(calls.ClusterCalls, "statuses", statuses)
+    monkeypatch.setattr(calls.ClusterCalls, "at_leader", at_leader)
+
+    (line,) = replog("member", "readmit", "n3", "-e", "127.0.0.1:1").err.splitlines()
+
+    assert line.startswith("waiting for n3: ")
+    assert "`replog reset DATA_DIR --yes`" in line
+
+
+@pytest.mark.parametrize(
+    ("fields", "words"),
+    [
+        ({"rollout": "blocked: other outcomes"}, "the rollout is blocked"),
+        ({"disputed_since": 5}, "the nodes' states differ"),
+        ({"diverged_since": 5}, "n3: its state has diverged"),
+        ({"failure": "disk error"}, "n3: failed"),
+        ({"fenced": "fenced"}, "n3: fenced"),
+    ],
+)
+def test_what_stops_service_is_the_first_note(fields, words):
+    first, _ = report_of(answers(replace(LEADER, disk_stalls=True), status("n2"), status("n3", **fields))).notes
+
+    assert first.startswith(words)
