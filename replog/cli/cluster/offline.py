@@ -488,6 +488,9 @@ def _has_data(directory: str) -> bool:
     """Whether there is anything to reset. Raises `ConfigError` for any other kind of directory."""
     allowed = "the data directory of a node (it has a file hard_state, or segments in wal)"
     path = Path(directory)
+    if not os.path.lexists(path):  # the path may be mistyped, so this is not a success
+        advice = "This path does not exist: if it is the node's data_dir, no reset is needed, so start the node"
+        raise ConfigError("DIR", directory, f"{allowed}. {advice}")
     if not path.is_dir():
         raise ConfigError("DIR", directory, allowed)
     try:

@@ -99,3 +99,7 @@ def test_files_from_another_filesystem_are_durable_before_their_originals_go(tmp
         assert reset(tmp_path, "--yes")["executed"]
     assert not (tmp_path / "wal").exists()
     assert incarnation_of(tmp_path) != before
+
+
+def test_a_missing_directory_is_an_error_that_says_how_to_go_on(tmp_path, reset):
+    assert "no reset is needed, so start the node" in reset(tmp_path / "missing", "--yes")
