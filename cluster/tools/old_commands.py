@@ -11,8 +11,9 @@ from typing import Any, Final
 import typer
 
 from replog.cli import kv, up
-from replog.cli.cluster import calls, commands
+from replog.cli.cluster import calls
 from replog.cli.cluster.calls import ClusterCalls
+from replog.cli.cluster.tables import print_status
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import with_option_groups
 from replog.cli.kv import ask, key_of
@@ -85,7 +86,7 @@ def _delete(key: kv.Key, request: Request = Request()) -> None:
 def _status(request: Request = Request(timeout=5.0)) -> None:
     """Show each node's role and replication progress. Exit code 1 when there is no leader."""
     if not request.as_json:
-        commands.status(**vars(request))
+        calls.show_report(request, print_status)
         return
     statuses = calls.ask(request, ClusterCalls.statuses)
     rows = [

@@ -31,6 +31,7 @@ from replog.security.identity import ClientRole
 from replog.security.revocation import revoke as revoke_certificates
 from replog.server.local_files import certify
 from replog.system.ownership import keeping_owner
+from replog.text.escaping import quote
 from replog.validation import parsing
 
 _AUTHORITY: Final = "authority"
@@ -61,7 +62,8 @@ def ca(
 ) -> None:
     """Create the certificate authority (CA) of a new cluster.
 
-    Also issues an admin certificate, which commands in this directory use automatically.
+    Also issues an admin certificate, which commands in this directory use automatically, except for
+    nodes at a loopback address: pass --certificates for those.
     """
     where = _inside(directory, _AUTHORITY)
     if if_missing and Path(where, AUTHORITY_FILE).exists():
@@ -74,7 +76,8 @@ def ca(
         as_json,
         where,
         f"created the CA in {where}; its ca.key signs certificates: never copy it to a node. "
-        "Commands in this directory use the cluster as an admin",
+        "Commands in this directory use the cluster as an admin; for nodes at a loopback address, pass "
+        f"--certificates {quote(_inside(directory, 'client'))}",
     )
 
 

@@ -40,6 +40,7 @@ def with_option_groups(function: Callable[..., None]) -> Callable[..., None]:
     """Replace each parameter whose default is a dataclass with one option per field.
 
     That instance supplies the options' defaults, as in `request: Request = Request(timeout=5.0)`.
+    A field `typed` is not an option: it gets the names of the parameters on the command line.
     """
     parameters: list[inspect.Parameter] = []
     groups: dict[str, type] = {}
@@ -51,10 +52,24 @@ def with_option_groups(function: Callable[..., None]) -> Callable[..., None]:
         else:
             parameters.append(each)
 
+    if not groups:
+        return function
+    takes_context = any(each.name == "context" for each in parameters)
+    if not takes_context:
+        kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
+        parameters.insert(0, inspect.Parameter("context", kind, annotation=typer.Context))
+
     @wraps(function)
     def command(**given: Any) -> None:
-        made = {name: cls(**{each: given.pop(each) for each in _options_of(cls)}) for name, cls in groups.items()}
-        function(**given, **made)
+        context = given["context"] if takes_context else given.pop("context")
+        sources = {name: context.get_parameter_source(name) for name in given}
+        typed = frozenset(name for name, source in sources.items() if source and source.name == "COMMANDLINE")
+        for name, cls in groups.items():
+            fields = {each: given.pop(each) for each in _options_of(cls)}
+            if hasattr(cls, "typed"):
+                fields["typed"] = typed
+            given[name] = cls(**fields)
+        function(**given)
 
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     command.__annotations__ = {each.name: each.annotation for each in parameters}
@@ -63,4 +78,4 @@ def with_option_groups(function: Callable[..., None]) -> Callable[..., None]:
 
 @cache
 def _options_of(group: type) -> dict[str, Any]:
-    return get_type_hints(group, include_extras=True)
+    return {name: hint for name, hint in get_type_hints(group, include_extras=True).items() if name != "typed"}

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Annotated, Final, Literal, NamedTuple
@@ -15,7 +16,14 @@ from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.description import expiry_of, remaining
-from replog.security.discovery import DIRECTORY_DEFAULT, chosen, dir_option, of_local_cluster, renewal_advice
+from replog.security.discovery import (
+    CLUSTER_FILE,
+    DIRECTORY_DEFAULT,
+    chosen,
+    dir_option,
+    of_local_cluster,
+    renewal_advice,
+)
 from replog.server.cluster_lock import is_stopped
 from replog.server.local import LocalCluster
 from replog.validation import parsing
@@ -83,9 +91,23 @@ class ClusterOptions:
     endpoints: Endpoints = None
     directory: Directory = DIRECTORY_DEFAULT
     certificates: ClientCertificates = None
+    typed: frozenset[str] = field(default=frozenset(), kw_only=True)
+    """The fields that were given on the command line, rather than by a variable or a default."""
 
     def find(self) -> Where:
-        return find_cluster(self.endpoints, self.directory, self.certificates)
+        """Like `find_cluster`, but a typed --dir overrides variables that name another cluster."""
+        endpoints, certificates = self.endpoints, self.certificates
+        if "directory" not in self.typed or "endpoints" in self.typed:
+            return find_cluster(endpoints, self.directory, certificates)
+        local = LocalCluster.open(self.directory) if Path(self.directory, CLUSTER_FILE).exists() else None
+        if local is None and Path(self.directory, "certificates").is_dir():
+            # A directory from `replog cert ca` names no nodes. It only supplies a certificate.
+            return find_cluster(endpoints, self.directory, certificates)
+        if endpoints is not None and not (local and _are_nodes_of(local, endpoints)):
+            endpoints = None
+        if local and certificates and "certificates" not in self.typed and _is_foreign_to(local, certificates):
+            certificates = None
+        return find_cluster(endpoints, self.directory, certificates)
 
 
 @dataclass(frozen=True)
@@ -120,6 +142,26 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
         raise NegativeAnswer(f"the cluster in {directory} is not running; start it with `replog up{nodes}{where}`")
     found = named if certificates is not None else local.certificate_files
     return Where(local.addresses, local.cluster_id, _warned(found, directory))
+
+
+def _are_nodes_of(local: LocalCluster, endpoints: str) -> bool:
+    return parsing.endpoints("--endpoints", endpoints).keys() <= set(local.addresses)
+
+
+def _is_foreign_to(local: LocalCluster, certificates: str) -> bool:
+    """Whether the directory `certificates` shares no CA with `local`. Raises `ConfigError`.
+
+    A certificate of the same CA must stay in use: it may have fewer rights than the admin's.
+    """
+    named = chosen(certificates, ())
+    ours = (each for node in local.nodes.values() for each in _authorities(Path(node.certificates, "ca.crt")))
+    return named is not None and _authorities(Path(named.authority)).isdisjoint(ours)
+
+
+def _authorities(path: Path) -> set[bytes]:
+    """The certificates in a PEM file, which has several during a rotation; none if missing."""
+    text = b"".join(path.read_bytes().split()) if path.exists() else b""
+    return set(re.findall(rb"BEGINCERTIFICATE-----([^-]+)", text))
 
 
 def _warned(found: CertificateFiles | None, directory: str) -> CertificateFiles | Literal[""]:

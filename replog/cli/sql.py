@@ -19,10 +19,9 @@ import typer
 from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
-from replog.cli.options import ClientCertificates, Directory, Endpoints, Timeout, find_cluster
+from replog.cli.options import ClusterOptions, Timeout
 from replog.cli.output import JSON_OPTION, Form, emit, say, write_data
 from replog.errors import ConfigError
-from replog.security.discovery import DIRECTORY_DEFAULT
 from replog.text.escaping import escape
 
 if TYPE_CHECKING:
@@ -65,9 +64,7 @@ def sql(
         bool, typer.Option("--escape-formulas", help="In CSV, put ' before text that a spreadsheet would evaluate.")
     ] = False,
     as_json: bool = JSON_OPTION,
-    endpoints: Endpoints = None,
-    directory: Directory = DIRECTORY_DEFAULT,
-    certificates: ClientCertificates = None,
+    cluster: ClusterOptions = ClusterOptions(),
     timeout: Timeout = 30.0,
 ) -> None:
     """Run SQL on a cluster that hosts the SQL service (`replog up sql`).
@@ -89,7 +86,7 @@ def sql(
         raise ConfigError("--export", target, "a new file in an existing directory")
     print_csv = partial(_print_csv, null=null, escape_formulas=escape_formulas)
     printer: _Printer = print_csv if as_csv else _print_json if as_json else _print_table
-    addresses, cluster_id, tls = find_cluster(endpoints, directory, certificates)
+    addresses, cluster_id, tls = cluster.find()
     try:
         connection = dbapi.connect(addresses, timeout=timeout, isolation_level=None, cluster_id=cluster_id, tls=tls)
         with closing(connection):
