@@ -186,7 +186,7 @@ def restore(
                 if replaces and not dry_run:
                     raise NegativeAnswer(
                         f"the replay was not checked: {reason}; nothing was changed. Set the old data aside with "
-                        "`replog reset`, or omit --check to delete it anyway"
+                        "`replog reset DATA_DIR --yes`, or omit --check to delete it anyway"
                     ) from reason
                 print_warning(f"the replay was not checked: {reason}")
         with keeping_owner(node.directory), ProgressLine("restored", quiet_seconds=QUIET_SECONDS) as line:
