@@ -100,12 +100,14 @@ class ClusterOptions:
         if "directory" not in self.typed or "endpoints" in self.typed:
             return find_cluster(endpoints, self.directory, certificates)
         local = LocalCluster.open(self.directory) if Path(self.directory, CLUSTER_FILE).exists() else None
-        if local is None and Path(self.directory, "certificates").is_dir():
+        if local is None:
             # A directory from `replog cert ca` names no nodes. It only supplies a certificate.
+            if endpoints is not None and not Path(self.directory, "certificates").is_dir():
+                print_warning(f"--dir {self.directory} holds no cluster; using REPLOG_ENDPOINTS={endpoints}")
             return find_cluster(endpoints, self.directory, certificates)
-        if endpoints is not None and not (local and _are_nodes_of(local, endpoints)):
+        if endpoints is not None and not _are_nodes_of(local, endpoints):
             endpoints = None
-        if local and certificates and "certificates" not in self.typed and _is_foreign_to(local, certificates):
+        if certificates and "certificates" not in self.typed and _is_foreign_to(local, certificates):
             certificates = None
         return find_cluster(endpoints, self.directory, certificates)
 

@@ -56,12 +56,12 @@ def test_a_plaintext_cluster_is_reached_without_the_certificate(rehearsal, targe
     assert target("status", "--dir", "plain") == (plain.addresses, "local", "")
 
 
-def test_a_directory_without_a_cluster_or_certificates_is_an_error(rehearsal, target, replog):
+def test_a_directory_without_a_cluster_or_certificates_gets_a_warning(rehearsal, target, monkeypatch):
     Path("empty").mkdir()
+    monkeypatch.setattr(options, "print_warning", (warnings := []).append)
     for directory in ("missing", "empty"):
-        done = replog("status", "--dir", directory)
-        assert done.code == 2
-        assert directory in done.err
+        assert target("status", "--dir", directory)[0] == [PRODUCTION]
+        assert warnings.pop() == f"--dir {directory} holds no cluster; using REPLOG_ENDPOINTS={PRODUCTION}"
 
 
 def test_variables_and_options_that_do_not_conflict_with_it_apply(rehearsal, target, replog, monkeypatch):
