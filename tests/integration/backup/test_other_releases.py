@@ -62,6 +62,7 @@ async def test_the_client_of_0_10_3_backs_up_cluster_version_9_and_refuses_to_re
         await until(lambda: node.status().cluster_version == NEWEST_VERSION)
         await node.take_snapshot()
         commands = await Writer().write(node, 3)
+        written = node.applied_index
 
         done = await asyncio.to_thread(old_replog, "create", path, "--endpoints", node.bound_address)
 
@@ -70,7 +71,7 @@ async def test_the_client_of_0_10_3_backs_up_cluster_version_9_and_refuses_to_re
     assert Catalog(path).select().snapshot == node._group.started().replica.state.snapshots.meta
     assert Catalog(path).newest().source.cluster_version == NEWEST_VERSION
     plan = plan_restore(path)
-    assert plan._outcomes[-1].index == plan.index
+    assert plan.snapshot_index >= written  # that client drops the outcomes, so no command may need them
     assert "the replay of entries" not in plan.describe()
     refused = await asyncio.to_thread(old_replog, "restore", path, "--config", *configure(tmp_path / "new", "a"))
     assert "newer than this release supports" in " ".join(refused.stderr.split())

@@ -128,7 +128,7 @@ async def test_old_members_that_meet_the_recovered_cluster_are_no_quorum_any_mor
 
         assert not old.is_leader
         assert "recovered as epoch 1" in old.not_ready_reason()
-        with pytest.raises(NodeStopped, match=r"wipe it .*, start it without initial_members"):
+        with pytest.raises(NodeStopped, match="run `replog reset`, start this node without initial_members"):
             await old.propose(b"too late", timeout=5)
         await until(lambda: survivor.is_leader)
         await survivor.propose(b"after", timeout=5)

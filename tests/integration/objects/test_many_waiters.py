@@ -85,7 +85,7 @@ async def test_many_jobs_wake_as_many_workers_together():
             await leader.call(JOBS.put_all, [*range(5)])
             await asyncio.wait(workers)
         for task in asyncio.all_tasks():
-            if task.get_name().startswith("replog-job-"):
+            if task.get_name().startswith("replog-lock-job"):
                 task.cancel()
 
 
