@@ -49,6 +49,7 @@ async def test_no_write_leaves_the_disks_full(cluster):
 
         with closing(dbapi.connect(cluster.addresses, tls="")) as abandoned:
             abandoned.execute("INSERT INTO t VALUES (zeroblob(9e6))")
+            abandoned._channel.renewal.stop()  # as if its process had died
             until_accepted("UPDATE t SET v = 0 WHERE v = 2")
         assert column(db, "SELECT v FROM t") == [0, 0, 3, 4, 5]
 
