@@ -117,6 +117,7 @@ def test_scaling_rotating_and_moving_keep_the_history(project, load, tmp_path):
     assert [project.container(node)["StartedAt"] for node in NODES] == started
 
     follow(project, "Growing a volume", {"/mnt/large": str(tmp_path)})
+    project.wait_healthy("node1")
     images.run("docker", "volume", "rm", f"{project.name}_node1")
     assert check(project, load, FIVE) == founded
 
