@@ -330,7 +330,7 @@ _AUDIT = "replog.replica.audit"
         ),
         (
             only_the_leader_has_applied_it,
-            Edit(f"{_AUDIT}.trust", "StateTrust._lost", "each.refuted_index >= self.late_from", "False"),
+            Edit(f"{_AUDIT}.trust", "StateTrust._refuted_peers", "each.refuted_index >= self.late_from", "False"),
         ),
         (
             lambda: only_the_leader_has_applied_it(is_clean=True),
