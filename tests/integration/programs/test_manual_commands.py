@@ -178,6 +178,7 @@ def test_commands_for_a_running_cluster(name, cluster, lines, run, monkeypatch):
         if name.startswith("backup"):
             for variable, value in configure().items():
                 monkeypatch.setenv(variable, value)
+            values[r"a=10\.1\.0\.1:7000,\S+"] = os.environ["REPLOG_INITIAL_MEMBERS"]
             encrypted = f"--recipient {recipient}" if "--identity" in line else ""
             run("kv put key value")
             values["48211"] = json.loads(run(f"backup create backups/first.rbk --json {encrypted}"))["index"]
