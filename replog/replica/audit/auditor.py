@@ -56,11 +56,15 @@ class _IdlePoint(NamedTuple):
 
 class Auditor(Audit):
     def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, repair: StateRepair) -> None:
-        """This also advances the core's commit index to the last entry with a recorded outcome."""
+        """Load the audit's records, so that the replay can be checked against them.
+
+        This also advances the core's commit index to the last entry with a recorded outcome, unless
+        the log was salvaged. The node can thus replay that far without a leader.
+        """
         node_id, cluster = context.node_id, context.cluster
         self.is_enabled = bool(cluster.state_digest_entries)
         self.is_blocked = False
-        """The next entry cannot be applied, and waits for a snapshot that covers it."""
+        """Whether the next entry cannot be applied, and waits for a snapshot that covers it."""
         self.standing = CodeStanding(context, applier, records)
         self.code_report: Callable[[], CodeReport] = CodeReport
         self.is_accepted = False
@@ -101,7 +105,8 @@ class Auditor(Audit):
         if not self.is_enabled:
             if repair.outvoted_index:
                 logger.warning("%s: serves a state that was outvoted, because state_digest_entries is 0", node_id)
-            repair.cancel()  # without reports it could wait forever, for peers that are outvoted too
+            # Without reports, the repair could wait forever for peers that are outvoted too.
+            repair.cancel()
         self.replay = Replay(application, self._recall(), applier.applied_index)
         stored_index = max(applier.applied_index, self.replay.last_index)
         self.trust = StateTrust(
@@ -117,7 +122,8 @@ class Auditor(Audit):
         marks = [mark for mark in stored if mark.index >= applied_index and core.holds(EntryId(mark.term, mark.index))]
         for mark in marks[:1]:
             if (mark.index, mark.time) == (applied_index, sessions.time) and sessions.tally.since == applied_index:
-                sessions.tally = Tally.after(applied_index, mark.tally)  # the state was stored without one
+                # The state was stored without a tally, so the mark supplies it.
+                sessions.tally = Tally.after(applied_index, mark.tally)
         if marks and not self._found.salvaged_upto:
             core.recall_commit(marks[-1].index)
         return marks
@@ -146,7 +152,11 @@ class Auditor(Audit):
 
     @property
     def may_store(self) -> bool:
-        """Whether the state may be written, where it would outlive the code that has built it."""
+        """Whether the state may be written to disk.
+
+        A stored state outlives the code that has built it. If a bad release stored the result of
+        its replay, the previous release would start from that wrong state.
+        """
         is_held = self.trust.is_held and self.trust.may_change
         return (
             not (is_held or self.is_replaying or self.trust.error or self._repair.wrong_since)
@@ -174,7 +184,11 @@ class Auditor(Audit):
 
     @property
     def _has_only_results(self) -> bool:
-        """Whether only results can verify a provisional state. They may not show a change."""
+        """Whether the state is provisional, and has no digest to compare with a peer's.
+
+        Only the commands' results can then verify it. They can miss a difference: changed code may
+        store another value and still return the same result.
+        """
         return self.standing.is_provisional and not self.has_digest
 
     @property
@@ -188,12 +202,17 @@ class Auditor(Audit):
 
     @property
     def may_announce(self) -> bool:
-        """A new leader may not have applied the commands yet that will turn out to be late."""
+        """Whether this node, as the leader, may log a cluster version or the members' commands.
+
+        An announcement can keep the previous code from starting, so it waits until the state is
+        verified. It also waits until a restarted node is live, because a new leader may not yet
+        have applied the commands that will turn out to be late.
+        """
         is_known = self.trust.is_live or not self._found.last_index
         return not self.trust.may_change or (is_known and not (self.is_unverified or self.standing.is_provisional))
 
     def caught_up(self) -> None:
-        """The node applies the following commands at the same time as its peers."""
+        """Note that the node has caught up, so the commands that it applies next are not late."""
         if self._repair.wrong_since is None:
             self.trust.is_live = True
             self._review()
@@ -226,7 +245,11 @@ class Auditor(Audit):
         self._plan()
 
     def _replay_with_other_code(self, index: Index, time: Time) -> None:
-        """Check a mark of the code in force. Raises `ReplayDiverged` without peers."""
+        """Check the replay against a mark while this node's code does not decide the outcomes.
+
+        If they differ, the state is noted as contradicted and the node continues. A sole member has
+        no peer to take a state from, so it raises `ReplayDiverged`.
+        """
         replay, standing = self.replay, self.standing
         if not standing.is_provisional:  # only the way of computing the digest can have changed
             replay.skip_to(index)
@@ -250,7 +273,8 @@ class Auditor(Audit):
             return False
         if switch.is_accepted and index > self._accepted_at and self.is_accepted:
             self.end_acceptance()
-        if switch.is_adopted:  # it settles all earlier differences
+        # The leader's state replaces all others, which settles all earlier differences.
+        if switch.is_adopted:
             self._comparison, self.disputes = Comparison(), Disputes(self._cluster.tick_ms)
             self._recent.clear()
             self._unsent.clear()
@@ -292,7 +316,11 @@ class Auditor(Audit):
             self.caught_up()
 
     def after_turn(self) -> None:
-        """Record the outcomes before they are returned, with a digest if that is cheap."""
+        """Record the outcomes of the applied commands, with a digest if that is cheap.
+
+        Where the code may change, this is called before the results are returned. A replay after a
+        crash can then be checked against everything that this node has acknowledged.
+        """
         if self._applier.last_command <= self._marked or not self._records.keeps_marks:
             return
         if (
@@ -302,7 +330,8 @@ class Auditor(Audit):
         mark, digester = self._new_mark(), self._digester
         if self.has_digest and self.trust.may_change and digester.is_spare() and self._applier.is_at_rest:
             digester.begin(mark.index, mark.index, partial(self._mark, mark, sweep=mark.index))
-        if mark.index > self._marked:  # a digest that has finished has written it
+        # A digest that has finished in its first step has written the mark already.
+        if mark.index > self._marked:
             self._marked = mark.index
             self._records.add_mark(mark)
 
@@ -327,7 +356,10 @@ class Auditor(Audit):
     # -- the operator's choice --------------------------------------------------------------------
 
     def poll_acceptance(self) -> None:
-        """Follow `replog accept`, after which nothing that this node has recorded counts."""
+        """Check whether an operator has chosen this node's state with `replog accept`.
+
+        If so, the node trusts its state and discards its marks, which might contradict that state.
+        """
         was_accepted, self.is_accepted = self.is_accepted, self._records.is_accepted()
         if self.is_accepted and not was_accepted:
             logger.warning("%s: an operator has accepted this node's state", self._node_id)
@@ -349,12 +381,20 @@ class Auditor(Audit):
     # -- snapshots of peers -----------------------------------------------------------------------
 
     def accepts(self, chunk: SnapshotChunk) -> bool:
-        """A late state never replaces a record that this code fails to replay, or may yet fail."""
+        """Whether this node may receive the snapshot that `chunk` belongs to.
+
+        Suppose that this node has acknowledged a command, and its new code fails to replay it. A
+        peer that has applied the command late may have the same wrong outcome, so its snapshot must
+        not replace this node's record. The same holds while the replay may yet fail.
+        """
         is_undecided = self.is_replaying and bool(self._applier.unapplied_entries) and not self._applier.is_stalled
         return may_replace(chunk.late_from, self.replay.last_index if is_undecided else self.trust.refuted_index)
 
     def reason_to_keep(self, chunk: SnapshotChunk) -> Reason | None:
-        """Why the state that this snapshot replaces may be the last right one, or None."""
+        """Return why the state that this snapshot replaces must be kept on disk, or None.
+
+        A state is kept if it may be the last one with the outcomes that clients have seen.
+        """
         trust = self.trust
         if not self.is_enabled:
             return None
@@ -371,7 +411,8 @@ class Auditor(Audit):
             is_first_hand = self._repair.outvoted_index or trust.refuted_index
             return Reason.DIVERGED if is_first_hand and trust.may_change else None
         if chunk.meta.index <= self._applier.applied_index:
-            return None  # it replaces only a corrupt file
+            # The snapshot is not ahead of the state, so it replaces only a corrupt file.
+            return None
         if not may_replace(chunk.late_from, self._first_hand_upto):
             return Reason.UNCOMPARED
         return None if trust.has_other_majority else Reason.BEHIND
@@ -391,7 +432,8 @@ class Auditor(Audit):
                 f" This node's outcomes up to entry {upto} could not be compared with it. If the code of those"
                 " commands changed in that restart, check their effects."
             )
-            logger.warning("%s: %s", self._node_id, text)  # no alert, since unchanged code gets here too
+            # This is a warning and not an alert, since it also happens with unchanged code.
+            logger.warning("%s: %s", self._node_id, text)
         trust.before_copy(late_from)
 
     def restored(self, index: Index) -> None:
@@ -399,7 +441,8 @@ class Auditor(Audit):
         if self._repair.wrong_since is not None:
             self.replay = Replay(self._application, (), index)
             self._records.clear_marks()
-        self._comparison.forget(self._node_id)  # those points say nothing of this state
+        # This node's earlier points describe the state that was replaced.
+        self._comparison.forget(self._node_id)
         self._recent.clear()
         self._unsent.clear()
         self._loaded_tick = self.trust.now_ticks
@@ -431,7 +474,7 @@ class Auditor(Audit):
         self._marked = max(self._marked, mark.index)
 
     def _audit(self, sweep: int, *, with_digest: bool) -> None:
-        """Make a point at the applied index."""
+        """Compute this node's parts at the applied index, and compare them with the peers'."""
         index, tally = self._applier.applied_index, self._applier.sessions.tally
         if not (self.is_enabled and index) or self.is_replaying or self._repair.wrong_since is not None:
             return
@@ -449,7 +492,8 @@ class Auditor(Audit):
                 self.trust.all_parts = digest.all_parts
                 if digest.is_corrupt and self._core.membership.all_voters == {self._node_id}:  # no peer can outvote it
                     raise LocalFailure("stored data has changed in memory; check the machine, and restart the node")
-            # The state outlives a difference in results. Without a digest, only their total does.
+            # A digest still shows a difference after the window of results has moved on. A state
+            # machine without digests reports the checksum of all results for that purpose.
             self.has_digest |= bool(parts)
             if mark is not None and self._may_record():
                 self._mark(mark, digest, sweep=sweep)
@@ -546,7 +590,8 @@ class Auditor(Audit):
         for each in verdicts:
             self.disputes.note(each, trust.now_ticks, is_complete=True)
         index, wrong = majority.index, majority.wrong
-        if wrong != self._outvoted[0] or index > self._outvoted[1]:  # a held node repeats its points
+        # A held node repeats its points, which must not report the same divergence again.
+        if wrong != self._outvoted[0] or index > self._outvoted[1]:
             self._outvoted = wrong, index
             self._report(majority)
         for node in wrong:
@@ -575,9 +620,10 @@ class Auditor(Audit):
     def tick(
         self, now_ticks: int, snapshot_index: Index, *, has_state: bool, fresh_tick: int | None
     ) -> Iterator[Effect]:
-        """`fresh_tick`: when a leader has last confirmed that the state was current.
+        """Advance the digest, audit an idle state, act on timeouts, and send the due reports.
 
-        Raises `ApplicationOutdated` if the node is refuted, and no peer can repair it.
+        `fresh_tick` is the tick at which a leader last confirmed that the state was current. Raises
+        `ApplicationOutdated` if the node is refuted, and no peer can repair it.
         """
         if not self.is_enabled:
             return
@@ -621,10 +667,13 @@ class Auditor(Audit):
             is_disputed=self.disputes.since is not None,
             code=code,
         )
-        # While in doubt, repeat the points: the peers' connections may be new.
+        # A node that waits for verification repeats its recent points, because a peer that has only
+        # just connected has missed them.
         news, recent = report(points=tuple(self._unsent)), report(points=tuple(self._recent))
         repeats = set() if wrong_since is not None else set(members) if is_waiting else self._asking
-        term = self._core.term_at(applied_index) or 0  # the current one may not be on the disk yet
+        # The report carries the applied entry's term, since the current term may not be durable
+        # yet.
+        term = self._core.term_at(applied_index) or 0
         messages = [
             AuditReport(source=self._node_id, target=node, term=term, report=recent if node in repeats else news)
             for node in members

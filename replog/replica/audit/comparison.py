@@ -30,9 +30,12 @@ from replog.replica.messages import Doubt, Point
 from replog.types import INDEX_MAX, Index, NodeId
 
 POINTS_KEPT: Final = 128
-"""Of each node. One that lags by more is compared once it has caught up."""
+"""The number of points kept per node. A node that lags by more is compared once it catches up."""
 _PARTS_KEPT: Final = 65_536
-"""At one index. An idle node sweeps over a large state, and adds parts with each report."""
+"""The number of parts kept for one node at one index.
+
+An idle node sweeps over a large state, and adds parts with each report.
+"""
 _SETTLING_MS: Final = 2_000
 """How long a disagreement waits for the other voters, which may yet form a majority."""
 _EXPIRY_MS: Final = 3_600_000
@@ -42,7 +45,10 @@ _PARTS_MAX: Final = 1_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartVerdict:
-    """On one part. `wrong` is empty if all agree, and `right` if the part is disputed."""
+    """The result of comparing one part at one index.
+
+    `wrong` is empty if all nodes agree, and `right` is empty if the part is disputed.
+    """
 
     index: Index
     part: str
@@ -70,7 +76,8 @@ class Comparison:
         kept = self._known.setdefault(node, {})
         before = kept.get(point.index)
         parts = before.parts if before is not None else {}
-        # What has changed without an entry here may have elsewhere too, so those votes are stale.
+        # A part that has changed on this node without a log entry may have changed on the others
+        # too. So all earlier values of that part at this index are stale.
         if changed := [part for part, value in point.parts.items() if parts.get(part, value) != value]:
             for other, each in self.at(point.index).items():
                 for part in changed:
@@ -84,7 +91,8 @@ class Comparison:
         is_digest = point.is_digest or (before is not None and before.is_digest)
         kept[point.index] = structs.replace(point, parts=parts, is_digest=is_digest)
         if len(kept) > POINTS_KEPT:
-            # A peer may need seconds for a digest, so these outlive the frequent points without.
+            # A peer may need seconds for its digest, so points with a digest are kept for longer
+            # than the frequent points without one.
             plain = [index for index, each in kept.items() if not each.is_digest]
             del kept[min(plain if len(plain) > POINTS_KEPT // 2 else kept)]
 
@@ -164,7 +172,12 @@ class Disputes:
         return bool(self._open) or self.since is not None
 
     def note(self, verdict: PartVerdict, now_ticks: int, *, is_complete: bool) -> None:
-        """Without a majority, the part is disputed. `is_complete`: all voters have reported it."""
+        """Open, update or close the dispute about the part that `verdict` concerns.
+
+        A part is disputed if nodes differ on it and no majority decides. `is_complete` means that
+        all voters have reported the part. Otherwise the dispute waits for `_SETTLING_MS` before it
+        is reported, since the missing voters may yet form a majority.
+        """
         name = verdict.part.partition(" after ")[0]  # each window of results continues the last
         known = self._open.get(name)
         if known is not None and verdict.index < known.verdict.index:

@@ -46,7 +46,10 @@ class Digester:
         self._done: Callable[[Digest], None] = lambda _: None
         self._spent = self._previous = 0.0
         self._cost = 0.0
-        """The faster of the last two digests, so that one stall does not suspend them for long."""
+        """The seconds that the faster of the last two digests took.
+
+        The faster one counts, so that a single stall does not suspend the digests for long.
+        """
         self._paid_at = application.now() - _SAVED_SECONDS
         """The time at which the node's time budget will have paid for all digests so far."""
 
@@ -59,7 +62,11 @@ class Digester:
         return self._cost / _SHARE / (_URGENCY if is_urgent else 1)
 
     def is_due(self, level: int, *, is_urgent: bool = False) -> bool:
-        """Whether to digest at a boundary. A node that catches up passes them too quickly."""
+        """Whether the node can afford a digest at a boundary of this `level`.
+
+        The level alone does not limit the cost, because a node that catches up passes boundaries
+        faster than real time. So the time budget must not be overdrawn either, unless `is_urgent`.
+        """
         is_solvent = self._paid_at < self._application.now() + _SAVED_SECONDS + self.interval_seconds()
         cost = self._cost / _URGENCY if is_urgent else self._cost
         return interval_between(cost) <= _PERIOD_SECONDS * 2**level and (is_solvent or is_urgent)

@@ -94,7 +94,11 @@ class CodeStanding:
 
     @property
     def differs(self) -> bool:
-        """Code that has differed once is expected to do so again, also after a snapshot."""
+        """Whether the state is known or expected to differ from that of the code in force.
+
+        A state that could not be compared counts as different. Code that has differed once is
+        expected to do so again with its next command, even after a snapshot has replaced the state.
+        """
         record = self.record
         return bool(
             record.differs_at
@@ -111,7 +115,11 @@ class CodeStanding:
 
     @property
     def may_store(self) -> bool:
-        """A stored provisional state ends this node's ability to replay with the previous code."""
+        """Whether the state may be written to disk, as far as a change of code is concerned.
+
+        Once a provisional state is stored, this node can no longer replay with the previous code.
+        So a running peer must have the exact state.
+        """
         return (self.has_exact_peer or not self.is_provisional) and not self.whole_digest.is_writing
 
     # -- applying ---------------------------------------------------------------------------------

@@ -60,7 +60,10 @@ class StateRepair:
         self.outvoted_index = index
 
     def outvoted(self, index: Index, right: tuple[NodeId, ...]) -> None:
-        """As `diverged`, and also after a restart, since a snapshot may hold the wrong state."""
+        """Start a repair as `diverged` does, and record that on disk.
+
+        The repair must continue after a restart, since a local snapshot may hold the wrong state.
+        """
         self.diverged(index, right)
         self._store(index)
 
@@ -79,7 +82,10 @@ class StateRepair:
         self.is_for_rollout = True
 
     def cancel(self) -> None:
-        """Serve again, since no peer is known to have a better state. This one stays outvoted."""
+        """Let the node serve again, since no peer is known to have a better state.
+
+        The state still counts as outvoted.
+        """
         self.wrong_since = None
 
     def acquit(self) -> None:
@@ -156,9 +162,10 @@ class Quarantine:
         yield from self.stop_reads()
 
     def _bar_while_time_is_unknown(self) -> None:
-        """A leader continues the cluster's clock from its last entry.
+        """Keep this node from leading while it does not know the cluster time.
 
-        If the log ends at a snapshot, only the restored state has that entry's time.
+        A leader continues the cluster's clock from its last entry. If the log ends at a snapshot,
+        only the restored state has that entry's time.
         """
         core = self._core
         is_unknown = self.restore_error is not None and core.last_index < core.first_index and not core.is_leader

@@ -92,5 +92,10 @@ def decide(facts: Fact) -> TrustAction:
 
 
 def may_replace(late_from: Index, first_hand_upto: Index) -> bool:
-    """Whether a state that is `late_from` an index, or 0, knows the outcomes that another has."""
+    """Whether one state may replace another without losing outcomes that are known first-hand.
+
+    The new state is late from the index `late_from`, which is 0 if it is not late. The old state is
+    first-hand up to `first_hand_upto`. For example, a state that is late from index 8 may replace
+    one that is first-hand up to 7, but not one that may have acknowledged entry 8.
+    """
     return not 0 < late_from <= first_hand_upto

@@ -77,9 +77,10 @@ class StateTrust:
         *,
         may_change: bool,
     ) -> None:
-        """The state up to `stored_index` is stored or recorded.
+        """Resume the phase that was recorded before the restart.
 
-        `may_change`: the commands' code is the application's, and not fixed by the cluster version.
+        The state up to `stored_index` is stored or has recorded outcomes. `may_change` is true if
+        the commands' code is the application's, and is not fixed by the cluster version.
         """
         self.is_live = not cluster.state_digest_entries
         self.error: ApplicationOutdated | None = None
@@ -124,7 +125,10 @@ class StateTrust:
 
     @property
     def reported_late_from(self) -> Index:
-        """Where the cluster version fixes the code, a late state is as good as any other."""
+        """The value of `late_from` that this node reports to its peers and stores.
+
+        It is 0 where the cluster version fixes the code, since a late state is then as good as any.
+        """
         return self.late_from if self.may_change else 0
 
     @property
