@@ -66,7 +66,7 @@ def _difference(rule: Rule, contact: Contact) -> str:
 
 
 class Admission:
-    """One node's answer to the question whose data a peer has. It does no I/O."""
+    """Decides which peers this node works with, and whether it is fenced. It does no I/O."""
 
     def __init__(
         self,
@@ -365,9 +365,11 @@ class Admission:
             self.is_rolled_back = self.is_due = True
 
     def _was_removed(self, peer: Claim) -> bool:
-        """Such a node is no witness of a resumption, and may know runs of the lost directory.
+        """Whether `peer` seems to be a removed member, whose report of a rollback is ignored.
 
-        A member whose addition this node has forgotten is not listed either, but has a later log.
+        A removed node has not witnessed this node's resumption, and may know runs of the lost
+        directory. A member whose addition this node has forgotten is missing from the membership
+        too, but it can be told apart by its later log.
         """
         core, last = self._core, peer.timeline.stamp(peer.timeline.last_index)
         # A resumed log may be empty, or end in an earlier membership, until it has caught up.
@@ -499,7 +501,9 @@ class Admission:
         if not peer.is_leader or peer.term < self._core.term or (contact.is_unproven and self.routes.dials(peer.node)):
             return
         if peer.term == self.verified_term and peer.node != self._verified_leader:
-            self._refuse(peer.node)  # of another history, which this log cannot show yet
+            # A term has only one leader, so this peer belongs to another history, although this
+            # node's log cannot show that yet.
+            self._refuse(peer.node)
             return
         if peer.term != self.verified_term and not self._has_sample(peer):
             return  # `admits` requests one
@@ -676,7 +680,11 @@ class Admission:
             self.has_notes = True
 
     def _check_own_log(self) -> None:
-        """A log may end in a later term than a committed entry, and yet lack it."""
+        """Keep this node from leading while its log contradicts a committed entry.
+
+        The election rules are not enough: a log may end in a later term than a committed entry, and
+        yet lack that entry.
+        """
         self._is_contradicted = self._timeline.current().find(self._known_commit) in (Presence.REPLACED, Presence.CLASH)
         self._core.bar_from_leading("a committed entry", is_barred=self._is_contradicted)
 
@@ -698,7 +706,10 @@ class Admission:
         )
 
     def take_notes(self) -> Notes:
-        """What reveals a later loss of data. It must precede further votes and acknowledgements."""
+        """Return the notes with which a later loss of data can be detected.
+
+        The caller must write them before this node sends further votes or acknowledgements.
+        """
         met, self.directories.unsaved_runs = tuple(self.directories.unsaved_runs.values()), {}
         is_end_due, self._is_end_due, self.has_notes = self._is_end_due, False, False
         self._saved = record = self._record()

@@ -28,7 +28,7 @@ from replog.storage.process_runs import PeerRun, Run
 from replog.types import EntryId, Membership, NodeId
 
 _SEEN_MAX: Final = 1_000
-"""Beyond this, only members are tracked, since strangers can use any number of ids."""
+"""The size of `seen` from which only members are added, since strangers can use many ids."""
 _KNOWN_MAX: Final = 256
 
 
@@ -103,7 +103,11 @@ class Directories:
         self.presented(leader, is_same_history=True)
 
     def _knows_our_voters(self, peer: Claim) -> bool:
-        """Stands in for the history's id. A cluster that a wiped majority has founded does not."""
+        """Whether `peer` knows most of the voters' recorded incarnations, or none is recorded.
+
+        This stands in for a comparison of the history ids. A cluster that was founded by a wiped
+        majority fails the test, because those voters have new incarnations.
+        """
         membership = self._core.membership
         recorded = [number for voter in membership.voters if (number := membership.members[voter].incarnation)]
         return not recorded or 2 * sum(number in peer.known for number in recorded) > len(recorded)

@@ -82,7 +82,7 @@ def _succeeds(new: Claim, old: Claim) -> bool:
 
 
 class Readmission:
-    """Both sides: the members that take a node back, and the node that returns."""
+    """Implements readmission for the members that take a node back, and for the node itself."""
 
     def __init__(
         self, context: ReplicaContext, directories: Directories, is_connected: Callable[[NodeId], bool]
@@ -196,7 +196,7 @@ class Readmission:
 
     @property
     def _has_lost_hard_state(self) -> bool:
-        """Whether that is all that it has lost, and its log records the former incarnation."""
+        """Whether this node has lost only its hard state, and its log has its old incarnation."""
         member = self._core.membership.members.get(self._node_id) if self._former else None
         return member is not None and member.incarnation == self._former
 

@@ -246,9 +246,10 @@ class Routes:
             self._offers[node].standing = Standing.LEADER
 
     def answered(self, node: NodeId, *, is_related: bool, is_duplicate: bool) -> None:
-        """A process with the id `node` has answered. `is_related`: it can be the member.
+        """Note that a process with the id `node` has answered this node's hello.
 
-        `is_duplicate`: it knows that it is a copy, so it must not hide the leader with its id.
+        `is_related` is true if the process can be the member. `is_duplicate` is true if it knows
+        that it is a copy. A copy's answer must not cancel the offer of a leader with the same id.
         """
         if node in self._offers and not (is_duplicate and self._offers[node].standing is Standing.LEADER):
             del self._offers[node]

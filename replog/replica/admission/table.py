@@ -21,6 +21,9 @@ run           lacks a process start that this node has seen             refuses 
 acknowledged  lacks entries that it has acknowledged to this leader     refuses it
 ============  ========================================================  ======================
 
+If neither of two forked logs lacks a write of the other, `fork` fences the node with the lower
+commit index, or both if those are equal.
+
 A peer that is refused by one of the last two takes a new incarnation, and one with a new
 incarnation is readmitted as a learner (`replog.replica.admission.readmission`). `_lacks_run` spares
 a leader that would not take one.
@@ -100,7 +103,7 @@ class Contact:
     acknowledged: Index = 0
     """How far the peer has acknowledged the log, if this node leads."""
     acknowledged_at_hello: Index = 0
-    """How far it had when this node sent the hello that the claim answers."""
+    """The value of `acknowledged` when this node sent the hello that the claim answers."""
 
     @cached_property
     def relation(self) -> HistoryRelation:
@@ -225,10 +228,12 @@ OF_COPY: Final = (
 
 
 def _is_superseded(m: Contact) -> bool:
-    """The peer must answer at a member's address, with its directory or a copy of this history.
+    """Whether the peer's cluster is this node's own, and was recovered without this disk.
 
-    Or its cluster continues this history, and has had a member at this node's id and address. This
-    disk has then gone back to before the recovery, and need not know any of the present members.
+    One of two things must prove that. Either the peer answers at a member's address, with that
+    member's directory or a copy of this history. Or its cluster continues this history, and has had
+    a member at this node's id and address. In the second case, this disk has gone back to before
+    the recovery, and need not know any of the present members.
 
     So neither a mix-up of addresses nor a copy that runs beside this cluster fences a node. Nor
     does a restore, which changes the origin. A higher epoch alone proves nothing: the operator may
@@ -259,9 +264,10 @@ def superseded(epoch: int, by: int) -> Fence:
 
 
 def _is_usurper(m: Contact) -> bool:
-    """If each knows the other by another incarnation, two clusters merely share their names.
+    """Whether this node has founded a cluster with an empty disk, while the peer's still lists it.
 
-    An established cluster needs more proof, or a forgotten node of its predecessor could stop it.
+    If each node knows the other by another incarnation, two clusters merely share their names. An
+    established cluster needs more proof, or a forgotten node of its predecessor could stop it.
     """
     own, peer = m.own, m.peer
     is_founder = own.history is not None and own.incarnation in own.history.founders
@@ -362,10 +368,12 @@ def _version(m: Contact) -> FieldMismatch:
 
 
 def _lacks_run(m: Contact) -> bool:
-    """A node follows a rolled-back leader if a refusal would last forever, and protect no write.
+    """Whether the peer is refused because it lacks a process start that this node has seen.
 
-    That is so for the learner of a sole voter, which no leader can readmit, and for a wiped node,
-    whose report the leader ignores. The peer must lead already, so that neither can elect it.
+    Such a peer was rolled back. A node still follows a rolled-back leader if a refusal would last
+    forever, and protect no write. That is so for the learner of a sole voter, which no leader can
+    readmit, and for a wiped node, whose report the leader ignores. The peer must lead already, so
+    that neither can elect it.
     """
     own, peer = m.own, m.peer
     if m.last_run is None or peer.run.follows(m.last_run):
@@ -382,7 +390,10 @@ def _runs(m: Contact) -> FieldMismatch:
 
 
 def _has_forgotten(m: Contact) -> bool:
-    """A follower in a higher term is exempt, since it may have truncated them legitimately."""
+    """Whether the peer lacks entries that it has acknowledged to this leader.
+
+    A follower in a higher term is exempt, since it may have truncated them legitimately.
+    """
     own, peer = m.own, m.peer
     has_restarted = m.last_run is None or peer.run.number != m.last_run.number
     # Within one run, a claim may be older than the latest acknowledgements.
@@ -392,7 +403,11 @@ def _has_forgotten(m: Contact) -> bool:
 
 
 def _differs_upto(m: Contact, index: Index) -> bool:
-    """A rollback can bring back a tail that was overwritten. A heartbeat would commit it."""
+    """Whether the peer has another entry than this node at `index`, or at its end if earlier.
+
+    A rollback can bring back a tail that this leader had overwritten. The leader believes that the
+    logs match there, so its next heartbeat would commit the stale entries.
+    """
     theirs = m.peer.timeline
     return theirs.find(m.own.timeline.stamp(min(index, theirs.last_index))) is Presence.REPLACED
 
