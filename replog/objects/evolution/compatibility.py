@@ -54,7 +54,7 @@ class UpgradeFinding:
 
 @dataclass(slots=True)
 class Trial:
-    """What a node's data has shown when this code was started on it."""
+    """What happened when this code was started on a node's data, in the check before an upgrade."""
 
     has_snapshot: bool = False
     has_replayed: bool = False
@@ -62,10 +62,10 @@ class Trial:
 
 
 class Code:
-    """The objects of this version of the application."""
+    """The objects of this version of the application, which it compares with the cluster's."""
 
     def __init__(self, lineages: Iterable[ObjectLineage], removed: Iterable[str]) -> None:
-        """Raises `WrongClass`."""
+        """Collect the schema of the objects. Raises `WrongClass` if two claim the same name."""
         self.lineages = {each.names[0]: each for each in lineages}
         self.schema = Schema({name: each.newest.schema for name, each in self.lineages.items()}, sorted(set(removed)))
         former = {name: each.former for name, each in self.schema.objects.items()}
@@ -82,16 +82,20 @@ class Code:
         self._extended: dict[Generation, list[Shape]] = {}
         """The states that this node has extended. Compound defaults may be announced later."""
         self._verified: dict[Tag, object] = {}
-        """By tag, the `Versions.schemas` with which `_misreadings` last found none."""
+        """For each tag, the `Versions.schemas` under which `_misreadings` last found no problem."""
         self._int_keepers: dict[Tag, Convert] = {}
-        """By tag, for its parameters as of that check."""
+        """For each tag, the conversion that keeps `int` arguments from becoming floats.
+
+        It is rebuilt whenever the tag's entry in `_verified` changes.
+        """
 
     # -- calls of other versions ------------------------------------------------------------------
 
     def read_command(self, versions: Versions, tag: Tag, given: list[Any], *, exact: bool) -> msgspec.Struct | None:
-        """The own call for the valid arguments of an admitted command; None for a removed object.
+        """Convert the valid arguments of an admitted command to a call of this code's method.
 
-        Raises `IncompatibleSchema` if this code cannot apply the call in full.
+        Returns None if the command's object is declared as removed. Raises `IncompatibleSchema` if
+        this code cannot apply the call in full.
         """
         reader, name = self._reader(versions, tag), name_of(tag)
         if object_of(tag) not in self.by_any_name:
@@ -124,7 +128,12 @@ class Code:
         return call
 
     def _misreadings(self, versions: Versions, tag: Tag, parameters: Shape, own: Shape) -> Iterator[str]:
-        """How a call with `tag` would mean something else here than on the other members."""
+        """Yield the ways in which this node would read a call with `tag` unlike the other members.
+
+        Suppose that a command has gained a parameter `fee`, which the logged calls lack. If the
+        members complete them with `fee=0` and this code with `fee=1`, the states diverge. If no
+        member has announced a default yet, this notes the own one for `_learn_defaults` to check.
+        """
         yield from _misread(parameters, own, name_of(tag))
         current = versions.defaults(tag)
         for path, default in added_defaults(parameters, own, f"{name_of(tag)}()").items():
@@ -137,7 +146,7 @@ class Code:
     def read_query(
         self, versions: Versions, generation: Generation, name: str, request: bytes
     ) -> msgspec.Struct | None:
-        """The own call for a query of another version; None if it has no counterpart."""
+        """Convert another version's query to a call of this code's method; None if none fits."""
         reader = generation.reader(name)
         tag, given = decode_call(request)
         if tag is None or reader is None:
@@ -169,7 +178,10 @@ class Code:
         return None
 
     def _held(self, versions: Versions) -> Iterator[tuple[ObjectLineage, Stored, Generation | None]]:
-        """Each object that the cluster has used, and the class for its stored version, if any."""
+        """Yield each object that the cluster has used, with its stored version and its class.
+
+        The class is None if this code has none for that version.
+        """
         for lineage in self.lineages.values():
             if (stored := versions.stored(lineage.names)) is not None:
                 yield lineage, stored, lineage.at(stored.version)
@@ -207,7 +219,11 @@ class Code:
         announcements: Sequence[tuple[Index, bytes]],
         commands: Callable[[Index, Index | None], Iterable[bytes]],
     ) -> None:
-        """See `VersionedStateMachine.preview`. Raises `IncompatibleSchema`."""
+        """Raise `IncompatibleSchema` if this code cannot replay the log after the snapshot.
+
+        This checks each announcement, and the logged calls of the commands that may not fit. See
+        `VersionedStateMachine.preview` for the arguments.
+        """
         history = [versions]
         for _, news in announcements:
             history.append(after := history[-1].copy())
@@ -229,9 +245,10 @@ class Code:
         self._assumed_defaults.clear()
 
     def refusals(self, versions: Versions, before: Versions | None = None) -> list[str]:
-        """Why this code cannot hold the state that `versions` describes.
+        """Return the reasons why this code cannot hold the state that `versions` describes.
 
-        `before` precedes the announcement that led to `versions`.
+        If an announcement has just led to `versions`, then `before` is the value before it. The
+        attributes and fields that the announcement adds are then checked too.
         """
         known = {*self.by_any_name, *self.schema.removed}
         found = [remedies.missing_object(name) for name in versions.recorded if name not in known]
@@ -262,7 +279,11 @@ class Code:
         return list(dict.fromkeys(found))
 
     def _reassigned(self, versions: Versions) -> Iterator[str]:
-        """The enums, in the state or in admitted commands, that give a value to another member."""
+        """Yield a message for each enum that gives a deleted member's value to another member.
+
+        A stored or logged value would then be read as the wrong member. This covers the enums in
+        the state and in the parameters of admitted commands.
+        """
         for lineage, stored, generation in self._held(versions):
             if generation is None:
                 continue
@@ -295,9 +316,11 @@ class Code:
                     )
 
     def _ambiguities(self, versions: Versions, announced: Container[Tag]) -> Iterator[str]:
-        """Commands without recorded names whose arguments fit the new parameters in several ways.
+        """Yield a message for each command whose logged arguments could be misassigned.
 
-        If the new signature is among the `announced`, the cluster already matches them by position.
+        Suppose that `put(a: int)` becomes `put(b: int = 0, a: int = 0)`, and the cluster has not
+        recorded the parameter names. A logged `put(5)` then fits both `a` and `b`. If the new
+        signature is among the `announced`, the cluster already matches the arguments by position.
         """
         for tag, old in versions.commands():
             own = self._reader(versions, tag)
@@ -313,7 +336,7 @@ class Code:
     # -- before a deployment ----------------------------------------------------------------------
 
     def findings(self, versions: Versions, trial: Trial | None = None) -> list[UpgradeFinding]:
-        """Everything that would go wrong if this code joined the cluster of `versions`.
+        """Return everything that would go wrong if this code joined the cluster of `versions`.
 
         A change that can stop a node or change its data is an error, unless `trial` rules that out.
         """
@@ -414,7 +437,10 @@ def by_position(old: Command, method: ObjectMethod) -> Shape:
 
 
 def _alignments(old: Command, new: Command) -> int:
-    """In how many ways, up to two, `new` can be `old` with optional parameters inserted."""
+    """Count the ways in which inserting optional parameters can turn `old` into `new`.
+
+    The count stops at two, which is enough to show an ambiguity.
+    """
     found = 0
     for kept in combinations(range(len(new.positional)), len(old.positional)):
         is_rest_optional = all(at in kept or at in new.optional for at in range(len(new.positional)))
@@ -437,7 +463,12 @@ def _wrong_version(lineage: ObjectLineage, version: int) -> str:
 
 
 def _initial_values(versions: Versions, name: str, generation: Generation, skipped: set[str]) -> Iterator[str]:
-    """A node that replays the log must start each attribute as the other nodes did."""
+    """Yield a message for each attribute whose initial value differs from the recorded one.
+
+    A node that replays the log from its start begins with the values of its own `__init__`. If a
+    counter started at 0 on the other nodes and starts at 100 here, the states diverge. The
+    attributes in `skipped` are not checked.
+    """
     record, own, shapes = versions.recorded[name], generation.schema, generation.shapes
     for attribute, _, shape in record.state[2:]:
         now = current_name(own.state, attribute)
@@ -468,7 +499,10 @@ def _comparable(versions: Versions, own: str, theirs: Iterable[str]) -> set[str]
 def _changed_defaults(
     versions: Versions, name: str, old: Shape, generation: Generation, *, only_compound: bool = False
 ) -> Iterator[str]:
-    """The fields added to the state `old` must get the defaults that they got on the members."""
+    """Yield a message for each field added since `old` whose default differs from the members'.
+
+    Each node completes the stored values with its own default, so the defaults must be equal.
+    """
     members = [
         added_defaults(old, each.objects[name].state, name)
         for each in versions.schemas.values()
@@ -481,7 +515,10 @@ def _changed_defaults(
 
 
 def _defaults_in_use(versions: Versions, name: str, generation: Generation) -> Iterator[str]:
-    """The changed defaults in the state. The schema does not show whether commands use them."""
+    """Yield a message for each field of the state whose default differs from a member's.
+
+    The schema does not show whether a command relies on the default, so every change is reported.
+    """
     for schema in versions.schemas.values():
         theirs = schema.objects.get(name)
         for each in differences(theirs.state, generation.schema.state, name) if theirs is not None else ():
@@ -493,12 +530,17 @@ def _defaults_in_use(versions: Versions, name: str, generation: Generation) -> I
 
 
 def _misread(old: Shape, own: Shape, name: str) -> Iterator[str]:
-    """The parameters of the method `name` whose logged values would decode to other values."""
+    """Yield a message for each parameter whose logged values would decode to other values."""
     return (remedies.of_parameters(each) for each in differences(old, own, f"{name}()") if each.kind == "misread")
 
 
 def _reused_signatures(versions: Versions, generation: Generation) -> Iterator[str]:
-    """Calls with equal tags look alike, so their parameters must mean the same in each position."""
+    """Yield a message for each command that has kept its tag, but changed its parameters' meaning.
+
+    A tag covers the types of positional parameters, but not their names. If `move(source: str,
+    target: str)` becomes `move(target: str, source: str)`, old and new calls look alike, and a
+    replay would swap the arguments.
+    """
     for own in generation.schema.methods.values():
         old = versions.parameters.get(own.tag) if versions.admits(own.tag) else None
         if old is not None:

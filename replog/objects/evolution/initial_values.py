@@ -32,7 +32,7 @@ class InitialValue:
     def __init__(self, codec: ValueCodec, value: Any) -> None:
         self._codec = codec
         self.record = b""
-        """The encoded value, which is empty if the value cannot be compared."""
+        """The value's digest, then its encoding if recorded; empty if it cannot be compared."""
         self._encoded = codec.encode(value)
         is_recorded = len(self._encoded) <= _VALUE_BYTES_MAX and not codec.model.has_sets
         with suppress(TypeError, ValueError):

@@ -77,9 +77,10 @@ class CallReader:
     def read(
         self, arguments: dict[str, Any], *, exact: bool = True, then: Convert | None = None
     ) -> msgspec.Struct | None:
-        """The call for `arguments` by their old names; None if some would be lost.
+        """Build a call of the method from `arguments`, which may have their former names.
 
-        `then` converts the arguments once they have their new names.
+        Returns None if an argument does not fit or would be lost. `then` converts the arguments
+        once they have their current names.
         """
         try:
             data = self._upgrade(Raw(tags.write(arguments)))
@@ -94,7 +95,12 @@ class Generation:
     """One class of an object. It holds the state from version `base` to `schema.version`."""
 
     def __init__(self, hosted: Hosted, former: Iterable[str], until: int | None) -> None:
-        """`until` is the last version of a previous class. Raises `WrongClass`."""
+        """Derive the schema and the migrations from the class of `hosted`.
+
+        `former` has the object's earlier names. `until` is the last version that a previous class
+        holds, and None for the newest class. Raises `WrongClass` if a migration is missing or a
+        declaration does not fit the class.
+        """
         self.hosted = hosted
         cls = type(hosted.instance)
         declaration = declared(cls)
@@ -127,7 +133,11 @@ class Generation:
         return found if found is not None and (found.method.kind == "command") == (":" in tag) else None
 
     def upgraded(self, attributes: Attributes, stored: Shape | None, keeps: Keeps = None) -> Attributes:
-        """Convert attributes of the shape `stored`, if known. Raises `IncompatibleSchema`."""
+        """Convert stored attributes to the names and shapes of this class.
+
+        `stored` is their shape, or None if it is not recorded. Attributes that are declared as
+        removed are dropped. Raises `IncompatibleSchema` if any other has no place in this class.
+        """
         if stored == self.state:
             return attributes
         state, found, problems = self.schema.state, {}, []
@@ -166,7 +176,7 @@ class Generation:
         return fields_in(downgrader(self.schema.state, stored, keeps)(Raw(encode(attributes))))
 
     def detached(self, attributes: Attributes) -> Replicated:
-        """An object with this state that belongs to no node."""
+        """Return an instance with these attributes that belongs to no node, for a migration."""
         cls = type(self.hosted.instance)
         instance = cls.__new__(cls)
         set_state(instance, self.hosted.state.restored(attributes))
@@ -177,7 +187,10 @@ class ObjectLineage:
     """An object's classes, the newest first. Invariant: `active` holds the state."""
 
     def __init__(self, name: str, instance: Replicated, by: Applying) -> None:
-        """Raises `WrongClass`."""
+        """Create a generation for `instance`, and one for each previous class of its migrations.
+
+        Raises `WrongClass` if a previous class cannot be instantiated, or a class is invalid.
+        """
         former = former_names(name, instance)
         self.names = (name, *former)
         self.generations = [Generation(Hosted(name, instance, by), former, None)]
@@ -195,11 +208,14 @@ class ObjectLineage:
             type(instance).__getattr__ = _missing_attribute  # type: ignore[attr-defined]
 
     def at(self, version: int) -> Generation | None:
-        """The class that holds the state at `version`."""
+        """Return the generation that holds the state at `version`, or None if there is none."""
         return next((each for each in self.generations if each.base <= version <= each.schema.version), None)
 
     def holding(self, stored: Stored | None) -> Generation:
-        """The class for a state that has passed `evolution.compatibility.refusals`."""
+        """Return the generation for `stored`, or the newest one if the object was never used.
+
+        The state must have passed `Code.refusals`, which ensures that the generation exists.
+        """
         found = self.at(stored.version) if stored is not None else self.newest
         assert found is not None
         return found
@@ -234,7 +250,9 @@ class ObjectLineage:
             generation = self.holding(after)
             if generation is self.active and (is_first or after.state is None):
                 return False
-            self.replace(generation, {})()  # until now, `advance` ran only on upgraded nodes
+            # The object is new to the cluster. Until now, its `advance` ran only on upgraded nodes,
+            # so every node resets it to its initial state at this index.
+            self.replace(generation, {})()
             return True
         if before.version == after.version and before.state in (None, after.state):
             return False
@@ -245,7 +263,11 @@ class ObjectLineage:
         return True
 
     def restore_ints(self, stored: Stored | None) -> None:
-        """Undo a widening that is not in effect yet, such as by an initial value of `0.0`."""
+        """Turn floats back into ints wherever the recorded schema still has an `int`.
+
+        Suppose that new code declares `total: float = 0.0`, while the cluster has recorded an
+        `int`. The widening is not in effect yet, so this node must hold `0`, as the others do.
+        """
         active = self.active
         if stored is not None and stored.state is not None and widens(active.schema.state, stored.state):
             with suppress(TypeError, IncompatibleSchema):  # the state is invalid, which a snapshot reports
@@ -253,9 +275,10 @@ class ObjectLineage:
                 self.replace(active, active.upgraded(attributes, stored.state), is_older=True)()
 
     def migrated(self, stored: Stored, target: int, *, keeps_ints: bool) -> tuple[Generation, Attributes]:
-        """The state without provisional values, and migrated to version `target`.
+        """Return the state after the migrations to version `target`, and the generation for it.
 
-        This works on a copy. Raises `IncompatibleSchema` if a migration fails.
+        Provisional values are dropped first. This works on a copy, so a leader can try a migration
+        before it announces it. Raises `IncompatibleSchema` if a migration fails.
         """
         generation, doing = self.active, f"encoding the state of {self.names[0]}"
         keeps = if_rounded if keeps_ints else None
@@ -293,13 +316,19 @@ def _carried_over(old: Generation, new: Generation, attributes: Attributes, keep
 
 
 def former_names(name: str, instance: Replicated) -> list[str]:
-    """The earlier names of the object `name`. Those of its class count if it is named after it."""
+    """Return the earlier names of the object `name`.
+
+    If the object is named after its class, the earlier names of the class count too.
+    """
     cls, binding = type(instance), instance._replog
     return [*(binding.former if binding is not None else ()), *(declared(cls).former if name == cls.__name__ else ())]
 
 
 def check_unique(where: str, former: dict[str, Any]) -> None:
-    """Raise `WrongClass` if a name is claimed twice. `former` has the earlier names of each."""
+    """Raise `WrongClass` if a current or former name belongs to two owners.
+
+    `former` maps each current name to its earlier names.
+    """
     owners = {name: name for name in former}
     for name, names in former.items():
         for old in names:

@@ -28,7 +28,11 @@ from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 
 
 def varying_defaults(code: Code, versions: Versions) -> Iterator[str]:
-    """Every node evaluates the default of an added field, for stored values and logged calls."""
+    """Yield a message for each added field whose default would differ between the nodes.
+
+    Every node evaluates that default itself, to complete stored values and logged calls. With a
+    factory such as `time.time`, each would get another value.
+    """
     for lineage in code.lineages.values():
         stored = versions.stored(lineage.names)
         if stored is None or stored.state is None or (generation := lineage.at(stored.version)) is None:
@@ -61,7 +65,11 @@ def _varying_fields(old: Shape, new: Shape, path: str, codecs: list[ValueCodec])
 
 
 def varying_constructors(code: Code, versions: Versions) -> Iterator[UpgradeFinding]:
-    """Only an added attribute is an error, because no snapshot or migration replaces its value."""
+    """Yield a finding for each value of a constructor that would differ between the nodes.
+
+    It is an error only for an added attribute or a new object, because no snapshot or migration
+    replaces that value.
+    """
     for name, lineage in code.lineages.items():
         stored, schema = versions.stored(lineage.names), lineage.newest.schema
         is_unchanged = stored is not None and stored.version == schema.version

@@ -65,7 +65,10 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     migrate: list[str] = []
     """The objects to migrate. The leader has tried their migrations on a copy."""
     targets: dict[str, Target] = {}
-    """Before cluster version 4, for objects with migrations. A new object starts at its target."""
+    """The target of each object that has migrations. It is set only before cluster version 4.
+
+    A new object starts at its target, and so skips the migrations.
+    """
     parameters: dict[str, Shape] = {}
     """Parameter names from before cluster version 4, since a new cluster may accept calls earlier.
 
@@ -100,7 +103,10 @@ class Versions(msgspec.Struct, omit_defaults=True):
     members: list[str] = []
     """The members in the last announcement; empty before the first."""
     admitted: dict[str, Commands] = {}
-    """By command name. A command has several tags if its parameters changed, the newest last."""
+    """The admitted commands, by name.
+
+    A command has several tags if its parameters have changed. The newest tag is the last.
+    """
     schemas: dict[str, Schema] = {}
     """The last announced schema of each member. It is empty before cluster version 4."""
     parameters: dict[str, Shape] = {}
@@ -110,7 +116,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
     state_versions: dict[str, int] = {}
     """The version of each object's state, by its name. An absent object has version 1."""
     cluster_version: int = 0
-    """The highest that an announcement has stated. It selects the rules for changed code."""
+    """The highest cluster version announced so far. It selects the rules for changed code."""
 
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
@@ -134,7 +140,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
             self._announce_commands(news.targets)
 
     def _announce_commands(self, targets: Mapping[str, Target]) -> None:
-        """The rules of cluster versions 2 and 3."""
+        """Admit and withdraw commands by the rules of cluster versions 2 and 3, without schemas."""
         first, *others = self.announced.values() or [{}]
         everywhere = [(tag, command) for tag, command in sorted(first.items()) if all(tag in each for each in others)]
         is_complete = len(self.announced) == len(self.members)
@@ -267,7 +273,11 @@ class Versions(msgspec.Struct, omit_defaults=True):
         return {tag: command for known in self.announced.values() for tag, command in known.items()}
 
     def defaults(self, tag: Tag) -> dict[str, set[str]]:
-        """By path, the members' defaults for what calls with `tag` lack."""
+        """Return the members' defaults for the parameters and fields that calls with `tag` lack.
+
+        The keys are paths. A path with several defaults means that the members would complete the
+        same call differently.
+        """
         found: dict[str, set[str]] = {}
         for schema in self.schemas.values() if tag in self.parameters else ():
             if (method := schema.method(tag)) is not None and method.tag != tag:
