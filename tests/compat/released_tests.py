@@ -27,17 +27,7 @@ FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {
-    "tests/integration/restore/test_command.py::test_the_log_shows_c": (
-        "0.13.1 alone changed the JSON field `command`, which broke the programs of all earlier releases"
-    ),
-    "tests/integration/sql/test_driver.py::test_foreign_keys_hold_at_a_commit": (
-        "with foreign keys off, it expects a refusal that SQLite does not give"
-    ),
-    "tests/integration/sql/test_scripts.py::test_a_script_that_leaves_an_orphan_fails": (
-        "with foreign keys off, it expects a refusal that SQLite does not give"
-    ),
-}
+EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""
 
 

@@ -25,6 +25,7 @@ RELEASES = (
     "18348bab",
     "fa7a3f99",
     "1f1225f5",
+    "57788314",
 )
 """Add each new release here."""
 
