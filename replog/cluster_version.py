@@ -33,7 +33,9 @@ VERSION_11: Final = 11
 """SQL commands can turn foreign keys off as SQLite does."""
 VERSION_12: Final = 12
 """A SQL database may hold rows that lack their parent (`replog.sqlite.foreign_keys`)."""
-NEWEST_VERSION: Final = VERSION_12
+VERSION_13: Final = 13
+"""No foreign key hinders a SQL statement while keys are off (`replog.sqlite.hidden_keys`)."""
+NEWEST_VERSION: Final = VERSION_13
 """The newest one that this release supports."""
 
 

@@ -94,6 +94,18 @@ def compiled(connection: sqlite3.Connection, sql: str, parameters: Any, count_ma
     return program if len(program) <= count_max else []
 
 
+def compile_error(connection: sqlite3.Connection, sql: str) -> str:
+    """The error, if any, with which SQLite rejects a statement. The statement does not run."""
+    invalid_parameters: Any = object()
+    try:
+        connection.execute(f"/* {next(_serial)} */ EXPLAIN {without_prefix(sql)}", invalid_parameters)
+    except Exception as error:
+        if ends_transaction(error):
+            raise
+        return str(error) if hasattr(error, "sqlite_errorcode") else ""
+    return ""
+
+
 def _explain(connection: sqlite3.Connection, sql: str, parameters: Any) -> Generator[Any, None, None]:
     """Compile a statement anew, with its triggers. Empty if it or a parameter is invalid."""
     try:

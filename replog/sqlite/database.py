@@ -18,7 +18,7 @@ from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10, VERSION_11, VERSION_12
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10, VERSION_11, VERSION_12, VERSION_13
 from replog.sqlite.budget import (
     BYTES_PER_STEP,
     CACHED_STATEMENTS,
@@ -30,10 +30,18 @@ from replog.sqlite.budget import (
     Budget,
     parameter_steps,
 )
-from replog.sqlite.catalog import Recursion, SchemaInfo, opcodes
+from replog.sqlite.catalog import Recursion, SchemaInfo, compile_error, opcodes
 from replog.sqlite.dates import replace_date_function
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
-from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ORPHANS_PRAGMA, REPLACES, ForeignKeys, OwnWrite
+from replog.sqlite.foreign_keys import (
+    BOOLEANS,
+    KEY_ERRORS,
+    KEY_PRAGMAS,
+    ORPHANS_PRAGMA,
+    REPLACES,
+    ForeignKeys,
+    OwnWrite,
+)
 from replog.sqlite.functions import (
     CLOCK_KEYWORDS,
     DATE_FUNCTIONS,
@@ -45,6 +53,7 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
+from replog.sqlite.hidden_keys import HiddenKeys
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
@@ -99,6 +108,9 @@ _CREATES: Final = {
 _VIOLATION_COLUMNS: Final = ("table", "rowid", "parent", "fkid")
 _PRAGMA: Final = r"^[\s;]*PRAGMA\b"
 _ADDS_COLUMN: Final = r"(?is)(?!.*(?:\b(?:_rowid_|rowid|oid)\b|RENAME|DROP)).*\bADD\b"
+_ADDS_KEY_WITH_DEFAULT: Final = r"(?s)^(?=.*\bREFERENCES\b).*\bDEFAULT\b"
+_KEY_WITH_DEFAULT: Final = "Cannot add a REFERENCES column with non-NULL default value"
+"""Newer versions of SQLite raise this error only when the statement runs."""
 _DEFERRED: Final = r"\bINITIALLY\s+DEFERRED\b"
 _KEYWORDS: Final = (
     # These two would abort the transaction that holds all commands since the last checkpoint.
@@ -462,6 +474,7 @@ class Database:
     def _forget_statements(self) -> None:
         """Empty the caches. `sqlite3` drops a compiled statement only for a newer one."""
         _screen.cache_clear()
+        self._keys.hinder.clear()
         for number in range(CACHED_STATEMENTS):
             self._connection.execute(f"-- {number}")
 
@@ -496,6 +509,8 @@ class Database:
         if self._mode == "command":
             statement = _screen(sql, self._cluster_version, is_schema=self._is_schema)
             self._count_distinct(sql)
+            if self._keys.are_hidden and (statement.is_definition or statement.is_pragma):
+                raise RefusedSQL("refused a schema change or a pragma in the parameters of this executemany")
         rows = self._run_statement(run, sql, parameters, statement)
         if self._pragma is not None:
             apply = partial(self._keys.apply_pragma, *self._pragma, self._catalog, keeps_orphans=self._keeps_orphans)
@@ -527,13 +542,16 @@ class Database:
 
     def _run_statement(self, run: Any, sql: str, parameters: object, statement: _Statement) -> Rows:
         self._prepare(sql, statement)
-        cursor = self._connection.cursor()
+        cursor, hidden, text = self._connection.cursor(), None, sql
         try:
             if self._keeps_orphans and (own := statement.own_write) and self._keys.may_cascade_to(own):
                 self._measure_period(sql, statement, own)
+            if self._keys.is_off and self._is_hindered_by_keys(sql, statement):
+                hidden, self._keys.are_hidden = self._or_abort(partial(HiddenKeys, sql)), True
+                text = hidden.hidden_in(sql) if statement.change == "ALTER" else sql
             # The authorizer does not see a cached statement again, so its text has the mode.
             mode = self._mode if self._budget.rows is None else "exact"
-            rows: Rows = run(cursor, f"/* {mode} {self._cluster_version} {self._keys.is_off} */ {sql}", parameters)
+            rows: Rows = run(cursor, f"/* {mode} {self._cluster_version} {self._keys.is_off} */ {text}", parameters)
             if cursor.description:
                 rows.columns = tuple([column[0] for column in cursor.description])
             if rows.rowcount < 0 and statement.write:
@@ -549,6 +567,10 @@ class Database:
             raise
         finally:
             cursor.close()  # a statement left active by a failed fetch would block savepoints, commits and DROP
+            if hidden is not None:
+                self._keys.are_hidden = False
+                if self._failure is None:
+                    self._or_abort(hidden.restore)
             if statement.change and self._failure is None:
                 self._internally(self._keys.find_actions)
                 if statement.change != "ALTER" or statement.outdates_guards:
@@ -568,6 +590,41 @@ class Database:
         self._prepare(sql, statement._replace(own_write=own._replace(period=math.inf)))
         opcodes(self._connection, sql, object())  # invalid parameters end it after exactly one compilation
         self._prepare(sql, statement._replace(own_write=own._replace(period=self._keys.lookalikes)))
+
+    def _is_hindered_by_keys(self, sql: str, statement: _Statement) -> bool:
+        """Whether a statement can run only with hidden keys, although they are off.
+
+        A fresh compilation decides. Waiting for the statement's own error would not do: a node that
+        has cached it fails later than the others, after it has consumed parameters.
+        """
+        keys = self._keys
+        if self._cluster_version < VERSION_13 or keys.are_hidden:
+            return False
+        if statement.change == "ALTER":  # the keys are stored unseen, so SQLite must have accepted them
+            return has_keyword(sql, _ADDS_KEY_WITH_DEFAULT) and self._compile(sql) in ("", _KEY_WITH_DEFAULT)
+        is_write = statement.write or statement.change == "DROP"
+        if not (is_write and self._internally(partial(keys.may_hinder, statement.own_write))):
+            return False
+        if sql not in keys.hinder:
+            if len(keys.hinder) >= CACHED_STATEMENTS:
+                keys.hinder.clear()
+            error = self._compile(sql)
+            keys.hinder[sql] = error.startswith(KEY_ERRORS) or error.endswith(_MAY_BE_ACTION)
+        return keys.hinder[sql]
+
+    def _compile(self, sql: str) -> str:
+        """Return why the current statement would be rejected, and leave no trace of the attempt."""
+        error = compile_error(self._connection, sql)
+        error, self._refusal = self._refusal or error, ""
+        self._keys.lookalikes, self._is_in_action = 0, False
+        return error
+
+    def _or_abort(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+        """Like `_internally`, for work that must not remain half done."""
+        try:
+            return self._internally(work)
+        except sqlite3.Error as error:
+            self._abort(error)
 
     def _check_definition(self) -> None:
         """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
@@ -631,7 +688,8 @@ class Database:
         if self._is_ignored(action, name, detail):
             return sqlite3.SQLITE_IGNORE
         reason = self._objection(action, name, detail, database) if self._mode else ""
-        if self._keys.is_off and self._mode == "command" and (own := self._statement.own_write):
+        emulates_keys_off = self._keys.is_off and not self._keys.are_hidden and self._mode == "command"
+        if emulates_keys_off and (own := self._statement.own_write):
             if trigger is None and self._keys.is_action((action, name, detail), own):
                 self._is_in_action = True
             elif self._keys.may_hide_action((action, name, detail), own):

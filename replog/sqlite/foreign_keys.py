@@ -16,7 +16,8 @@ NULL while keys are off, so the action finds no rows. Earlier versions refuse th
 An action on the statement's own table can look like the statement's own write. Their order alone
 cannot tell them apart, because SQLite may compile a statement again at any time. Such an action is
 prevented by refusing the write to its parent. From cluster version 12 on, a `DELETE` is instead
-compiled once in advance, which shows after how many deletes the next compilation begins.
+compiled once in advance, which shows after how many deletes the next compilation begins. From
+version 13 on, `replog.sqlite.hidden_keys` runs the statements that this emulation cannot.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ import sqlite3
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from replog.sqlite.catalog import SchemaInfo
+from replog.sqlite.catalog import SchemaInfo, compile_error
 from replog.sqlite.probe import Probe
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import has_keyword
@@ -37,6 +38,9 @@ ORPHANS_PRAGMA: Final = "replog_keeps_orphans"
 """A client's test for cluster version 12. SQLite ignores it, and earlier versions refuse it."""
 REPLACES: Final = r"\bREPLACE\b(?!\s*\()"
 """The resolution of a conflict, which deletes rows without asking the authorizer."""
+MISMATCH: Final = "foreign key mismatch"
+KEY_ERRORS: Final = (MISMATCH, "no such table: main.")
+"""The errors for a parent key that is not unique, and for a parent table that is missing."""
 _Write = tuple[int, str, str]
 """The authorizer's action, a table, and the column of an update."""
 
@@ -77,6 +81,13 @@ class ForeignKeys:
         """The schema in which these were found, if it is known."""
         self.lookalikes = 0
         """The writes seen so far that are the statement's own, or actions that look the same."""
+        self.are_hidden = False
+        """SQLite knows no keys during the current statement, so nothing is emulated."""
+        self.hinder: dict[str, bool] = {}
+        """Whether a statement needs hidden keys, for those that were compiled to find out."""
+        self._lacks_parent = False
+        self._has_mismatch: bool | None = None
+        """Whether a parent key is not unique. It is None until a statement needs to know."""
 
     def apply_pragma(
         self, pragma: str, value: str, schema: SchemaInfo | None, connection: sqlite3.Connection, *, keeps_orphans: bool
@@ -94,7 +105,7 @@ class ForeignKeys:
         if keeps_orphans and self.is_off and not self.checks_while_off:
             self._orphans_max = None
         elif self.is_deferred and self._orphans_max is None:
-            self._orphans_max = _orphans_by_table(connection) if keeps_orphans else {}
+            self._orphans_max = orphans_by_table(connection) if keeps_orphans else {}
 
     def find_actions(self, connection: sqlite3.Connection, schema: SchemaInfo | None = None) -> None:
         """Called after each change of a table, and a new trigger. It searches a `schema` once."""
@@ -107,13 +118,18 @@ class ForeignKeys:
         self._actions.clear()
         self.children.clear()
         self._causes.clear()
+        self.hinder.clear()
+        self._lacks_parent, self._has_mismatch = False, None
         definitions = connection.execute("SELECT sql FROM main.sqlite_master WHERE sql LIKE '%REPLACE%'").fetchall()
         self._schema_replaces = any(has_keyword(sql, REPLACES) for (sql,) in definitions)
         triggers = connection.execute("SELECT tbl_name FROM main.sqlite_master WHERE type = 'trigger'")
         self._may_cause_own_actions = {table.lower() for (table,) in triggers}
-        for table in _tables(connection):
+        tables = _tables(connection)
+        names = {table.lower() for table in tables}
+        for table in tables:
             keys = connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
             for _, _, parent, column, key, on_update, on_delete, _ in keys:
+                self._lacks_parent |= parent.lower() not in names
                 if parent.lower() == table.lower():
                     self._may_cause_own_actions.add(table.lower())
                 self.children.add(table.lower())
@@ -136,6 +152,15 @@ class ForeignKeys:
                 self._causes.add(
                     ((sqlite3.SQLITE_UPDATE, parent.lower(), column.lower()), sqlite3.SQLITE_UPDATE, child)
                 )
+
+    def may_hinder(self, own: OwnWrite | None, connection: sqlite3.Connection) -> bool:
+        """Whether a key may keep a write or a `DROP TABLE` from running, although keys are off."""
+        if self._has_mismatch is None:
+            self._has_mismatch = bool(self.children and compile_error(connection, "PRAGMA main.foreign_key_check"))
+        if self._lacks_parent or self._has_mismatch:
+            return True
+        is_update = own is not None and own.action == sqlite3.SQLITE_UPDATE and own.table in self._may_cause_own_actions
+        return is_update and bool(self._actions)
 
     def is_action(self, write: _Write, own: OwnWrite) -> bool:
         """Whether a write outside of a named trigger is certainly an action. This counts it."""
@@ -195,14 +220,14 @@ def count_orphans(connection: sqlite3.Connection, table: str, count_max: float =
     return count
 
 
-def _orphans_by_table(connection: sqlite3.Connection) -> dict[str, float]:
+def orphans_by_table(connection: sqlite3.Connection) -> dict[str, float]:
     """A table whose parent key is not unique cannot be checked, so it gets no limit."""
     counts: dict[str, float] = {}
     for table in _tables(connection):
         try:
             counts[table] = count_orphans(connection, table)
         except sqlite3.OperationalError as error:
-            if not str(error).startswith("foreign key mismatch"):
+            if not str(error).startswith(MISMATCH):
                 raise
             counts[table] = math.inf
     return counts

@@ -45,6 +45,11 @@ def tokens(sql: str) -> list[str]:
     return [token.lower() for token in _TOKENS.findall(sql) if token]
 
 
+def located_tokens(sql: str) -> list[re.Match[str]]:
+    """The `tokens` with their positions, in their own case."""
+    return [found for found in _TOKENS.finditer(sql) if found[1]]
+
+
 def calls(sql: str, function: str) -> bool:
     if function not in sql.lower():
         return False

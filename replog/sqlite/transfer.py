@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import codecs
+import math
 import os
 import re
 import sqlite3
@@ -21,6 +22,7 @@ from replog.sqlite import unsupported
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
 from replog.sqlite.dbapi.script import keeps_orphans
+from replog.sqlite.foreign_keys import MISMATCH, orphans_by_table
 from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
 from replog.sqlite.statements import split, tokens
@@ -87,7 +89,15 @@ def import_file(connection: Connection, path: Path) -> int:
                 )
         finally:
             connection.rollback()
-        reply = connection._open().write(plan.statements(present), sequences=plan.sequences)
+        try:
+            reply = connection._open().write(plan.statements(present), sequences=plan.sequences)
+        except sqlite3.OperationalError as error:
+            if not str(error).startswith(MISMATCH):
+                raise
+            raise sqlite3.OperationalError(
+                f"{error}; this needs cluster version 13, so upgrade all nodes, or give the parent's columns"
+                " a unique index in a copy of the file"
+            ) from None
         unsupported.report(source.execute(unsupported.SCHEMA_QUERY))
         if orphans:
             _log.warning("imported references to missing rows: %d; `PRAGMA foreign_key_check` lists them", orphans)
@@ -95,14 +105,8 @@ def import_file(connection: Connection, path: Path) -> int:
 
 
 def _count_orphans(source: sqlite3.Connection) -> int:
-    try:
-        return sum(1 for _ in source.execute("PRAGMA foreign_key_check"))
-    except sqlite3.OperationalError as error:
-        if not str(error).startswith("foreign key mismatch"):
-            raise
-        raise sqlite3.OperationalError(
-            f"{error}; in a copy of the file, give the parent's columns a unique index, or remove that foreign key"
-        ) from None
+    """SQLite cannot check a table whose parent key is not unique, so its rows do not count."""
+    return int(sum(count for count in orphans_by_table(source).values() if count < math.inf))
 
 
 @contextmanager
@@ -198,7 +202,7 @@ class _ImportPlan:
             yield _Key(parents[0], columns, tuple([name or "" for name in parent_columns]))
 
     def _stand_ins(self, present: set[str]) -> Iterator[tuple[str, str]]:
-        """Create and drop each missing parent table, which a write to its child needs."""
+        """Create and drop each missing parent table, which cluster version 12 needs for a write."""
         keys: dict[str, set[tuple[str, ...]]] = {}
         for key in chain.from_iterable(map(self._keys, self._tables)):
             if key.parent not in present:

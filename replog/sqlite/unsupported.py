@@ -124,6 +124,9 @@ def _unresolved(copy: sqlite3.Connection, definition: Definition, *, is_complete
             if str(error).startswith(_UNKNOWN):
                 yield f"each statement that uses it fails ({error}), since the nodes cannot run a client's code"
             elif lacks_parent or str(error).startswith("foreign key mismatch"):
-                yield f"each write fails ({error}) until its foreign key has a parent table with a unique key"
+                yield (
+                    f"until its foreign key has a parent table with a unique key, each write fails ({error})"
+                    " while foreign keys are on, and is slow while they are off"
+                )
     if kind == "trigger":
         copy.execute(f"DROP TRIGGER IF EXISTS {quoted(definition.name)}")

@@ -1,9 +1,9 @@
 """Runs the statements of a script, for `executescript` and `replog sql`.
 
 Scripts for SQLite expect foreign keys to be off, which is its default. The service has them on
-by default, checks them even while they are off before cluster version 12, and cannot write to a
-table whose parent is missing. Unless the connection itself has turned the keys on, a script gets
-around this:
+by default. Even while they are off, cluster versions before 12 check them, and those before 13
+cannot write to a table whose parent is missing. Unless the connection itself has turned the keys
+on, a script gets around this:
 
 - While its commit would fail, the script continues in an *implicit* transaction. Its own
   transactions become savepoints in that one.
@@ -82,7 +82,7 @@ def _created(sql: str) -> tuple[str, str]:
 
 
 class Script:
-    """The connection must be in autocommit mode. An error's note has its statement and line."""
+    """Outside of a transaction, each statement commits. An error's note names its line."""
 
     def __init__(self, connection: ScriptConnection, execute: Callable[[str], object]) -> None:
         """`execute` runs the script's own statements, and may print their rows."""
