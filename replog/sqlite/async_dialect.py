@@ -28,6 +28,8 @@ from replog.sqlite.statements import split
 
 _LOCAL: Final = ("pragma", "nothing")
 """The kinds of statement that only the driver sees."""
+_OF_CONNECTION: Final = ("isolation_level", "detect_types", "autocommit", "emulate")
+"""The arguments of `connect` that the channel does not take."""
 
 
 class _AwaitingChannel(SQLChannel):
@@ -210,8 +212,7 @@ class AsyncReplogDialect(ReplogDialect):
         return _AsyncProxy(connection)
 
     def _connect(self, *arguments: Any, **options: Any) -> Connection:
-        level, detect_types = options.pop("isolation_level", "DEFERRED"), options.pop("detect_types", 0)
+        own = {name: options.pop(name) for name in _OF_CONNECTION if name in options}
         connection = _AwaitingConnection(open_channel(*arguments, channel=_AwaitingChannel, **options))
-        connection.isolation_level, connection._settings.detect_types = level, detect_types
-        connection._open().greet()
+        connection._start(**own)
         return connection

@@ -19,13 +19,15 @@ _LEVELS: Final = {
     "SERIALIZABLE": "DEFERRED",
     "IMMEDIATE": "IMMEDIATE",
     "READ COMMITTED": "READ COMMITTED",
+    "READ UNCOMMITTED": "READ COMMITTED",  # as in SQLite, where it matters only to a shared cache
     "AUTOCOMMIT": None,
 }
+_OPTIONS: Final = {"emulate", "isolation_level", "foreign_keys", "tls", "timeout", "cluster_id"}
 _WITHOUT_EFFECT: Final = ("check_same_thread", "cached_statements", "uri")
 """Applications pass these arguments of `sqlite3.connect`, which change no result."""
 _USAGE: Final = (
-    "write sqlite+replog://host:port?endpoints=host:port,host:port&isolation_level=READ+COMMITTED"
-    "&foreign_keys=off&tls=DIRECTORY&timeout=30&cluster_id=ID"
+    "write sqlite+replog://host:port?endpoints=host:port,host:port&emulate=sqlite3"
+    "&isolation_level=READ+COMMITTED&foreign_keys=off&tls=DIRECTORY&timeout=30&cluster_id=ID"
 )
 
 
@@ -53,7 +55,7 @@ class ReplogDialect(SQLiteDialect):
         if url.host:
             host = f"[{url.host}]" if ":" in url.host else url.host
             addresses.insert(0, f"{host}:{url.port}" if url.port else host)
-        if unknown := sorted(options.keys() - {"tls", "timeout", "cluster_id", "isolation_level", "foreign_keys"}):
+        if unknown := sorted(options.keys() - _OPTIONS):
             raise exc.ArgumentError(f"unknown option {unknown[0]!r} in the URL; {_USAGE}")
         if url.username or url.password or url.database or not addresses:
             raise exc.ArgumentError(f"the URL needs an address, and has no user or database name; {_USAGE}")
@@ -64,10 +66,19 @@ class ReplogDialect(SQLiteDialect):
                 raise exc.ArgumentError(f"timeout is {options['timeout']!r}; it must be in seconds") from None
         if options.get("foreign_keys", "on").lower() not in BOOLEANS:
             raise exc.ArgumentError(f"foreign_keys is {options['foreign_keys']!r}; it must be on or off")
+        if "emulate" in options:
+            if options["emulate"].lower() not in ("sqlite3", "sqlite"):
+                raise exc.ArgumentError(f"emulate is {options['emulate']!r}; it must be sqlite3")
+            options["emulate"] = "sqlite3"
         if "isolation_level" in options:
             level = options["isolation_level"].upper().replace("_", " ")
             if level not in _LEVELS:
                 raise exc.ArgumentError(f"isolation_level is {level!r}; it must be one of {', '.join(_LEVELS)}")
+            if "emulate" in options and level in ("SERIALIZABLE", "IMMEDIATE"):
+                raise exc.ArgumentError(
+                    f"isolation_level={level} contradicts emulate=sqlite3, where a transaction begins at its first"
+                    " write; remove one of them"
+                )
             options["isolation_level"], self._url_autocommits = _LEVELS[level], level == "AUTOCOMMIT"
         return [",".join(addresses)], options
 
@@ -116,7 +127,7 @@ class ReplogDialect(SQLiteDialect):
         connection.isolation_level = _LEVELS[level]
 
     def detect_autocommit_setting(self, connection: Any) -> bool:
-        return connection.isolation_level is None
+        return connection._level is None
 
     def do_commit(self, connection: Any) -> None:
         try:

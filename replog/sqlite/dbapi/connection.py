@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from replog.blocking.access import BlockingAccess
 from replog.blocking.client import ReplogClient
@@ -25,9 +25,10 @@ from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
 from replog.sqlite.dbapi.transaction import ClientTransaction
+from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
-from replog.sqlite.statements import keywords, split, write_verb
+from replog.sqlite.statements import keywords, lazy_tokens, split, write_verb
 from replog.text.loggers import named_logger
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
@@ -39,8 +40,14 @@ _READ_COMMITTED: Final = "READ COMMITTED"
 _LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED)
 _RELEASE_IS_NO_COMMIT: Final = (
     "rolled back the writes of a released savepoint, which sqlite3 would have committed at the RELEASE;"
-    " to keep them, call commit() after it"
+    " to keep them, call commit() after it, or connect with emulate=sqlite3"
 )
+_PRAGMA_IS_NOT_IGNORED: Final = (
+    "PRAGMA foreign_keys has turned the keys on within a transaction, where sqlite3 ignores it, so deletes"
+    " now cascade; to have it ignored, connect with emulate=sqlite3"
+)
+_LEGACY_CONTROL: Final = -1
+"""The value of `sqlite3.LEGACY_TRANSACTION_CONTROL`, which Python 3.11 lacks."""
 _log: Final = named_logger("replog")
 
 
@@ -69,6 +76,8 @@ def connect(
     cluster_id: str = "",
     tls: Tls = None,
     detect_types: int = 0,
+    autocommit: bool | int = _LEGACY_CONTROL,
+    emulate: Literal["sqlite3"] | None = None,
 ) -> Connection:
     """Connect to a cluster that runs `SQLService`.
 
@@ -78,10 +87,12 @@ def connect(
     - `isolation_level`: see `Connection.isolation_level`.
     - `cluster_id`, `tls`: as for `replog.ReplogClient`. They apply only to addresses.
     - `detect_types`: as for `sqlite3.connect`. `PARSE_DECLTYPES` adds a round trip to each query.
+    - `autocommit`: see `Connection.autocommit`.
+    - `emulate`: `"sqlite3"` for a program that was written for that module. Foreign keys are then
+      off at first, and transactions begin and end as they do there.
     """
     connection = Connection(open_channel(cluster, timeout=timeout, cluster_id=cluster_id, tls=tls))
-    connection.isolation_level, connection._settings.detect_types = isolation_level, detect_types
-    connection._open().greet()
+    connection._start(isolation_level, detect_types, autocommit, emulate)
     return connection
 
 
@@ -123,7 +134,9 @@ class Connection:
     def __init__(self, _channel: SQLChannel, /) -> None:
         self._channel: SQLChannel | None = _channel
         self._transaction: ClientTransaction | None = None
-        self._level: str | None = None
+        self._isolation_level: str | None = None
+        self._autocommit: bool | int = _LEGACY_CONTROL
+        self._emulates_sqlite3 = False
         self._settings = ConnectionSettings()
         self._last_rowid: int | None = 0
         """None after `executemany`, whose reply does not have it."""
@@ -137,6 +150,21 @@ class Connection:
         self._is_in_script = False
         self._trace: Callable[[str], object] | None = None
 
+    def _start(
+        self,
+        isolation_level: str | None = "DEFERRED",
+        detect_types: int = 0,
+        autocommit: bool | int = _LEGACY_CONTROL,
+        emulate: str | None = None,
+    ) -> None:
+        """Apply these arguments of `connect`, and check that the cluster runs the SQL service."""
+        if emulate not in (None, "sqlite3"):
+            raise ConfigError("emulate", emulate, "'sqlite3' or None")
+        self.isolation_level, self.autocommit = isolation_level, autocommit
+        self._settings.detect_types, self._emulates_sqlite3 = detect_types, emulate is not None
+        self._settings.switches["foreign_keys"] = emulate is None
+        self._open().greet()
+
     @property
     def isolation_level(self) -> str | None:
         """When a transaction begins, and when it takes the write lock.
@@ -146,18 +174,48 @@ class Connection:
         - `"READ COMMITTED"`: as in `sqlite3`, an INSERT, UPDATE or DELETE begins the transaction.
           Before that, each read sees the newest data, and a schema change commits by itself.
         - `None`: each statement outside of `BEGIN` commits by itself. Setting this commits.
+
+        With `emulate="sqlite3"`, every level but `None` means `"READ COMMITTED"`, as it does there.
         """
-        return self._level
+        return self._isolation_level
 
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
-        if level is None:
+        if level is None and self._autocommit is not False:
             self.commit()
-        elif str(level).upper() not in _LEVELS:
+        elif level is not None and str(level).upper() not in _LEVELS:
             raise ValueError(
                 f"isolation_level is {level!r}; it must be 'DEFERRED', 'IMMEDIATE', 'READ COMMITTED' or None"
             )
-        self._level = level and level.upper()
+        self._isolation_level = level and level.upper()
+
+    @property
+    def autocommit(self) -> bool | int:
+        """Whether statements commit by themselves, as in `sqlite3` of Python 3.12.
+
+        - `True`: each statement outside of `BEGIN` commits by itself. Setting this commits.
+        - `False`: any statement begins a serializable transaction. Without `emulate`, an
+          `isolation_level` other than `None` still decides.
+        - `-1`, the default, which is `sqlite3.LEGACY_TRANSACTION_CONTROL`: the level decides.
+        """
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, value: bool | int) -> None:
+        if value and value != _LEGACY_CONTROL:
+            self.commit()
+        self._autocommit = value if value == _LEGACY_CONTROL else bool(value)
+
+    @property
+    def _level(self) -> str | None:
+        """The isolation level in force, given `autocommit` and `emulate`."""
+        if self._is_in_script or self._autocommit is True:
+            return None
+        if self._autocommit is False and (self._emulates_sqlite3 or self._isolation_level is None):
+            return "DEFERRED"
+        if self._emulates_sqlite3 and self._isolation_level is not None:
+            return _READ_COMMITTED
+        return self._isolation_level
 
     @property
     def in_transaction(self) -> bool:
@@ -273,7 +331,7 @@ class Connection:
 
     @contextmanager
     def _running_script(self) -> Iterator[None]:
-        """The schema is checked once, after the last statement."""
+        """Only `BEGIN` begins a transaction, and the schema is checked after the last statement."""
         self._is_in_script = True
         try:
             yield
@@ -362,11 +420,16 @@ class Connection:
                 self.rollback()
         return SQLReply()
 
+    def _begins_transaction(self, sql: str, kind: str) -> bool:
+        if (level := self._level) != _READ_COMMITTED:
+            return level is not None
+        # `sqlite3` looks only at the first keyword, so a write that begins with WITH commits.
+        return kind == "write" and not (self._emulates_sqlite3 and next(lazy_tokens(sql)) == "with")
+
     def _run(self, sql: str, kind: str, bindings: Bindings) -> SQLReply:
         # With foreign keys on, DROP TABLE would delete the child rows of a table that is rebuilt.
         statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
-        begins = kind == "write" if self._level == _READ_COMMITTED else self._level is not None
-        if self._transaction is not None or begins:
+        if self._transaction is not None or self._begins_transaction(sql, kind):
             return self._begin(self._level).execute(StepKind.READ if kind == "read" else StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
@@ -376,8 +439,8 @@ class Connection:
             raise error_of(reply.error)
         return reply
 
-    def _execute_many(self, statements: Iterator[Statement]) -> int:
-        if self._transaction is None and self._level is None:
+    def _execute_many(self, sql: str, statements: Iterator[Statement]) -> int:
+        if self._transaction is None and not self._begins_transaction(sql, "write"):
             return self._open().autocommit(next(statements), statements).rowcount
         transaction, first = self._begin(self._level), [*islice(statements, 2)]
         if len(first) == 1:
@@ -406,14 +469,24 @@ class Connection:
             case "savepoint" | "release" | "rollback_to":
                 self._savepoint(StepKind[kind.upper()], argument)
             case "pragma":
-                return self._settings.pragma(*argument.split("=", 1))
+                return self._pragma(*argument.split("=", 1))
         return SQLReply()
+
+    def _pragma(self, name: str, value: str) -> SQLReply:
+        if name == "foreign_keys" and value and (self._transaction is not None or self._autocommit is False):
+            if self._emulates_sqlite3:
+                return SQLReply()
+            if self._level == _READ_COMMITTED and self._keys_off and BOOLEANS[value]:
+                _log.warning(_PRAGMA_IS_NOT_IGNORED)
+        return self._settings.pragma(name, value)
 
     def _savepoint(self, kind: StepKind, name: str) -> None:
         begins = self._transaction is None
         if begins and kind is not StepKind.SAVEPOINT:
             raise sqlite3.OperationalError(f"no such savepoint: {name}")
-        transaction = self._begin(self._level)
+        level = self._level
+        # In `sqlite3`, a savepoint outside of a transaction is a BEGIN, whatever the level.
+        transaction = self._begin(None if self._emulates_sqlite3 and level == _READ_COMMITTED else level)
         self._began_with_savepoint |= begins
         transaction.savepoint(kind, name)
         if self._began_with_savepoint and not transaction.depth:
@@ -474,20 +547,23 @@ class Cursor:
         parts, keys_off = in_parts(map(bindings_of, parameters)), self.connection._keys_off
         if write_verb(keywords(sql)) == "INSERT":
             self.connection._last_rowid = None
-        self.rowcount = self.connection._execute_many(statement_of(sql, part, keys_off=keys_off) for part in parts)
+        statements = (statement_of(sql, part, keys_off=keys_off) for part in parts)
+        self.rowcount = self.connection._execute_many(sql, statements)
         self.connection.total_changes += max(self.rowcount, 0)
         return self
 
     def executescript(self, script: str, /) -> Self:
         """Commit, and run several statements. Outside of `BEGIN`, each commits by itself.
 
-        An error has a note with its statement and line.
+        An error has a note with its statement and line. With `emulate`, this does not commit
+        first if `autocommit` is `True` or `False`, as in `sqlite3`.
         """
-        level, self.connection.isolation_level = self.connection.isolation_level, None
-        try:
-            Script(self.connection, self.execute).run(split(script))
-        finally:
-            self.connection._level = level
+        connection = self.connection
+        if not connection._emulates_sqlite3 or connection.autocommit == _LEGACY_CONTROL:
+            connection.commit()
+        elif not connection.autocommit:
+            connection._begin(connection._level)
+        Script(connection, self.execute).run(split(script))
         return self
 
     def fetchone(self) -> Any:

@@ -41,7 +41,7 @@ async def cluster(make_cluster):
 async def application(cluster, directory, *arguments, **options):
     environment = {
         **os.environ,
-        "DATABASE_URL": f"sqlite+replog://?endpoints={','.join(cluster.addresses)}&isolation_level=READ+COMMITTED",
+        "DATABASE_URL": f"sqlite+replog://?endpoints={','.join(cluster.addresses)}&emulate=sqlite3",
         "PYTHONPATH": str(Path(__file__).parent),
         "MLFLOW_DISABLE_TELEMETRY": "true",
         "DO_NOT_TRACK": "true",

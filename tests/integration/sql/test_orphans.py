@@ -27,9 +27,10 @@ def orphans(db):
     return sorted(db.execute("PRAGMA foreign_key_check"))
 
 
-def test_the_recommended_url_keeps_orphans(node, auto):
+@pytest.mark.parametrize("options", ["emulate=sqlite3", "isolation_level=READ+COMMITTED&foreign_keys=off"])
+def test_a_url_that_turns_keys_off_keeps_orphans(options, node, auto):
     auto.executescript(FAMILY)
-    url = f"sqlite+replog://{node.bound_address}?isolation_level=READ+COMMITTED&foreign_keys=off"
+    url = f"sqlite+replog://{node.bound_address}?{options}"
     engine = sa.create_engine(url, connect_args={"tls": ""}, poolclass=sa.NullPool)
     for sql, count in [("INSERT INTO b VALUES (2)", 1), ("DELETE FROM a", 2), ("INSERT INTO a VALUES (2)", 1)]:
         with engine.begin() as connection:

@@ -6,8 +6,10 @@ from contextlib import closing
 
 import pytest
 
-from replog.sqlite import SQLService
+from replog.cluster_version import VERSION_12
+from replog.sqlite import SQLService, dbapi
 from replog.sqlite.transfer import export_file, import_file
+from tests.integration.sql.conftest import column, sql_node
 
 SOUND = [
     "CREATE TABLE p (id INTEGER PRIMARY KEY, name, at DEFAULT (datetime('now')), zone DEFAULT ('utc'))",
@@ -54,8 +56,8 @@ def test_a_script_is_reported_at_its_end(connect, caplog):
 
 def test_an_import_and_a_restore_are_reported(connect, caplog, tmp_path):
     with closing(sqlite3.connect(tmp_path / "in.db")) as source:
-        source.executescript(";".join(sql for sql in SCHEMA if "by name" not in sql))
-    expected = [name for name in UNSOUND if name != "table by name"]
+        source.executescript(";".join(SCHEMA))
+    expected = [*UNSOUND]
     import_file(db := connect(isolation_level=None), tmp_path / "in.db")
     assert reported(caplog) == expected
     export_file(db, tmp_path / "out.db")
@@ -84,19 +86,28 @@ def test_a_migration_that_removes_another_tables_parent_key_is_reported(migratio
     assert reported(caplog) == ["table c"] * expected
 
 
-def test_an_empty_parent_table_makes_a_child_writable_again(connect):
-    db = connect(isolation_level=None)
-    db.executescript("PRAGMA foreign_keys = OFF; CREATE TABLE c (user REFERENCES users_old (id))")
-    with pytest.raises(sqlite3.OperationalError, match="no such table"):
-        db.execute("INSERT INTO c VALUES (1)")
-    db.execute("CREATE TABLE users_old (id PRIMARY KEY)")
-    assert db.execute("INSERT INTO c VALUES (1)").rowcount == 1
+@pytest.mark.parametrize("parent", ["users_old (id)", "p (n)"])
+def test_a_broken_key_fails_writes_only_while_keys_are_on(parent, connect):
+    db = connect(emulate="sqlite3")
+    db.executescript(f"CREATE TABLE p (n); CREATE TABLE c (n REFERENCES {parent})")
+    with db:
+        assert db.execute("INSERT INTO c VALUES (1) RETURNING n").fetchall() == [(1,)]
+        assert db.executemany("INSERT INTO c VALUES (?)", [[2], [3]]).rowcount == 2
+    db.execute("PRAGMA foreign_keys = ON")
+    with pytest.raises(sqlite3.OperationalError, match=r"no such table|mismatch"):
+        db.execute("INSERT INTO c VALUES (4)")
+    assert column(db, "SELECT n FROM c") == [1, 2, 3]
 
 
-def test_an_import_names_the_remedy_for_a_parent_key_that_is_not_unique(connect, tmp_path):
+def test_the_import_of_a_parent_key_that_is_not_unique_needs_version_13(connect, tmp_path):
     with closing(sqlite3.connect(tmp_path / "in.db")) as source:
-        source.executescript("CREATE TABLE p (n); CREATE TABLE c (n REFERENCES p (n))")
-        with pytest.raises(sqlite3.OperationalError, match=r"foreign key mismatch.*a unique index"):
-            import_file(connect(isolation_level=None), tmp_path / "in.db")
-        source.execute("CREATE UNIQUE INDEX names ON p (n)")
-    assert import_file(connect(isolation_level=None), tmp_path / "in.db") == 0
+        source.executescript("CREATE TABLE p (n); CREATE TABLE c (n REFERENCES p (n)); INSERT INTO c VALUES (7)")
+    assert import_file(connect(isolation_level=None), tmp_path / "in.db") == 1
+    (tmp_path / "old").mkdir()
+    with (
+        sql_node(tmp_path / "old/n1", cluster_version_max=VERSION_12) as node,
+        closing(dbapi.connect(node.bound_address, tls="", isolation_level=None)) as db,
+    ):
+        with pytest.raises(sqlite3.OperationalError, match=r"foreign key mismatch.*version 13.*a unique index"):
+            import_file(db, tmp_path / "in.db")
+        assert column(db, "SELECT name FROM sqlite_master WHERE name = 'c'") == []

@@ -1,0 +1,157 @@
+"""With `emulate=sqlite3`, a program commits, rolls back and cascades as in `sqlite3`."""
+
+import sqlite3
+import sys
+from contextlib import closing
+from random import Random
+
+import pytest
+import sqlalchemy as sa
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from replog.errors import ConfigError
+from tests.integration.sql.conftest import column
+
+FAMILY = """
+    CREATE TABLE a (id INTEGER PRIMARY KEY, v); CREATE TABLE b (a REFERENCES a ON DELETE CASCADE);
+    INSERT INTO a (id) VALUES (1); INSERT INTO b VALUES (1);
+"""
+STATE = ["SELECT * FROM a", "SELECT * FROM b", "SELECT name FROM sqlite_master WHERE name LIKE 'made%' ORDER BY 1"]
+MODES = [{}, {"isolation_level": None}, {"isolation_level": "IMMEDIATE"}]
+if sys.version_info >= (3, 12):
+    MODES += [{"autocommit": False}]
+
+
+def random_call(random):
+    number = random.randrange(4)
+    statements = [
+        f"INSERT INTO a (id) VALUES ({number})",
+        f"/* a comment */ REPLACE INTO b VALUES ({number})",
+        f"DELETE FROM a WHERE id = {number}",
+        f"WITH n (v) AS (SELECT {number}) UPDATE a SET v = (SELECT v FROM n)",
+        f"CREATE TABLE IF NOT EXISTS made_{number} (v)",
+        f"PRAGMA foreign_keys = {number % 2}",
+        "PRAGMA foreign_keys",
+        "SELECT * FROM a",
+        *(f"{verb} s{number % 2}" for verb in ("SAVEPOINT", "SAVEPOINT", "RELEASE", "RELEASE", "ROLLBACK TO")),
+    ]
+    others = [
+        ("commit",),
+        ("rollback",),
+        ("rollback",),
+        ("executemany", "INSERT OR IGNORE INTO a (id) VALUES (?)", [[number], [number + 1]]),
+        ("executescript", f"UPDATE a SET v = {number}; PRAGMA foreign_keys = {number % 2}"),
+    ]
+    return random.choice([*(("execute", sql) for sql in statements), *others])
+
+
+def outcome(db, method, *arguments):
+    try:
+        cursor = getattr(db, method)(*arguments)
+    except sqlite3.Error as error:
+        return type(error)
+    return cursor and cursor.fetchall()
+
+
+@pytest.mark.parametrize("options", MODES, ids=str)
+def test_random_calls_commit_what_sqlite3_commits(options, auto, connect, tmp_path):
+    random, db, calls = Random(1), connect(emulate="sqlite3", **options), []
+    auto.executescript(FAMILY)
+    with (
+        closing(sqlite3.connect(tmp_path / "local", **options)) as local,
+        closing(sqlite3.connect(tmp_path / "local")) as observer,
+    ):
+        observer.executescript(f"PRAGMA journal_mode = WAL; {FAMILY}")
+        for _ in range(250):
+            calls.append(call := random_call(random))
+            assert outcome(db, *call) == outcome(local, *call), calls[-8:]
+            assert db.in_transaction == local.in_transaction or "autocommit" in options, calls[-8:]
+            for sql in STATE:
+                assert auto.execute(sql).fetchall() == observer.execute(sql).fetchall(), calls[-8:]
+
+
+def engine_of(node, options="emulate=sqlite3", create=sa.create_engine, **arguments):
+    return create(f"sqlite+replog://{node.bound_address}?timeout=200&{options}", **arguments)
+
+
+@pytest.mark.parametrize(
+    ("options", "children"), [("emulate=sqlite3", [1]), ("isolation_level=READ+COMMITTED&foreign_keys=off", [])]
+)
+def test_a_migration_that_ends_by_turning_keys_on_causes_no_silent_cascade(options, children, node, auto, caplog):
+    auto.executescript(FAMILY)
+    engine = engine_of(node, options)
+    with engine.begin() as connection:
+        operations = Operations(MigrationContext.configure(connection))
+        operations.execute("PRAGMA foreign_keys = OFF")
+        with operations.batch_alter_table("a", recreate="always") as batch:
+            batch.drop_column("v")
+        operations.execute("PRAGMA foreign_keys = ON")
+    with engine.begin() as connection:
+        connection.exec_driver_sql("DELETE FROM a")
+    engine.dispose()
+    assert column(auto, "SELECT a FROM b") == children
+    assert ("deletes now cascade" in caplog.text) == (not children)
+
+
+@pytest.mark.parametrize(("arguments", "kept"), [({}, [1]), ({"autocommit": False}, [])])
+def test_a_nested_transaction_commits_by_itself_as_in_sqlite3(arguments, kept, node, auto):
+    engine = engine_of(node, connect_args=arguments, isolation_level="SERIALIZABLE")
+    with engine.connect() as connection, connection.begin_nested():
+        connection.exec_driver_sql("INSERT INTO t (v) VALUES (1)")
+    engine.dispose()
+    assert column(auto) == kept
+
+
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "READ UNCOMMITTED"])
+def test_the_levels_of_sqlalchemys_own_dialect_cause_no_conflict(level, node, auto):
+    engine = engine_of(node, isolation_level=level)
+    with engine.begin() as connection:
+        assert connection.exec_driver_sql("SELECT count(*) FROM t").scalar() == 0
+        auto.execute("INSERT INTO t (v) VALUES (1)")
+        connection.exec_driver_sql("INSERT INTO t (v) VALUES (2)")
+    engine.dispose()
+    assert column(auto) == [1, 2]
+
+
+@pytest.mark.parametrize("options", ["emulate=sqlite3", "foreign_keys=off"])
+@pytest.mark.parametrize("arguments", [{}, {"autocommit": False}], ids=str)
+async def test_keys_can_be_turned_on_while_autocommit_is_set_for_a_moment(options, arguments, node, auto):
+    auto.executescript(FAMILY)
+    engine = engine_of(node, options, create_async_engine, connect_args=arguments)
+
+    @sa.event.listens_for(engine.sync_engine, "connect")
+    def turn_keys_on(db, _):
+        before, db.autocommit = db.autocommit, True
+        db.execute("PRAGMA foreign_keys = ON")
+        db.autocommit = before
+
+    async with engine.connect() as connection:
+        await connection.exec_driver_sql("DELETE FROM a")
+        assert await connection.scalar(sa.text("SELECT count(*) FROM b")) == 0
+    await engine.dispose()
+    assert column(auto, "SELECT a FROM b") == [1]
+
+
+@pytest.mark.parametrize("emulate", [None, "sqlite3"])
+def test_autocommit_overrides_the_level(emulate, auto, connect):
+    db = connect(emulate=emulate, isolation_level=None, autocommit=False)
+    db.execute("INSERT INTO t (v) VALUES (1)")
+    db.rollback()
+    db.isolation_level = "DEFERRED"
+    db.execute("INSERT INTO t (v) VALUES (2)")
+    db.autocommit = True
+    db.execute("INSERT INTO t (v) VALUES (3)")
+    assert column(auto) == [2, 3]
+
+
+@pytest.mark.parametrize("options", ["emulate=postgres", "emulate=sqlite3&isolation_level=SERIALIZABLE"])
+def test_a_url_with_an_unknown_or_contradicted_emulation_is_refused(options, node):
+    with pytest.raises(sa.exc.ArgumentError, match="emulate"):
+        engine_of(node, options)
+
+
+def test_the_driver_refuses_an_unknown_emulation(connect):
+    with pytest.raises(ConfigError, match="emulate"):
+        connect(emulate="postgres")
