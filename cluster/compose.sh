@@ -223,6 +223,10 @@ restore() {
             ;;
         esac
     done
+    for option; do # the old data is set aside, so a trial that cannot finish must not refuse the restore
+        shift
+        [ "$option" = --force ] || set -- "$@" "$option"
+    done
     # The image may be that of a release without --check, as when an upgrade is undone.
     if [ -n "$checks" ] && ! offline node1 backup restore --help | grep -e --check >/dev/null; then
         echo "$0: the replay is not checked, because the image's release of replog cannot do that" >&2

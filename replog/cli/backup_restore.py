@@ -175,7 +175,8 @@ def restore(
         cluster, node = target.cluster, target.node
         if config is not None and _lacks_machine(plan, target.process.app):
             print_warning(
-                f"the node is configured as a key-value store, but the backup is of {plan.state_machine}; set app"
+                f"the node is configured as a key-value store, but the backup is of {plan.state_machine}; set app,"
+                " or name the state machine in `replog serve`"
             )
         is_new = not os.path.exists(node.directory)
         replaces = check_target(cluster, node, OS_FILE_SYSTEM, force=True)
@@ -183,7 +184,7 @@ def restore(
             try:
                 try_replay(plan, target, config, environment)
             except TrialInconclusive as reason:
-                if replaces and not dry_run:
+                if replaces and (force or not dry_run):  # a dry run must predict the real one
                     raise NegativeAnswer(
                         f"the replay was not checked: {reason}; nothing was changed. Set the old data aside with "
                         "`replog reset DATA_DIR --yes`, or omit --check to delete it anyway"

@@ -39,6 +39,8 @@ _POLL_SECONDS: Final = 0.05
 _REPLAYED: Final = "replayed"
 _REFUSED: Final = "refused"
 """The child writes its verdict to a file of this name. An exit code could be the application's."""
+_BEFORE_REMEDY: Final = " Nothing was changed."
+"""What follows this in a node's error is advice for a real node, and would mislead the operator."""
 
 
 class TrialInconclusive(Exception):
@@ -53,7 +55,10 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
     """
     if target.process.app in _SERVICE_CLASSES:  # there is no code of an application to try
         if plan.state_machine not in ("", _SERVICE_CLASSES[target.process.app]):
-            raise TrialInconclusive(f"the setting app does not name the backup's state machine, {plan.state_machine}")
+            raise TrialInconclusive(
+                f"the setting app does not name the backup's state machine, {plan.state_machine}; set REPLOG_APP to"
+                " what you pass to `replog serve`"
+            )
         return
     data = Path(target.node.directory).absolute()
     # The system's temporary directory is often in memory. The name is fixed, so that the next trial
@@ -186,7 +191,8 @@ async def _replay(directory: Path, config: str | None) -> None:
     if failure is None:
         (directory / _REPLAYED).touch()
     elif _is_fault_of_code(failure):
-        (directory / _REFUSED).write_text(str(failure), encoding="utf-8")
+        problem = str(failure).partition(_BEFORE_REMEDY)[0]
+        (directory / _REFUSED).write_text(problem, encoding="utf-8")
     else:
         sys.stderr.write(f"{failure}\n")
     os._exit(0)
@@ -201,5 +207,5 @@ def _is_fault_of_code(failure: BaseException) -> bool:
 
 
 if __name__ == "__main__":
-    logging.disable(logging.WARNING)  # advice for the temporary node would mislead the operator
+    logging.disable()  # the temporary node has the name of the real one, which may still be serving
     asyncio.run(_replay(Path(sys.argv[1]), sys.argv[2] or None))

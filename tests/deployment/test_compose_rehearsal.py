@@ -86,6 +86,8 @@ def test_code_that_cannot_replay_the_backup_stops_no_node_until_it_is_reverted(s
 
     assert "does not replay" in refused.stderr
     assert "build certificates" in refused.stderr
+    for advice_for_a_real_node in ("replog accept", "restart the nodes", "stopped participating"):
+        assert advice_for_a_real_node not in refused.stderr
     assert not (tmp_path / "stopped").exists()
 
     (tmp_path / "stock.py").write_text(STOCK.format("count + 0"))  # another version with the former results
@@ -114,7 +116,7 @@ def test_a_lack_of_space_for_the_trial_does_not_refuse_the_restore(script, tmp_p
         "os.pwrite = os.pwritev = full\n"
     )
 
-    done = script("restore", "b.rbk")
+    done = script("restore", "b.rbk", "--force")
 
     assert (tmp_path / "stopped").exists(), done.stderr
     assert "not checked" in done.stderr
@@ -146,15 +148,16 @@ def test_only_a_fault_of_the_code_refuses_the_restore(script, tmp_path, code, is
 
 
 def test_a_checked_restore_deletes_data_only_after_a_replay(script, tmp_path):
-    def restore():
-        return script("backup", "restore", "b.rbk", "--check", "--force", program="replog")
+    def restore(*options):
+        return script("backup", "restore", "b.rbk", "--check", "--force", *options, program="replog")
 
     before = (tmp_path / "data/hard_state").read_bytes()
     (tmp_path / "stock.py").write_text(STOCK.format("2 * count"))
     assert "does not replay" in restore().stderr
     (tmp_path / "stock.py").write_text(STOCK.format("count"))
     limit_space(tmp_path, 200 << 20)
-    assert "omit --check" in restore().stderr
+    for refused in (restore("--dry-run"), restore()):
+        assert (refused.returncode, "omit --check" in refused.stderr) == (1, True)
     assert (tmp_path / "data/hard_state").read_bytes() == before
 
     (tmp_path / "sitecustomize.py").unlink()
