@@ -137,6 +137,8 @@ class Connection:
         self._isolation_level: str | None = None
         self._autocommit: bool | int = _LEGACY_CONTROL
         self._emulates_sqlite3 = False
+        self._was_ended_by_sql = False
+        """A `COMMIT` or `ROLLBACK` statement has ended the last transaction."""
         self._settings = ConnectionSettings()
         self._last_rowid: int | None = 0
         """None after `executemany`, whose reply does not have it."""
@@ -160,8 +162,8 @@ class Connection:
         """Apply these arguments of `connect`, and check that the cluster runs the SQL service."""
         if emulate not in (None, "sqlite3"):
             raise ConfigError("emulate", emulate, "'sqlite3' or None")
-        self.isolation_level, self.autocommit = isolation_level, autocommit
         self._settings.detect_types, self._emulates_sqlite3 = detect_types, emulate is not None
+        self.isolation_level, self.autocommit = isolation_level, autocommit
         self._settings.switches["foreign_keys"] = emulate is None
         self._open().greet()
 
@@ -181,7 +183,7 @@ class Connection:
 
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
-        if level is None and self._autocommit is not False:
+        if level is None and not self._is_always_in_transaction:
             self.commit()
         elif level is not None and str(level).upper() not in _LEVELS:
             raise ValueError(
@@ -194,25 +196,33 @@ class Connection:
         """Whether statements commit by themselves, as in `sqlite3` of Python 3.12.
 
         - `True`: each statement outside of `BEGIN` commits by itself. Setting this commits.
-        - `False`: any statement begins a serializable transaction. Without `emulate`, an
-          `isolation_level` other than `None` still decides.
+        - `False`: with `emulate`, a serializable transaction is always open. Without it,
+          `isolation_level` decides, and its default has that effect.
         - `-1`, the default, which is `sqlite3.LEGACY_TRANSACTION_CONTROL`: the level decides.
         """
         return self._autocommit
 
     @autocommit.setter
     def autocommit(self, value: bool | int) -> None:
-        if value and value != _LEGACY_CONTROL:
+        if self._emulates_sqlite3 and value not in (True, False, _LEGACY_CONTROL):
+            raise ValueError(f"autocommit is {value!r}; it must be True, False or {_LEGACY_CONTROL}")
+        if value == 1:
             self.commit()
-        self._autocommit = value if value == _LEGACY_CONTROL else bool(value)
+        self._autocommit = value if value == _LEGACY_CONTROL else value == 1
+        self._was_ended_by_sql = False
+
+    @property
+    def _is_always_in_transaction(self) -> bool:
+        """`sqlite3` then begins the next one in `commit` and `rollback`, but not after `COMMIT`."""
+        return self._emulates_sqlite3 and self._autocommit is False and not self._was_ended_by_sql
 
     @property
     def _level(self) -> str | None:
         """The isolation level in force, given `autocommit` and `emulate`."""
         if self._is_in_script or self._autocommit is True:
             return None
-        if self._autocommit is False and (self._emulates_sqlite3 or self._isolation_level is None):
-            return "DEFERRED"
+        if self._emulates_sqlite3 and self._autocommit is False:
+            return "DEFERRED" if self._is_always_in_transaction else None
         if self._emulates_sqlite3 and self._isolation_level is not None:
             return _READ_COMMITTED
         return self._isolation_level
@@ -292,6 +302,7 @@ class Connection:
         After any `sqlite3.Error` but `CommitUnknown`, nothing was committed.
         """
         self._open()
+        self._was_ended_by_sql = False
         if self._transaction is not None:
             self._transaction.commit()
             self._transaction = None
@@ -300,7 +311,7 @@ class Connection:
     def rollback(self) -> None:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
         channel = self._open()
-        transaction, self._transaction = self._transaction, None
+        transaction, self._transaction, self._was_ended_by_sql = self._transaction, None, False
         if not self._is_in_script:
             self._definitions = []
         if transaction is not None:
@@ -464,8 +475,10 @@ class Connection:
                     raise
             case "commit":
                 self.commit()
+                self._was_ended_by_sql = True
             case "rollback":
                 self.rollback()
+                self._was_ended_by_sql = True
             case "savepoint" | "release" | "rollback_to":
                 self._savepoint(StepKind[kind.upper()], argument)
             case "pragma":
@@ -473,7 +486,7 @@ class Connection:
         return SQLReply()
 
     def _pragma(self, name: str, value: str) -> SQLReply:
-        if name == "foreign_keys" and value and (self._transaction is not None or self._autocommit is False):
+        if name == "foreign_keys" and value and (self._transaction is not None or self._is_always_in_transaction):
             if self._emulates_sqlite3:
                 return SQLReply()
             if self._level == _READ_COMMITTED and self._keys_off and BOOLEANS[value]:
@@ -561,7 +574,7 @@ class Cursor:
         connection = self.connection
         if not connection._emulates_sqlite3 or connection.autocommit == _LEGACY_CONTROL:
             connection.commit()
-        elif not connection.autocommit:
+        elif connection._is_always_in_transaction:
             connection._begin(connection._level)
         Script(connection, self.execute).run(split(script))
         return self

@@ -134,9 +134,8 @@ async def test_keys_can_be_turned_on_while_autocommit_is_set_for_a_moment(option
     assert column(auto, "SELECT a FROM b") == [1]
 
 
-@pytest.mark.parametrize("emulate", [None, "sqlite3"])
-def test_autocommit_overrides_the_level(emulate, auto, connect):
-    db = connect(emulate=emulate, isolation_level=None, autocommit=False)
+def test_autocommit_overrides_the_level(auto, connect):
+    db = connect(emulate="sqlite3", isolation_level=None, autocommit=False)
     db.execute("INSERT INTO t (v) VALUES (1)")
     db.rollback()
     db.isolation_level = "DEFERRED"
@@ -155,3 +154,22 @@ def test_a_url_with_an_unknown_or_contradicted_emulation_is_refused(options, nod
 def test_the_driver_refuses_an_unknown_emulation(connect):
     with pytest.raises(ConfigError, match="emulate"):
         connect(emulate="postgres")
+
+
+def test_without_emulation_the_level_none_commits_whatever_autocommit_is(auto):
+    for number, value in enumerate([False, None, "off"]):
+        auto.autocommit = value
+        auto.execute("INSERT INTO t (v) VALUES (?)", [number])
+        auto.rollback()
+    assert column(auto) == [0, 1, 2]
+
+
+def test_an_explicit_commit_leaves_the_permanent_transaction(auto, connect):
+    db = connect(emulate="sqlite3", autocommit=False)
+    for sql in ("COMMIT", "INSERT INTO t (v) VALUES (1)", "PRAGMA foreign_keys = ON", "BEGIN"):
+        db.execute(sql)
+    db.rollback()
+    db.execute("INSERT INTO t (v) VALUES (2)")
+    assert (column(auto), column(db, "PRAGMA foreign_keys")) == ([1], [1])
+    with pytest.raises(ValueError, match="autocommit"):
+        db.autocommit = "off"
