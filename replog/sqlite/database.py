@@ -232,6 +232,8 @@ class Database:
         self._sql = ""
         """The application's current statement. SQLite may compile others on its behalf."""
         self._statement = _QUERY
+        self._is_nested = False
+        """A statement that begins now comes from the parameters of an `executemany`."""
         self._refusal = ""
         self._pragma: tuple[str, str] | None = None
         """The setting of foreign keys that the last statement has requested."""
@@ -307,7 +309,15 @@ class Database:
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
         """Run an INSERT, UPDATE or DELETE once for each item of `parameters`."""
-        return self._run(self._execute_many, sql, parameters)
+        return self._run(self._execute_outer, sql, parameters)
+
+    def _execute_outer(self, cursor: sqlite3.Cursor, sql: str, parameters: Iterable[Parameters]) -> Rows:
+        """Run `executemany`, whose parameters may come from a generator that runs statements."""
+        was_nested, self._is_nested = self._is_nested, True
+        try:
+            return self._execute_many(cursor, sql, parameters)
+        finally:
+            self._is_nested = was_nested
 
     def _execute_many(self, cursor: sqlite3.Cursor, sql: str, parameters: Iterable[Parameters]) -> Rows:
         rows, text, statement, is_recursive = Rows(), self._sql, self._statement, False
@@ -598,12 +608,14 @@ class Database:
         has cached it fails later than the others, after it has consumed parameters.
         """
         keys = self._keys
-        if self._cluster_version < VERSION_13 or keys.are_hidden:
+        # After a reload of the schema, an outer statement would be compiled with this one's rules.
+        if self._cluster_version < VERSION_13 or self._is_nested:
             return False
         if statement.change == "ALTER":  # the keys are stored unseen, so SQLite must have accepted them
             return has_keyword(sql, _ADDS_KEY_WITH_DEFAULT) and self._compile(sql) in ("", _KEY_WITH_DEFAULT)
-        is_write = statement.write or statement.change == "DROP"
-        if not (is_write and self._internally(partial(keys.may_hinder, statement.own_write))):
+        if statement.change == "DROP":
+            return bool(keys.children and self._compile(sql))
+        if not (statement.write and self._internally(partial(keys.may_hinder, statement.own_write))):
             return False
         if sql not in keys.hinder:
             if len(keys.hinder) >= CACHED_STATEMENTS:

@@ -154,7 +154,7 @@ class ForeignKeys:
                 )
 
     def may_hinder(self, own: OwnWrite | None, connection: sqlite3.Connection) -> bool:
-        """Whether a key may keep a write or a `DROP TABLE` from running, although keys are off."""
+        """Whether a key may keep a write from running, although keys are off."""
         if self._has_mismatch is None:
             self._has_mismatch = bool(self.children and compile_error(connection, "PRAGMA main.foreign_key_check"))
         if self._lacks_parent or self._has_mismatch:

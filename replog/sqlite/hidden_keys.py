@@ -5,6 +5,7 @@ few statements that work with keys really off therefore cannot run:
 
 - a write that involves a key whose parent table is missing, or whose parent key is not unique;
 - an `UPDATE` that would cascade to its own table;
+- a `DROP TABLE` whose actions cannot be compiled;
 - an `ADD COLUMN` that has both a key and a default.
 
 From cluster version 13 on, such a statement runs while each key in `sqlite_master` is replaced by a
@@ -23,7 +24,9 @@ from typing import Final
 from replog.sqlite.statements import located_tokens
 from replog.sqlite.virtual_tables import reload_schema
 
-_TABLES: Final = "SELECT rowid, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND sql LIKE ?"
+_TABLES: Final = """
+    SELECT rowid, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND sql LIKE ? ORDER BY name
+"""
 
 
 class HiddenKeys:
@@ -32,7 +35,9 @@ class HiddenKeys:
     def __init__(self, statement: str, connection: sqlite3.Connection) -> None:
         tables = connection.execute(_TABLES, ["%REFERENCES%"]).fetchall()
         # No text can contain its own hash, so `restore` never mistakes a user's comment for a mark.
-        self._mark = sha256(repr([statement, tables]).encode()).hexdigest()[:32]
+        # The statement can read the marks, so they must be the same on every node.
+        texts = "".join([statement, *(sql for _, sql in tables)])
+        self._mark = sha256(texts.encode(errors="surrogatepass")).hexdigest()[:32]
         self._clauses: list[str] = []
         _store(connection, [(self.hidden_in(sql), rowid) for rowid, sql in tables])
 

@@ -157,3 +157,25 @@ def test_a_statement_that_no_key_hinders_leaves_the_schema_alone(machine, monkey
     monkeypatch.delattr(hidden_keys.HiddenKeys, "restore")
     run(machine, f"{OFF}; INSERT INTO tree VALUES (3, 9); UPDATE tree SET up = 8; DELETE FROM tree WHERE id < 3")
     assert rows(machine, "SELECT * FROM tree") == "[(3, 8)]"
+
+
+def test_keys_are_not_hidden_in_the_parameters_of_executemany(machine, local):
+    """Reloading the schema would compile the outer statement under the rules for the inner one."""
+    run(machine, f"{OFF}; INSERT INTO tree VALUES (3, 2)")
+    parameters = f"([1] for _ in 'x' if not db.execute({HINDERED[0]!r}) and db.execute('SELECT 1'))"
+    delete = f"(lambda db: db.executemany('DELETE FROM tree WHERE id = ?', {parameters}))(db)"
+    with pytest.raises(sqlite3.OperationalError, match="no such table"):
+        run(machine, f"python:db.execute({OFF!r}); {delete}")
+    assert rows(machine, "SELECT count(*) FROM tree") == "[(3,)]"
+
+
+def test_the_marks_in_the_hidden_schema_are_the_same_on_every_python(machine):
+    run(machine, f"{OFF}; INSERT INTO lost (up) SELECT sql FROM sqlite_master WHERE name = 'owned' -- \U0001fa77")
+    assert "/* 49befdd0aa68e99a24527ca0af037cd4 3 */" in rows(machine, "SELECT up FROM lost")
+
+
+def test_a_table_can_be_dropped_although_an_action_cannot_be_compiled(machine):
+    child = "CREATE TABLE c (id REFERENCES q ON DELETE SET NULL)"
+    trigger = "CREATE TRIGGER moved AFTER UPDATE ON c BEGIN SELECT missing; END"
+    run(machine, f"{OFF}; CREATE TABLE q (id PRIMARY KEY); {child}; {trigger}; DROP TABLE q")
+    assert rows(machine, "SELECT name FROM sqlite_master WHERE name IN ('c', 'q')") == "[('c',)]"
