@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from sqlalchemy import exc
-from sqlalchemy.dialects.sqlite.base import SQLiteDialect
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine import URL, Connection
 
@@ -29,6 +29,17 @@ _USAGE: Final = (
     "write sqlite+replog://host:port?endpoints=host:port,host:port&emulate=sqlite3"
     "&isolation_level=READ+COMMITTED&foreign_keys=off&tls=DIRECTORY&timeout=30&cluster_id=ID"
 )
+
+
+class _EmulatingCompiler(SQLiteCompiler):
+    """SQLAlchemy's own dialect replaces `floor` by Python's, which returns an integer."""
+
+    def visit_floor_func(self, function: Any, **options: Any) -> str:
+        return f"CAST(floor{self.function_argspec(function, **options)} AS INTEGER)"
+
+    def visit_floordiv_binary(self, *arguments: Any, **options: Any) -> str:
+        base: Any = super()  # its method has no annotations
+        return f"CAST({base.visit_floordiv_binary(*arguments, **options)} AS INTEGER)"
 
 
 class ReplogDialect(SQLiteDialect):
@@ -69,7 +80,7 @@ class ReplogDialect(SQLiteDialect):
         if "emulate" in options:
             if options["emulate"].lower() not in ("sqlite3", "sqlite"):
                 raise exc.ArgumentError(f"emulate is {options['emulate']!r}; it must be sqlite3")
-            options["emulate"] = "sqlite3"
+            options["emulate"], self.statement_compiler = "sqlite3", _EmulatingCompiler
         if "isolation_level" in options:
             level = options["isolation_level"].upper().replace("_", " ")
             if level not in _LEVELS:

@@ -20,7 +20,7 @@ from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi import conversion, schema_copy
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.dumps import is_maintenance
-from replog.sqlite.dbapi.emulation import LAST_ROWID, legacy_rename, renames_table, with_last_rowid
+from replog.sqlite.dbapi.emulation import LAST_ROWID, defers_keys, legacy_rename, renames_table, with_last_rowid
 from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
@@ -137,6 +137,8 @@ class Connection:
         self._isolation_level: str | None = None
         self._autocommit: bool | int = _LEGACY_CONTROL
         self._emulates_sqlite3 = False
+        self._deferral = ""
+        """A `PRAGMA defer_foreign_keys` that waits for the first write of the next transaction."""
         self._was_ended_by_sql = False
         """A `COMMIT` or `ROLLBACK` statement has ended the last transaction."""
         self._settings = ConnectionSettings()
@@ -377,6 +379,12 @@ class Connection:
             self._ends_at_release, self._began_with_savepoint, self._has_released_writes = level is None, False, False
         return self._transaction
 
+    def _begin_writing(self) -> ClientTransaction:
+        transaction, deferral, self._deferral = self._begin(self._level), self._deferral, ""
+        if deferral:
+            transaction.execute(StepKind.WRITE, statement_of(deferral, [[]], keys_off=self._keys_off))
+        return transaction
+
     def _schema(self) -> schema_copy.Schema:
         return tuple(self._open().rows(self._run(unsupported.SCHEMA_QUERY, "read", [])))
 
@@ -441,9 +449,12 @@ class Connection:
         # With foreign keys on, DROP TABLE would delete the child rows of a table that is rebuilt.
         statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
         if self._transaction is not None or self._begins_transaction(sql, kind):
-            return self._begin(self._level).execute(StepKind.READ if kind == "read" else StepKind.WRITE, statement)
+            if kind == "read":
+                return self._begin(self._level).execute(StepKind.READ, statement)
+            return self._begin_writing().execute(StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
+            self._deferral = sql if self._emulates_sqlite3 and kind == "definition" and defers_keys(sql) else ""
             return channel.autocommit(statement)
         reply = channel.query(Read(channel.serial(), [SQLStep(StepKind.READ, statement)]))
         if reply.error:
@@ -453,7 +464,7 @@ class Connection:
     def _execute_many(self, sql: str, statements: Iterator[Statement]) -> int:
         if self._transaction is None and not self._begins_transaction(sql, "write"):
             return self._open().autocommit(next(statements), statements).rowcount
-        transaction, first = self._begin(self._level), [*islice(statements, 2)]
+        transaction, first = self._begin_writing(), [*islice(statements, 2)]
         if len(first) == 1:
             return transaction.execute(StepKind.WRITE, first[0]).rowcount
         with transaction.atomically():

@@ -41,6 +41,11 @@ def _may_insert_several(words: list[str]) -> bool:
     return False
 
 
+def defers_keys(sql: str) -> bool:
+    """Whether a statement sets `defer_foreign_keys`, which lasts until the next commit."""
+    return bool(re.match(r"(?i)[\s;]*PRAGMA\s+(?:main\s*\.\s*)?defer_foreign_keys\b", keywords(sql)))
+
+
 def renames_table(sql: str) -> bool:
     return bool(re.match(r"(?is)[\s;]*ALTER\s+TABLE\b.*\bRENAME\s+TO\b", keywords(sql)))
 

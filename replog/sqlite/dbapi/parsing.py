@@ -33,7 +33,7 @@ _SETTINGS: Final = (
 )
 _DEFAULTS: Final = (
     rf"""{_PRAGMA}(?:page_size\s*=\s*\d+|encoding\s*=\s*['"]?UTF-?8['"]?"""
-    r"|ignore_check_constraints\s*=\s*(?:0|off|no|false))"
+    r"|(?:count_changes|ignore_check_constraints)\s*=\s*(?:0|off|no|false))"
 )
 """These assignments ask for what the service does anyway, or have no effect on an existing file."""
 _DEFINITIONS: Final = (

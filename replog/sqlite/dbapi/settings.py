@@ -31,6 +31,7 @@ TUNING: Final[dict[str, int | str]] = {
     "busy_timeout": 0,
     "cache_size": -2000,
     "cache_spill": 1,
+    "cell_size_check": 1,
     "checkpoint_fullfsync": 1,
     "fullfsync": 1,
     "journal_mode": "wal",

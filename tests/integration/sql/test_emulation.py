@@ -173,3 +173,29 @@ def test_an_explicit_commit_leaves_the_permanent_transaction(auto, connect):
     assert (column(auto), column(db, "PRAGMA foreign_keys")) == ([1], [1])
     with pytest.raises(ValueError, match="autocommit"):
         db.autocommit = "off"
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN", "SAVEPOINT s"])
+def test_keys_can_be_deferred_before_the_transaction_begins(begin, auto, connect):
+    auto.executescript(FAMILY)
+    db = connect(emulate="sqlite3")
+    with db:
+        for sql in ("PRAGMA foreign_keys = ON", "PRAGMA defer_foreign_keys = ON", begin):
+            db.execute(sql)
+        db.executemany("INSERT INTO b VALUES (?)", [[5], [5]])
+        db.execute("INSERT INTO a (id) VALUES (5)")
+    with pytest.raises(sqlite3.IntegrityError):
+        db.execute("INSERT INTO b VALUES (6)")
+    assert column(auto, "SELECT a FROM b") == [1, 5, 5]
+
+
+def test_floor_gives_integers_as_in_sqlalchemys_own_dialect(node):
+    query = sa.select(sa.func.floor(1.5), sa.func.FLOOR(-1.5), sa.literal(7.5) // 2, sa.literal(7) // 2)
+    results = []
+    for engine in (engine_of(node), sa.create_engine("sqlite://")):
+        with engine.connect() as connection:
+            connection.exec_driver_sql("PRAGMA count_changes = OFF")
+            connection.exec_driver_sql("PRAGMA cell_size_check = ON")
+            results.append(repr(connection.execute(query).all()))
+        engine.dispose()
+    assert results[0] == results[1]
