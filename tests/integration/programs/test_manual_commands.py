@@ -89,7 +89,8 @@ def advised():
     for line in [*(line for _, line, _ in (*advice_in_manual(), *advice_in_source())), *COMPLETED]:
         lines = found.setdefault(subcommand(line), {})
         if not re.search(r" \.\.\.|host:1|%s|--help", line) and not usage_error(line, is_complete=True):
-            lines[shlex.join(words_of(re.sub(r"\b[a-z]+:[A-Za-z]+|MACHINE", "manual_app:Shop", line)))] = None
+            local = re.sub(r"\b[a-z]+:[A-Za-z]+|MACHINE|MODULE:CLASS", "manual_app:Shop", line)
+            lines[shlex.join(words_of(local))] = None
     return {name: list(lines) for name, lines in found.items() if name}
 
 
