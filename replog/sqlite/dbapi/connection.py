@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from replog.blocking.access import BlockingAccess
 from replog.blocking.client import ReplogClient
+from replog.blocking.loop_thread import LoopThread
 from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
 from replog.sqlite import unsupported
@@ -54,9 +55,14 @@ _log: Final = named_logger("replog")
 class _SharedClient(ReplogClient):
     """Serves all connections of a process to one cluster, so that their commits are batched."""
 
+    def _start(self) -> LoopThread:
+        thread = super()._start()
+        # During `__del__` weak references still work, so another thread could get a closing client.
+        weakref.finalize(self, thread.begin_closing).atexit = False
+        return thread
+
     def __del__(self) -> None:
-        if self._started is not None and self._started.is_open:
-            self._started.begin_closing()
+        """Its last connection closes it, so it deserves no warning."""
 
 
 _clients: Final = weakref.WeakValueDictionary[object, _SharedClient]()

@@ -8,8 +8,10 @@ from contextlib import closing
 
 import pytest
 
+from replog.blocking.loop_thread import LoopThread
 from replog.server.local_files import free_ports
 from replog.sqlite import dbapi
+from replog.sqlite.dbapi.connection import open_channel
 from replog.sqlite.dbapi.like import with_case_sensitive_like
 from tests.integration.sql.conftest import column, sql_node
 
@@ -127,3 +129,20 @@ def test_only_a_statement_that_uses_the_code_of_the_client_fails(auto):
             auto.execute(f"SELECT {use}")
     auto.create_function("lower", 1, None)
     assert column(auto, "SELECT lower(v) FROM other") == ["lower(1)"]
+
+
+def test_a_connection_does_not_get_the_client_that_another_thread_is_closing(node, monkeypatch):
+    begin_closing, opened = LoopThread.begin_closing, []
+
+    def connect_meanwhile(thread):
+        monkeypatch.undo()
+        begin_closing(thread)
+        thread.wait_ended()
+        opened.append(dbapi.connect(node.bound_address, tls=""))
+
+    monkeypatch.setattr(LoopThread, "begin_closing", connect_meanwhile)
+    channel = open_channel(node.bound_address, tls="")
+    channel._client._start()  # a request would keep the client alive a little longer
+    del channel
+    with closing(*opened) as later:
+        assert column(later, "SELECT 1") == [1]
