@@ -53,7 +53,7 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
-from replog.sqlite.hidden_keys import HiddenKeys
+from replog.sqlite.hidden_keys import KEEPS_REFERENCES, HiddenKeys
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
@@ -612,7 +612,8 @@ class Database:
         if self._cluster_version < VERSION_13 or self._is_nested:
             return False
         if statement.change == "ALTER":  # the keys are stored unseen, so SQLite must have accepted them
-            return has_keyword(sql, _ADDS_KEY_WITH_DEFAULT) and self._compile(sql) in ("", _KEY_WITH_DEFAULT)
+            is_hindered = sql.startswith(KEEPS_REFERENCES) or has_keyword(sql, _ADDS_KEY_WITH_DEFAULT)
+            return is_hindered and self._compile(sql) in ("", _KEY_WITH_DEFAULT)
         if statement.change == "DROP":
             return bool(keys.children and self._compile(sql))
         if not (statement.write and self._internally(partial(keys.may_hinder, statement.own_write))):

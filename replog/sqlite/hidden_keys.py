@@ -6,7 +6,8 @@ few statements that work with keys really off therefore cannot run:
 - a write that involves a key whose parent table is missing, or whose parent key is not unique;
 - an `UPDATE` that would cascade to its own table;
 - a `DROP TABLE` whose actions cannot be compiled;
-- an `ADD COLUMN` that has both a key and a default.
+- an `ADD COLUMN` that has both a key and a default;
+- a rename under `PRAGMA legacy_alter_table`, after which keys must still have the old name.
 
 From cluster version 13 on, such a statement runs while each key in `sqlite_master` is replaced by a
 constraint without effect. That loads the schema twice, so no other statement takes this path. The
@@ -24,6 +25,8 @@ from typing import Final
 from replog.sqlite.statements import located_tokens
 from replog.sqlite.virtual_tables import reload_schema
 
+KEEPS_REFERENCES: Final = "/* replog: keep references */ "
+"""The prefix with which the driver marks such a rename. The pragma itself stays in the driver."""
 _TABLES: Final = """
     SELECT rowid, sql FROM main.sqlite_master WHERE type = 'table' AND rootpage AND sql LIKE ? ORDER BY name
 """

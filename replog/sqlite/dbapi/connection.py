@@ -429,15 +429,14 @@ class Connection:
         return reply
 
     def _rename_as_legacy(self, sql: str) -> SQLReply:
-        def execute(sql: str, bindings: Bindings) -> Iterator[Any]:
-            return self._open().rows(self._run(sql, "read", bindings))
+        def execute(sql: str, bindings: Bindings) -> list[Any]:
+            return [*self._open().rows(self._run(sql, classify(sql)[0], bindings))]
 
         commits = self._transaction is None and self._level in (None, _READ_COMMITTED)
         transaction = self._begin("IMMEDIATE" if commits else self._level)
         try:
             with transaction.atomically():
-                for each in legacy_rename(sql, execute, keys_off=self._keys_off):
-                    self._run(each, "definition", [])
+                legacy_rename(sql, execute, keys_off=self._keys_off)
             if commits:
                 self.commit()
         finally:

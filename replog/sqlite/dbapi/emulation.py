@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any, Final
 
+from replog.sqlite.hidden_keys import KEEPS_REFERENCES
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import keywords, target_table, tokens, write_verb
 
@@ -50,18 +51,22 @@ def renames_table(sql: str) -> bool:
     return bool(re.match(r"(?is)[\s;]*ALTER\s+TABLE\b.*\bRENAME\s+TO\b", keywords(sql)))
 
 
-def legacy_rename(sql: str, execute: Callable[..., Iterable[Any]], *, keys_off: bool) -> list[str]:
-    """Return the statements that rename a table as under `PRAGMA legacy_alter_table`.
+def legacy_rename(sql: str, execute: Callable[[str, list[Any]], list[Any]], *, keys_off: bool) -> None:
+    """Rename a table as under `PRAGMA legacy_alter_table`. The caller makes this atomic.
 
     Views and other tables' triggers keep their text. They may name a table that is being rebuilt,
-    and so does not exist, which SQLite would otherwise report as an error.
+    and so does not exist, which SQLite would otherwise report as an error. While keys are off,
+    other tables' foreign keys keep their text too.
     """
     table = target_table(sql)
-    if keys_off and (children := [*execute(_CHILDREN, [table])]):
-        raise sqlite3.NotSupportedError(
-            f"renaming {table} would also change the foreign key of {children[0][0]}; to rebuild a table,"
-            " fill a new one, drop the old one, and rename the new one"
-        )
-    dependents = [*execute(_DEPENDENTS, [table])]
+    children = execute(_CHILDREN, [table]) if keys_off else []
+    dependents = execute(_DEPENDENTS, [table])
     drops = [f"DROP {kind} {quoted(name)}" for kind, name, _ in reversed(dependents)]
-    return [*drops, sql, *(definition for _, _, definition in dependents)]
+    rename = KEEPS_REFERENCES + sql if children else sql
+    for each in (*drops, rename, *(definition for _, _, definition in dependents)):
+        execute(each, [])
+    if children and not execute(_CHILDREN, [table]):
+        raise sqlite3.NotSupportedError(
+            f"before cluster version 13, renaming {table} would also change the foreign key of {children[0][0]};"
+            " to rebuild a table, fill a new one, drop the old one, and rename the new one"
+        )

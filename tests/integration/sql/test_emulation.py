@@ -11,8 +11,10 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from replog.cluster_version import VERSION_12
 from replog.errors import ConfigError
-from tests.integration.sql.conftest import column
+from replog.sqlite import dbapi
+from tests.integration.sql.conftest import column, sql_node
 
 FAMILY = """
     CREATE TABLE a (id INTEGER PRIMARY KEY, v); CREATE TABLE b (a REFERENCES a ON DELETE CASCADE);
@@ -199,3 +201,29 @@ def test_floor_gives_integers_as_in_sqlalchemys_own_dialect(node):
             results.append(repr(connection.execute(query).all()))
         engine.dispose()
     assert results[0] == results[1]
+
+
+RENAME_FIRST = """
+    PRAGMA legacy_alter_table = ON; ALTER TABLE a RENAME TO old; CREATE TABLE a (id INTEGER PRIMARY KEY);
+    INSERT INTO a SELECT id FROM old; DROP TABLE old; PRAGMA foreign_keys = ON; DELETE FROM a
+"""
+
+
+def test_a_legacy_rename_leaves_the_keys_of_other_tables_alone(connect):
+    script = f"{FAMILY} CREATE VIEW both AS SELECT * FROM a, b; {RENAME_FIRST}"
+    db, schema = connect(emulate="sqlite3"), "SELECT sql FROM sqlite_master WHERE name IN ('b', 'both') ORDER BY name"
+    with closing(sqlite3.connect(":memory:")) as local:
+        for each in (db, local):
+            each.executescript(script)
+        assert column(db, schema) == column(local, schema)
+    assert column(db, "SELECT count(*) FROM b") == [0]
+
+
+def test_an_older_cluster_refuses_that_rename(tmp_path):
+    with (
+        sql_node(tmp_path / "n1", cluster_version_max=VERSION_12) as node,
+        closing(dbapi.connect(node.bound_address, tls="", emulate="sqlite3")) as db,
+    ):
+        with pytest.raises(sqlite3.NotSupportedError, match="foreign key of b"):
+            db.executescript(FAMILY + RENAME_FIRST)
+        assert column(db, "SELECT id FROM a") == [1]

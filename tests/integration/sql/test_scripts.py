@@ -136,8 +136,8 @@ def test_last_insert_rowid_belongs_to_the_connection_and_is_never_guessed(auto, 
 
 def test_a_legacy_rename_does_not_redirect_foreign_keys(auto):
     auto.executescript(f"{FAMILY} PRAGMA foreign_keys = OFF; PRAGMA legacy_alter_table = ON")
-    with pytest.raises(sqlite3.NotSupportedError, match="foreign key of ab"):
-        auto.execute("ALTER TABLE a RENAME TO old")
+    auto.execute("ALTER TABLE a RENAME TO old")
+    assert sorted(key[2] for key in auto.execute("PRAGMA foreign_key_list(ab)")) == ["a", "b"]
     assert not auto.in_transaction
 
 
