@@ -64,6 +64,7 @@ from replog.sqlite.statements import (
     keywords,
     may_have_keyword,
     may_recurse,
+    renames_table,
     split,
     target_table,
     write_verb,
@@ -612,7 +613,8 @@ class Database:
         if self._cluster_version < VERSION_13 or self._is_nested:
             return False
         if statement.change == "ALTER":  # the keys are stored unseen, so SQLite must have accepted them
-            is_hindered = sql.startswith(KEEPS_REFERENCES) or has_keyword(sql, _ADDS_KEY_WITH_DEFAULT)
+            is_legacy_rename = sql.startswith(KEEPS_REFERENCES) and renames_table(sql)
+            is_hindered = is_legacy_rename or has_keyword(sql, _ADDS_KEY_WITH_DEFAULT)
             return is_hindered and self._compile(sql) in ("", _KEY_WITH_DEFAULT)
         if statement.change == "DROP":
             return bool(keys.children and self._compile(sql))

@@ -71,6 +71,14 @@ def target_table(sql: str) -> str:
     return name_in(rest)
 
 
+def renames_table(sql: str) -> bool:
+    """Whether it is `ALTER TABLE ... RENAME TO`. This is a rule of cluster version 13."""
+    match [*islice(lazy_tokens(sql), 7)]:
+        case ["alter", "table", _, "rename", "to", *_] | ["alter", "table", _, ".", _, "rename", "to"]:
+            return True
+    return False
+
+
 def written_table(sql: str) -> str:
     """The table of any write, in lower case. This is a rule of cluster version 11."""
     words, previous = lazy_tokens(sql), ""

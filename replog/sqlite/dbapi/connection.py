@@ -21,7 +21,7 @@ from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi import conversion, schema_copy
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.dumps import is_maintenance
-from replog.sqlite.dbapi.emulation import LAST_ROWID, defers_keys, legacy_rename, renames_table, with_last_rowid
+from replog.sqlite.dbapi.emulation import LAST_ROWID, defers_keys, legacy_rename, with_last_rowid
 from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
@@ -29,7 +29,7 @@ from replog.sqlite.dbapi.transaction import ClientTransaction
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
-from replog.sqlite.statements import keywords, lazy_tokens, split, write_verb
+from replog.sqlite.statements import keywords, lazy_tokens, renames_table, split, write_verb
 from replog.text.loggers import named_logger
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
@@ -313,7 +313,7 @@ class Connection:
         self._was_ended_by_sql = False
         if self._transaction is not None:
             self._transaction.commit()
-            self._transaction = None
+            self._transaction, self._deferral = None, ""
             self._report_schema(is_complete=len(self._definitions) > 1)
 
     def rollback(self) -> None:
@@ -323,6 +323,7 @@ class Connection:
         if not self._is_in_script:
             self._definitions = []
         if transaction is not None:
+            self._deferral = ""
             transaction.unlock()  # first, since a cancelled task may not get past one request
             if self._has_released_writes:
                 _log.warning(_RELEASE_IS_NO_COMMIT)

@@ -47,10 +47,6 @@ def defers_keys(sql: str) -> bool:
     return bool(re.match(r"(?i)[\s;]*PRAGMA\s+(?:main\s*\.\s*)?defer_foreign_keys\b", keywords(sql)))
 
 
-def renames_table(sql: str) -> bool:
-    return bool(re.match(r"(?is)[\s;]*ALTER\s+TABLE\b.*\bRENAME\s+TO\b", keywords(sql)))
-
-
 def legacy_rename(sql: str, execute: Callable[[str, list[Any]], list[Any]], *, keys_off: bool) -> None:
     """Rename a table as under `PRAGMA legacy_alter_table`. The caller makes this atomic.
 

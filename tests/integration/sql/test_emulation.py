@@ -14,6 +14,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from replog.cluster_version import VERSION_12
 from replog.errors import ConfigError
 from replog.sqlite import dbapi
+from replog.sqlite.hidden_keys import KEEPS_REFERENCES
 from tests.integration.sql.conftest import column, sql_node
 
 FAMILY = """
@@ -227,3 +228,19 @@ def test_an_older_cluster_refuses_that_rename(tmp_path):
         with pytest.raises(sqlite3.NotSupportedError, match="foreign key of b"):
             db.executescript(FAMILY + RENAME_FIRST)
         assert column(db, "SELECT id FROM a") == [1]
+
+
+def test_the_keys_follow_a_renamed_column_whose_name_is_quoted(connect):
+    db = connect(emulate="sqlite3")
+    db.executescript("CREATE TABLE a (v UNIQUE); CREATE TABLE b (v REFERENCES a (v)); PRAGMA legacy_alter_table = ON")
+    db.execute('ALTER TABLE a RENAME "v" TO "w"')
+    db.execute(f"{KEEPS_REFERENCES}ALTER TABLE a RENAME w TO x")
+    assert column(db, """SELECT "to" FROM pragma_foreign_key_list('b')""") == ["x"]
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+def test_a_deferral_ends_with_a_transaction_that_has_not_written(end, connect):
+    db = connect(emulate="sqlite3")
+    db.executescript(f"{FAMILY} PRAGMA foreign_keys = ON; PRAGMA defer_foreign_keys = ON; BEGIN; {end}")
+    with pytest.raises(sqlite3.IntegrityError):
+        db.execute("INSERT INTO b VALUES (6)")
