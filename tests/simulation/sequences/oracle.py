@@ -256,7 +256,9 @@ class Oracle:
                 raise Violation("lost write", f"{what}, although the operator's source had some of them")
             self.exceptions.add("discarded by the operator")
             return
-        if shared and (number := last_command(missing)):
+        # Two recoveries that have both kept nothing share no write, but neither was founded anew.
+        are_related = shared or (last_command(history[:1]) and last_command(tip[:1]))
+        if are_related and (number := last_command(missing)):
             self.exceptions.add(self._old_cluster(name, history, number, what, is_settled=is_settled))
             missing = missing[: next(at for at, each in enumerate(missing) if each.startswith("#"))]
             if not missing or last_command(own):

@@ -48,6 +48,7 @@ REGRESSIONS = {
     "a wiped node of a restored pair never rejoins": "2: restore n1 n2, wipe n2",
     "a second cluster continues beside a survivor": "3: crash n3, wipe n1 n2",
     "one recovered node follows another": "2: recover n1 n2",
+    "the same, if neither has kept a write": "2: corrupt n1 n2, recover n1 n2",
     "a recovered node follows a removed one": "2/49: shrink n1, shorten n1, recover n1 n2",
     "only a node that it does not list can prove a rollback": "2/10248: grow n3, crash n2, truncate n1, rewind n1",
     "the same, after a second rollback": "2/11267: grow n3, flip n3, rollback n1 n3, rollback n1 n2",
