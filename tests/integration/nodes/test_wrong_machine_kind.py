@@ -148,6 +148,8 @@ def test_a_class_that_may_be_meant_to_take_over_gets_a_warning(right, tmp_path, 
     (tmp_path / "outcomes").unlink(missing_ok=True)  # a mark after the checkpoint would refuse the start
     with node_of(Table, tmp_path):
         assert f"seems to hold the data of {NAMES[right]}, but the node runs the class Table" in caplog.text
+    # After one tick the class has recorded its own outcomes, and going back needs `replog accept`.
+    (tmp_path / "outcomes").unlink(missing_ok=True)
     with node_of(right, tmp_path) as node:
         assert write(node, right) == 2
 
