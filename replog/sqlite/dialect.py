@@ -19,7 +19,7 @@ _LEVELS: Final = {
     "SERIALIZABLE": "DEFERRED",
     "IMMEDIATE": "IMMEDIATE",
     "READ COMMITTED": "READ COMMITTED",
-    "READ UNCOMMITTED": "READ COMMITTED",  # as in SQLite, where it matters only to a shared cache
+    "READ UNCOMMITTED": "READ UNCOMMITTED",
     "AUTOCOMMIT": None,
 }
 _OPTIONS: Final = {"emulate", "isolation_level", "foreign_keys", "tls", "timeout", "cluster_id"}

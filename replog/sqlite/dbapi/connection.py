@@ -38,7 +38,9 @@ if TYPE_CHECKING:
     from replog.blocking.node import Node
 
 _READ_COMMITTED: Final = "READ COMMITTED"
-_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED)
+_READ_UNCOMMITTED: Final = "READ UNCOMMITTED"
+"""It acts as `READ COMMITTED`. In SQLite too, it matters only to a shared cache."""
+_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED, _READ_UNCOMMITTED)
 _RELEASE_IS_NO_COMMIT: Final = (
     "rolled back the writes of a released savepoint, which sqlite3 would have committed at the RELEASE;"
     " to keep them, call commit() after it, or connect with emulate=sqlite3"
@@ -233,7 +235,7 @@ class Connection:
             return "DEFERRED" if self._is_always_in_transaction else None
         if self._emulates_sqlite3 and self._isolation_level is not None:
             return _READ_COMMITTED
-        return self._isolation_level
+        return _READ_COMMITTED if self._isolation_level == _READ_UNCOMMITTED else self._isolation_level
 
     @property
     def in_transaction(self) -> bool:

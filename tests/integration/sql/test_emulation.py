@@ -112,6 +112,7 @@ def test_the_levels_of_sqlalchemys_own_dialect_cause_no_conflict(level, node, au
     engine = engine_of(node, isolation_level=level)
     with engine.begin() as connection:
         assert connection.exec_driver_sql("SELECT count(*) FROM t").scalar() == 0
+        assert connection.get_isolation_level() == level
         auto.execute("INSERT INTO t (v) VALUES (1)")
         connection.exec_driver_sql("INSERT INTO t (v) VALUES (2)")
     engine.dispose()
