@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 _READ_COMMITTED: Final = "READ COMMITTED"
 _READ_UNCOMMITTED: Final = "READ UNCOMMITTED"
-"""It acts as `READ COMMITTED`. In SQLite too, it matters only to a shared cache."""
+"""This level acts as `READ COMMITTED`. SQLite also ignores it, except with a shared cache."""
 _LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED, _READ_UNCOMMITTED)
 _RELEASE_IS_NO_COMMIT: Final = (
     "rolled back the writes of a released savepoint, which sqlite3 would have committed at the RELEASE;"
@@ -64,7 +64,7 @@ class _SharedClient(ReplogClient):
         return thread
 
     def __del__(self) -> None:
-        """Its last connection closes it, so it deserves no warning."""
+        """Skip the warning for an unclosed client, since the finalizer closes this one."""
 
 
 _clients: Final = weakref.WeakValueDictionary[object, _SharedClient]()
