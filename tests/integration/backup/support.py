@@ -50,19 +50,31 @@ class Writer:
 
 
 async def shipped(node):
-    """Wait until the store has all that the leader `node` has applied."""
+    """Wait until the store has all that the leader `node` has applied.
+
+    With `NEVER`, no round of uploads is running or requested afterwards, so later writes stay out
+    of the store until the test asks for them.
+    """
     await node.read_barrier()
     index = node.applied_index
+    is_on_request = node.config.backup_interval_seconds == NEVER["backup_interval_seconds"]
 
     def is_uploaded():
+        tenure = node._shipper._tenure
+        if is_on_request and (tenure is None or not _is_between_rounds(tenure)):
+            return False
         if node.status().backup.index >= index:
             return True
-        # A new leader's only round may have begun before it applied the entries of its own term.
-        if node.config.backup_interval_seconds == NEVER["backup_interval_seconds"] and node._shipper._tenure:
-            node._shipper._tenure._is_due.set()
+        if is_on_request:
+            tenure._is_due.set()
         return False
 
     await until(is_uploaded)
+
+
+def _is_between_rounds(tenure):
+    """The uploading task waits for this event only while it sleeps."""
+    return bool(tenure._is_due._waiters) and not tenure._is_due.is_set()
 
 
 def notes_of(cluster):

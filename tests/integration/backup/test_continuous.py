@@ -383,7 +383,6 @@ async def test_a_snapshot_that_was_waiting_for_the_log_does_not_turn_a_gap_into_
     async with nodes(1, backup_to=tmp_path, **NEVER, **COMPACTING) as cluster:
         await shipped(node := await cluster.leader())
         tenure, writer = node._shipper._tenure, Writer()
-        await until(lambda: not tenure._is_due.is_set())
         for _ in range(4):
             await writer.write(node, 50, b"x" * 100)
         tenure._needs_snapshot = True
@@ -496,3 +495,20 @@ async def test_a_new_leader_leaves_a_copy_of_its_subfolder_alone(name: str, tmp_
 
     assert {*copy.rglob("*")} == files
     assert commands_at(backup.path) == commands_at(tmp_path) == commands
+
+
+async def test_a_write_waits_for_the_next_interval_even_if_the_store_is_slow(tmp_path, monkeypatch):
+    """Other tests rely on this to keep writes out of the store after `shipped`."""
+
+    def slowly(call):
+        return lambda *arguments: (time.sleep(0.1), call(*arguments))[1]
+
+    for name in ("children", "size"):
+        monkeypatch.setattr(FolderStore, name, slowly(getattr(FolderStore, name)))
+    async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
+        await shipped(node := await cluster.leader())
+        index = node.status().backup.index
+        await Writer().write(node)
+        await asyncio.sleep(0.5)
+
+        assert node.status().backup.index == index < node.applied_index

@@ -8,7 +8,7 @@ from replog import Node
 from replog.backup.folder import FolderStore
 from replog.errors import BackupStoreFailed
 from replog.node.backup import shipper
-from tests.integration.backup.support import COMPACTING, NEVER, PRIVATE, PUBLIC, Writer, a_moment, commands_at, shipped
+from tests.integration.backup.support import COMPACTING, NEVER, PRIVATE, PUBLIC, Writer, commands_at, shipped
 from tests.integration.backup.test_encrypted import OTHER_PUBLIC
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 
@@ -71,7 +71,6 @@ async def test_the_last_writes_do_not_wait_for_a_listing(
 
     async with nodes(size, backup_to=tmp_path, **NEVER) as cluster:
         await shipped(leader := await cluster.leader())
-        await a_moment()  # `shipped` may have requested another round
         commands = await Writer().write(leader, 3)
         with monkeypatch.context() as patch:
             patch.setattr(FolderStore, "files", time_out)
