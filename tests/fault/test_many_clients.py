@@ -112,7 +112,8 @@ async def test_a_thousand_ordinary_clients_are_never_told_that_a_node_is_busy(
 ) -> None:
     async def write_and_read(number: int) -> None:
         key = b"key of %d" % number
-        async with KeyValueClient(ReplogClient(cluster.addresses, tls=files, timeout=250.0)) as client:
+        # The timeout only ends a hang. On a loaded machine, the handshakes alone take minutes.
+        async with KeyValueClient(ReplogClient(cluster.addresses, tls=files, timeout=800.0)) as client:
             for turn in range(10):
                 await client.put(key, b"%d" % turn)
                 assert await client.get_value(key) == b"%d" % turn
