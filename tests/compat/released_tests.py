@@ -27,14 +27,7 @@ FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {
-    "tests/integration/sql/test_scripts.py::test_a_legacy_rename_does_not_redirect_foreign_keys": (
-        "with foreign keys off, it expects a refusal that SQLite does not give"
-    ),
-    "tests/integration/sql/test_unsupported.py::test_an_empty_parent_table_makes_a_child_writable_again": (
-        "with foreign keys off, it expects a refusal that SQLite does not give"
-    ),
-}
+EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""
 
 

@@ -26,6 +26,7 @@ RELEASES = (
     "fa7a3f99",
     "1f1225f5",
     "57788314",
+    "5bce2bf1",
 )
 """Add each new release here."""
 
