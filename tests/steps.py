@@ -80,6 +80,7 @@ STEPS = {
         "compose-guide": ["containers/"],
         "compose-application": ["containers/test_compose_application.py"],
         "memory-limits": ["containers/test_memory_limit.py", "containers/test_sql_memory.py"],
+        "systemd-guide": ["containers/test_systemd_guide.py"],
         "kubernetes-guide": ["deployment/"],
     },
 }

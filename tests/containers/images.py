@@ -88,25 +88,53 @@ def build_base_image(workdir: Path) -> None:
 
     Raises `NoImage`.
     """
-    if shutil.which("mmdebstrap") is None:
-        raise NoImage(f"{PULLED} cannot be pulled and mmdebstrap is not installed")
-    suite, mirror = debian_mirror()
-    files = str(workdir / "base.tar")
-    options = (
-        *("--quiet", "--mode=root", "--variant=minbase", "--include=python3,python3-venv,patroni,postgresql"),
-        *(f"--dpkgopt=path-exclude={unused}" for unused in _UNUSED),
-        "--dpkgopt=force-unsafe-io",
+    bootstrap(
+        BUILT,
+        workdir,
+        "--include=python3,python3-venv,patroni,postgresql",
         # Patroni makes the servers, and no image has a key in it.
         '--essential-hook=mkdir "$1"/etc/postgresql-common',
         '--essential-hook=echo create_main_cluster = false >"$1"/etc/postgresql-common/createcluster.conf',
         '--customize-hook=rm -f "$1"/etc/ssl/private/*',
         '--customize-hook=rm -r "$1"/usr/share/perl "$1"/usr/lib/*/perl',  # only packages needed it
     )
+
+
+def systemd_image(workdir: Path) -> str:
+    """Return an image of Debian with systemd and Python. Raises `NoImage`."""
+    image, debian = "replog-test-systemd", "debian:bookworm-slim"
+    packages = ("python3", "python3-venv", "procps", "systemd")
+    if succeeds("docker", "image", "inspect", image):
+        return image
+    if succeeds("docker", "pull", debian, seconds=120):
+        install = f"apt-get update && apt-get install -y --no-install-recommends {' '.join(packages)}"
+        (workdir / "Dockerfile").write_text(f"FROM {debian}\nRUN {install}\n")
+        run("docker", "build", "--tag", image, str(workdir), seconds=600)
+    else:
+        bootstrap(image, workdir, f"--include={','.join(packages)}")
+    return image
+
+
+def bootstrap(image: str, workdir: Path, *more: str) -> None:
+    """Build an image of Debian's minimal system, with `more` options for mmdebstrap.
+
+    Raises `NoImage`.
+    """
+    if shutil.which("mmdebstrap") is None:
+        raise NoImage(f"{PULLED} cannot be pulled and mmdebstrap is not installed")
+    suite, mirror = debian_mirror()
+    files = str(workdir / "base.tar")
+    options = (
+        *("--quiet", "--mode=root", "--variant=minbase"),
+        *(f"--dpkgopt=path-exclude={unused}" for unused in _UNUSED),
+        "--dpkgopt=force-unsafe-io",
+        *more,
+    )
     try:
         run("mmdebstrap", *options, suite, files, mirror, seconds=600)
     except AssertionError as error:
         raise NoImage(f"{PULLED} cannot be pulled, and Debian's packages cannot be had: {error}") from None
-    run("docker", "import", files, BUILT, seconds=300)
+    run("docker", "import", files, image, seconds=300)
     Path(files).unlink()
 
 
