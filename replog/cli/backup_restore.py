@@ -182,7 +182,8 @@ def restore(
         replaces = check_target(cluster, node, OS_FILE_SYSTEM, force=True)
         if check:
             try:
-                try_replay(plan, target, config, environment)
+                if try_replay(plan, target, config, environment):
+                    lines.append(f"check: {target.process.app} replays the backup")
             except TrialInconclusive as reason:
                 if replaces and (force or not dry_run):  # a dry run must predict the real one
                     raise NegativeAnswer(

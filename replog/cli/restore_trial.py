@@ -16,12 +16,14 @@ import os
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
+from replog.cli.output import print_warning
 from replog.config import MIB, NodeConfig
 from replog.errors import ApplicationOutdated, ConfigError, ReplogError, SnapshotCorrupt, StateMachineFailed
 from replog.filesystem import free_bytes
@@ -47,11 +49,12 @@ class TrialInconclusive(Exception):
     """The trial could not finish, for a reason that says nothing about the application's code."""
 
 
-def try_replay(plan: RestorePlan, target: Configuration, config: str | None, environment: Mapping[str, str]) -> None:
+def try_replay(plan: RestorePlan, target: Configuration, config: str | None, environment: Mapping[str, str]) -> bool:
     """Replay `plan` with the code of `target`, which was loaded from `config` and `environment`.
 
-    Raises `ApplicationOutdated` if that code cannot serve the backup, or else `TrialInconclusive`
-    if the trial cannot finish. The target's data is not touched, so its node may be running.
+    Returns False for a built-in service, which needs no trial. Raises `ApplicationOutdated` if the
+    code cannot serve the backup, or else `TrialInconclusive` if the trial cannot finish. The
+    target's data is not touched, so its node may be running.
     """
     if target.process.app in _SERVICE_CLASSES:  # there is no code of an application to try
         if plan.state_machine not in ("", _SERVICE_CLASSES[target.process.app]):
@@ -59,7 +62,7 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
                 f"the setting app does not name the backup's state machine, {plan.state_machine}; set REPLOG_APP to"
                 " what you pass to `replog serve`"
             )
-        return
+        return False
     data = Path(target.node.directory).absolute()
     # The system's temporary directory is often in memory. The name is fixed, so that the next trial
     # removes the files of one that was killed.
@@ -74,7 +77,7 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
         restore_node(replace(plan, _reader=_GuardedSource(plan._reader, space)), trial.cluster, trial.node)
         _run_child([sys.executable, "-P", "-m", __name__, str(directory), config or ""], environment, space)
         if (directory / _REPLAYED).exists():
-            return
+            return True
         if not (directory / _REFUSED).exists():
             raise TrialInconclusive("the temporary node has ended without a result")
         problem = (directory / _REFUSED).read_text(encoding="utf-8")
@@ -103,7 +106,7 @@ def _isolated(target: Configuration, directory: Path) -> Configuration:
 
 
 def _run_child(command: list[str], environment: Mapping[str, str], space: _Space) -> None:
-    with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as child:  # noqa: S603
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as child:  # noqa: S603
         try:
             while child.poll() is None:
                 space.check()
@@ -166,8 +169,27 @@ class _GuardedSource(RestoreSource):
 # -- the child process --
 
 
+def _end_with_parent(directory: Path) -> None:
+    """Remove the trial's files and end this process when the parent has ended, in whatever way.
+
+    A command that never returns would otherwise occupy a core beside a running node. The parent
+    holds the other end of standard input, and the application gets an empty input instead.
+    """
+    pipe = os.dup(0)
+    with open(os.devnull, "rb") as empty:
+        os.dup2(empty.fileno(), 0)
+
+    def wait() -> None:
+        os.read(pipe, 1)
+        shutil.rmtree(directory, ignore_errors=True)
+        os._exit(1)
+
+    threading.Thread(target=wait, name="replog-parent", daemon=True).start()
+
+
 async def _replay(directory: Path, config: str | None) -> None:
     """Write the verdict and end the process. A clean stop would write a snapshot for nothing."""
+    from replog.node.driver.watchdog import Watchdog
     from replog.security.authority import Authority
     from replog.server.process import make_node
 
@@ -181,6 +203,8 @@ async def _replay(directory: Path, config: str | None) -> None:
     except ConfigError as error:  # the application cannot be loaded
         (directory / _REFUSED).write_text(str(error), encoding="utf-8")
         return
+    # The node's own watchdog is silent, because logging is disabled.
+    Watchdog("the trial", lambda: node.applied_index, lambda text, *values: print_warning(text % values)).start()
     failure: BaseException | None
     try:
         await node.start()
@@ -207,5 +231,6 @@ def _is_fault_of_code(failure: BaseException) -> bool:
 
 
 if __name__ == "__main__":
+    _end_with_parent(Path(sys.argv[1]))
     logging.disable()  # the temporary node has the name of the real one, which may still be serving
     asyncio.run(_replay(Path(sys.argv[1]), sys.argv[2] or None))

@@ -3,8 +3,10 @@
 import asyncio
 import importlib.util
 import os
+import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -76,6 +78,7 @@ def script(tmp_path, monkeypatch):
         command = [program, *arguments]
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200)
 
+    run.environment = environment
     return run
 
 
@@ -162,4 +165,35 @@ def test_a_checked_restore_deletes_data_only_after_a_replay(script, tmp_path):
 
     (tmp_path / "sitecustomize.py").unlink()
 
-    assert "was deleted" in restore().stdout
+    restored = restore().stdout
+    assert "was deleted" in restored
+    assert "check: stock:Stock replays the backup" in restored
+
+
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize("ending", ["terminate", "kill"])
+def test_a_trial_that_hangs_says_where_and_ends_with_the_command(script, tmp_path, ending):
+    (tmp_path / "stock.py").write_text(STOCK.format("sum(0 for _ in iter(int, 1))"))
+    command = ["replog", "backup", "restore", "b.rbk", "--check", "--force", "--dry-run"]
+    options = {"cwd": tmp_path, "env": script.environment, "text": True, "start_new_session": True}
+
+    with subprocess.Popen(command, stderr=subprocess.PIPE, **options) as restore:
+        try:
+            warning = restore.stderr.readline()
+            getattr(restore, ending)()
+            restore.stderr.read()  # returns when the trial's process has ended too
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(restore.pid, signal.SIGKILL)
+
+    assert "the event loop has been stuck" in warning
+    assert "stock.py:10" in warning
+    assert not [*tmp_path.glob("data/*trial*")]
+
+
+def test_code_that_reads_standard_input_does_not_block_the_trial(script, tmp_path):
+    (tmp_path / "stock.py").write_text("import sys; sys.stdin.read()\n" + STOCK.format("count"))
+
+    done = script("backup", "restore", "b.rbk", "--check", "--force", "--dry-run", program="replog")
+
+    assert "replays the backup" in done.stdout, done.stderr

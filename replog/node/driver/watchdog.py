@@ -32,7 +32,11 @@ _FRAMES_MAX: Final = 40
 class Watchdog:
     """Watches the loop on which it was created, from `start` to `stop`."""
 
-    def __init__(self, node_id: NodeId, applied_index: Callable[[], Index]) -> None:
+    def __init__(
+        self, node_id: NodeId, applied_index: Callable[[], Index], warn: Callable[..., object] | None = None
+    ) -> None:
+        """`warn` replaces the logger. It gets a message template and its arguments."""
+        self._log = warn or logger.warning
         self._node_id = node_id
         self._applied_index = applied_index
         self._loop = asyncio.get_running_loop()
@@ -84,7 +88,7 @@ class Watchdog:
         # The logger truncates each argument, so every frame is an argument of its own.
         template = "%s: the event loop has been stuck for %.0f s%s; its stack, innermost call first: "
         template += ", ".join(["%s"] * len(places))
-        logger.warning(template, self._node_id, seconds, activity, *places)
+        self._log(template, self._node_id, seconds, activity, *places)
 
 
 def _current_frame(thread: int) -> FrameType | None:
