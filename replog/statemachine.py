@@ -651,6 +651,10 @@ class VersionedStateMachine(BuiltInStateMachine):
         logged, but may not be applied yet.
         """
 
+    def _replog_failed_migrations(self) -> Sequence[str]:
+        """Describe the migrations that the latest `announcement` left out, because they raised."""
+        return ()
+
     @abstractmethod
     def announce(self, news: bytes, time: Time) -> None:
         """Apply the leader's announcement of the members' versions. Called in log order."""

@@ -346,6 +346,9 @@ class ObjectMachine(VersionedStateMachine):
         news = self._announcements.next(self.versions, members, known, max(cluster_version, self.cluster_version))
         return encode(news) if news is not None else None
 
+    def _replog_failed_migrations(self) -> Sequence[str]:
+        return self._announcements.failures
+
     def announce(self, news: bytes, time: Time = 0) -> None:
         """Raises `IncompatibleSchema` if this code cannot hold the state from here on."""
         self._announce(msgspec.msgpack.decode(news, type=Announcement), time)

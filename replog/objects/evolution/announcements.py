@@ -55,11 +55,14 @@ class Announcements:
         self._code = code
         self._rehearsed: set[str] = set()
         """The objects whose migrations have succeeded on a copy."""
+        self.failures: list[str] = []
+        """Describes the migrations that failed on a copy in the latest call of `next`."""
 
     def next(
         self, versions: Versions, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int
     ) -> Announcement | None:
         """The announcement to log, or None if `versions` is up to date."""
+        self.failures = []
         commands: dict[NodeId, Commands] = {}
         schemas: dict[NodeId, Schema] = {}
         for node, advertised in known.items():
@@ -112,6 +115,7 @@ class Announcements:
                         lineage.migrated(stored, agreed.version, keeps_ints=versions.keeps_ints)
             except IncompatibleSchema as error:
                 logger.exception("%s stays at version %d: %s", name, stored.version, error.problems[0])
+                self.failures.append(" ".join(f"{name} stays at version {stored.version}: {error.problems[0]}".split()))
             else:
                 self._rehearsed.add(name)
                 due.append(name)

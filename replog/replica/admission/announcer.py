@@ -122,6 +122,8 @@ class Announcer:
             members = core.membership.nodes
             known = {node: self._commands[node] for node in members if node in self._commands}
             news = machine.announcement(members, known, min(version, self.required_version()))
+            for failure in machine._replog_failed_migrations():
+                self._application.failures.record("migration", failure)
             if news is not None:
                 self._log(VERSIONS + news)
         self._is_due = not is_settled or self._applier.applied_index < self._awaited

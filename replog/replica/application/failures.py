@@ -37,7 +37,7 @@ class Failures:
         """`what` failed with `error`, at `index` where there is one."""
         text = error if isinstance(error, str) else f"{type(error).__name__}: {readable(error)}"
         line = f"{what}{f' at index {index}' if index is not None else ''}: {' '.join(text.split())}"
-        self.by_hook[what] = self.by_hook.get(what, (0, ""))[0] + count, line
+        self.record(what, line, count=count)
         cause = error if isinstance(error, BaseException) else None
         if cause is not None:
             shorten(cause)
@@ -47,6 +47,10 @@ class Failures:
             # Given the exception itself, `logging` would call its `__bool__`.
             trace = (type(cause), cause, cause.__traceback__) if cause is not None and lines == 1 else None
             logger.warning("%s: %s%s", self._node_id, line, more, exc_info=trace)
+
+    def record(self, what: str, description: str, *, count: int = 1) -> None:
+        """Count a failure of `what` for the status and the metrics, without logging it."""
+        self.by_hook[what] = self.by_hook.get(what, (0, ""))[0] + count, description
 
     def slow(self, hook: str, where: str, seconds: float) -> None:
         """Log a slow call of `hook`."""
