@@ -39,8 +39,8 @@ class IncompatibleSchema(ApplicationOutdated):
     """
 
     def __init__(self, problems: Sequence[str]) -> None:
-        self.problems = tuple(problems)
-        super().__init__(". ".join(problems))
+        self.problems = tuple(dict.fromkeys(problems))  # several checks may find the same one
+        super().__init__(". ".join(self.problems))
 
 
 class ReplayDiverged(ApplicationOutdated):

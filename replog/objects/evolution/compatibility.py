@@ -455,10 +455,15 @@ def _alignments(old: Command, new: Command) -> int:
 def _wrong_version(lineage: ObjectLineage, version: int) -> str:
     name, oldest, newest = lineage.names[0], lineage.generations[-1].base, lineage.newest.schema.version
     if version < oldest:
-        return f"{name} is stored at version {version}, and the code lacks the migration to version {oldest}; keep it"
+        return (
+            f"{name} is stored at version {version}, and the code lacks the migration to version {oldest}; keep it"
+            " until the migration has run and this node has taken a snapshot since. To take one, stop the node"
+            " cleanly or run `replog snapshot take`, while it has the code with the migration"
+        )
     return (
         f"{name} was migrated to version {version}, but the code has version {newest}. Start the newer version of the"
-        f" application, or declare @replog.removed(migrations={version}) if you deleted its migrations"
+        f" application, or declare @replog.removed(migrations={version}) if you deleted its migrations. Every node"
+        " then needs a snapshot from after the migration"
     )
 
 

@@ -2,6 +2,7 @@
 
 import enum
 import functools
+import json
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta, timezone
 from random import Random
@@ -11,6 +12,7 @@ import pydantic
 import pytest
 
 import replog
+from replog.client.cluster_report import report_of
 from replog.errors import IncompatibleSchema, UnknownCall, UpgradePending
 from replog.objects import Counter, Queue
 from replog.testing.shell import run
@@ -348,6 +350,17 @@ async def test_a_new_cluster_skips_the_migrations_even_before_all_members_are_up
     await fleet.stop()
 
 
+def status_notes(fleet):
+    """Return the `!` lines of `replog status`."""
+    return "\n".join(report_of({name: json.loads(node.status().to_json()) for name, node in fleet.nodes.items()}).notes)
+
+
+def test_a_problem_that_was_found_twice_is_stated_once():
+    error = IncompatibleSchema(["Store is missing", "Shop is missing", "Store is missing"])
+
+    assert str(error) == "Store is missing. Shop is missing"
+
+
 @pytest.mark.long
 @virtual
 async def test_a_migration_that_fails_stops_no_node_and_can_be_corrected(caplog):
@@ -368,15 +381,17 @@ async def test_a_migration_that_fails_stops_no_node_and_can_be_corrected(caplog)
         await client.call(Store().put, "tea", 2.0)
         assert (await fleet.state())["Store"]["visits"] == 0
         assert "Store stays at version 1: the migration" in caplog.text
+        assert "Careless.invert to version 2 failed: ZeroDivisionError" in status_notes(fleet)
         await fleet.nodes["n1"].take_snapshot()
 
         await fleet.deploy(named_as("Store", Careful))
+        assert "migration" not in status_notes(fleet)
         assert (await fleet.state())["Store"]["visits"] == 1
 
         with pytest.raises(IncompatibleSchema, match=r"migrated to version 2.*removed\(migrations=2\)"):
             await fleet.deploy(Store, "n2")
         tidied = named_as("Store", replog.removed(migrations=2)(type("Tidied", (Store,), {})))
-        with pytest.raises(IncompatibleSchema, match="lacks the migration to version 2"):
+        with pytest.raises(IncompatibleSchema, match=r"lacks the migration to version 2.*replog snapshot take"):
             await fleet.deploy(tidied, "n2")
         await fleet.nodes["n1"].take_snapshot()
         await fleet.deploy(tidied, "n1")
