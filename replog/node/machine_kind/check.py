@@ -29,6 +29,7 @@ from replog.replica.sessions.format import VERSIONS
 from replog.statemachine import MachineKind
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage
+from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import EntryKind, Index
 
@@ -81,12 +82,13 @@ class KindCheck:
         if self._commands or self._found.first_index > 1:
             logger.warning(
                 "%s: %s seems to hold the data of %s, but the node runs %s. Unless that is intended, stop it now and"
-                " start it with %s",
+                " start it with %s. If that start is refused for other outcomes, run `replog accept %s`",
                 self._config.node_id,
                 self._config.directory,
                 stored.value,
                 self._running_name,
                 _HOW_TO_START.get(stored, _HOW_TO_START_A_CLASS),
+                quote(str(self._config.directory)),
             )
 
     def _may_ignore_data(self) -> bool:

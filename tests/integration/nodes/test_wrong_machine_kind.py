@@ -12,6 +12,7 @@ import pytest
 
 from replog import BytesSnapshot, ClusterConfig, CommandFailed, NodeConfig, ReplogError, StateMachine
 from replog.blocking import Node
+from replog.cli.main import run
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv import DiskKeyValueStore, KeyValueStore, commands
 from replog.objects import Counter
@@ -146,10 +147,16 @@ def test_each_wrong_kind_is_named_and_the_right_one_then_has_all_data(right, end
 def test_a_class_that_may_be_meant_to_take_over_gets_a_warning(right, tmp_path, caplog):
     fill(right, tmp_path, "checkpoint")
     (tmp_path / "outcomes").unlink(missing_ok=True)  # a mark after the checkpoint would refuse the start
-    with node_of(Table, tmp_path):
+    with node_of(Table, tmp_path) as node:
         assert f"seems to hold the data of {NAMES[right]}, but the node runs the class Table" in caplog.text
-    # After one tick the class has recorded its own outcomes, and going back needs `replog accept`.
-    (tmp_path / "outcomes").unlink(missing_ok=True)
+        outcomes, index = OutcomesFile(OS_FILE_SYSTEM, str(tmp_path)), node.read_barrier()
+        while all(mark.index < index for mark in outcomes.load()):
+            time.sleep(0.01)  # it records its outcomes at the next tick
+    assert f"`replog accept {tmp_path}`" in caplog.text
+    if right is DiskKeyValueStore:
+        with pytest.raises(ReplogError, match="replog accept"):
+            node_of(right, tmp_path).start()
+        assert run(["accept", str(tmp_path)]) == 0
     with node_of(right, tmp_path) as node:
         assert write(node, right) == 2
 
