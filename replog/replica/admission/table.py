@@ -403,7 +403,7 @@ def _has_forgotten(m: Contact) -> bool:
 
 
 def _differs_upto(m: Contact, index: Index) -> bool:
-    """Whether the peer has another entry than this node at `index`, or at its end if earlier.
+    """Whether the two logs hold different entries at `index`, or where the peer's shorter log ends.
 
     A rollback can bring back a tail that this leader had overwritten. The leader believes that the
     logs match there, so its next heartbeat would commit the stale entries.
