@@ -89,7 +89,8 @@ def test_a_backup_is_restored_on_old_and_new_servers(servers):
             for server in servers:
                 server("systemctl stop replog")
             plan = servers[0](f"replog backup restore /mnt/backups/orders --config {CONFIG} --force --dry-run")
-            point = {"--backup NAME --to-index INDEX": re.search(r"--backup \S+ --to-index \d+", plan)[0]}
+            name, index = re.search(r"--backup (\S+) --to-index (\d+)", plan).groups()
+            point = {"orders-20260301T020000Z-9f41c2": name, "--to-index 48211": f"--to-index {index}"}
             servers[-1]("rm -r /var/lib/replog")  # as on a new server
             for server in servers:
                 server(commands("deployment", "Restoring under systemd", point))
