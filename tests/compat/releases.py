@@ -27,6 +27,7 @@ RELEASES = (
     "1f1225f5",
     "57788314",
     "5bce2bf1",
+    "eb361df8",
 )
 """Add each new release here."""
 
