@@ -59,7 +59,8 @@ def code_remedy(needed_version: str, node: NodeId, directory: str) -> str:
     """The ways out if only the code version `needed_version` can rebuild the acknowledged state."""
     return (
         f"Nothing was changed. To keep the outcomes, restart the nodes with code version {needed_version} until the"
-        " cluster serves, and deploy again (if periodic snapshots are off, take one first)."
+        " cluster serves, and deploy again (if periodic snapshots are off, take one first). If that version hangs or"
+        " crashes, use it with only that fault fixed."
         f" {acceptance_remedy(node, directory)}"
     )
 

@@ -65,7 +65,7 @@ async def test_a_developer_accepts_an_edit_after_a_kill_and_the_next_kill_needs_
 async def test_a_single_node_keeps_its_outcomes_with_the_code_that_the_refusal_names(kind, options):
     async with Shops(kind, 1, **options) as cluster:
         cluster.kill("n1")
-        with pytest.raises(ReplayDiverged, match="restart the nodes with code version old"):
+        with pytest.raises(ReplayDiverged, match=r"restart the nodes with code version old.*only that fault fixed"):
             await cluster.deploy("fixed")
         await cluster.deploy("old")
         await cluster.ready()
