@@ -542,6 +542,14 @@ class BuiltInStateMachine(StateMachine):
         """
         return self.apply_batch(first_index, term, time, payloads)
 
+    def _replog_call_in_thread(self) -> tuple[int, object] | None:
+        """The id of the thread that is running a command or query off the event loop, if any.
+
+        The second value is the command's `Entry`, or another object that stands for the query. The
+        watchdog calls this from its own thread.
+        """
+        return None
+
     def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
         """Precompute for `advance` without changing state, until `is_over()`. False: call again."""
         return True

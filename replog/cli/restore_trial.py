@@ -204,7 +204,9 @@ async def _replay(directory: Path, config: str | None) -> None:
         (directory / _REFUSED).write_text(str(error), encoding="utf-8")
         return
     # The node's own watchdog is silent, because logging is disabled.
-    Watchdog("the trial", lambda: node.applied_index, lambda text, *values: print_warning(text % values)).start()
+    Watchdog(
+        "the trial", lambda: node.applied_index, node.state_machine, lambda text, *values: print_warning(text % values)
+    ).start()
     failure: BaseException | None
     try:
         await node.start()

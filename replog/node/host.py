@@ -97,7 +97,8 @@ class Host:
         await transport.start(owner.receive, owner.peer_lost, owner.peer_down)
         ticker.start(owner.on_tick)
         if self._clock is time.monotonic:  # a thread has no place in virtual time
-            self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index)
+            machine = owner.replica.application.state_machine
+            self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index, machine)
             self._watchdog.start()
 
     async def stop(self) -> None:

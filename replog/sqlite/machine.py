@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
-from threading import Lock
+from threading import Lock, get_ident
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
 from replog.cluster_version import VERSION_2
@@ -79,6 +79,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     __measuring: Future[None] | None = None
     _failure: LocalFailure | None = None
     __stall: _Stall | None = None
+    __running: tuple[int, object] | None = None
     _replog_kind = MachineKind.SQLITE
     _replog_sqlite_version = sqlite3.sqlite_version
     _replog_meter: MemoryMeter | None = None
@@ -128,6 +129,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
     def _is_cancelled(self) -> bool:
         return self._failure is not None or clock.monotonic() > self._deadline
+
+    def _replog_call_in_thread(self) -> tuple[int, object] | None:
+        return self.__running
 
     # -- commands --
 
@@ -196,8 +200,11 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return self._submit(partial(transaction.apply, entries, self._cluster_version))
 
     def _execute(self, entry: Entry, db: Database) -> bytes:
-        db._random = entry
-        return _as_bytes("execute", self.execute(db, entry))
+        db._random, self.__running = entry, (get_ident(), entry)
+        try:
+            return _as_bytes("execute", self.execute(db, entry))
+        finally:
+            self.__running = None
 
     # -- queries --
 
@@ -217,7 +224,11 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
     def _read(self, request: bytes) -> bytes:
         def work(db: Database) -> bytes:
-            return _as_bytes("read", self.read(db, request))
+            self.__running = get_ident(), object()
+            try:
+                return _as_bytes("read", self.read(db, request))
+            finally:
+                self.__running = None
 
         return self._replog_contain(partial(self._replog_call, work, self.query_seconds_max))
 

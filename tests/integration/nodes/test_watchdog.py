@@ -19,6 +19,7 @@ import pytest
 from replog import BytesSnapshot, ClusterConfig, Entry, Node, NodeConfig, SnapshotWriter, StateMachine
 from replog.node.driver import watchdog
 from replog.node.driver.watchdog import Watchdog
+from replog.sqlite import SQLiteStateMachine
 from replog.testing import cluster
 
 POLL_SECONDS = 0.01
@@ -31,7 +32,7 @@ class Warnings(logging.Handler):
         self.has_seen_command = threading.Event()
 
     def emit(self, record: logging.LogRecord) -> None:
-        if "has been stuck" in (line := record.getMessage()):
+        if "innermost call first" in (line := record.getMessage()):
             self.lines.append(line)
             if "first: wait (" in line and f"apply ({__file__}:" in line:
                 self.has_seen_command.set()
@@ -52,6 +53,26 @@ class Hanging(StateMachine):
 
     def restore(self, source: BinaryIO) -> None:
         source.read()
+
+
+class HangingDatabase(SQLiteStateMachine):
+    """A command or a query blocks until `warnings` has a line about it, unless it is b"quick"."""
+
+    def __init__(self, warnings: Warnings) -> None:
+        self.warnings = warnings
+
+    def execute(self, db, entry):
+        self.read(db, entry.payload)
+        return b"%d" % entry.index
+
+    def read(self, db, request):
+        deadline = time.monotonic() + 5
+        while request != b"quick" and not self.reports() and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        return b""
+
+    def reports(self):
+        return [each for each in self.warnings.lines if "has been running" in each and f"read ({__file__}:" in each]
 
 
 @pytest.fixture
@@ -94,6 +115,31 @@ def test_a_command_that_hangs_is_logged_with_its_index_and_without_its_data(
     assert f"applying the log from index {index};" in line
     assert "confidential" not in line
     assert watchdogs() <= before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["command", "query"])
+def test_a_hang_in_the_thread_of_a_sqlite_machine_is_logged_until_it_ends(warnings, tmp_path, monkeypatch, kind):
+    monkeypatch.setattr(watchdog, "_POLLS_BETWEEN_WARNINGS", 20)
+    machine = HangingDatabase(warnings)
+
+    async def hang():
+        members = ClusterConfig(cluster_id="test", initial_members={"n1": "127.0.0.1:1"})
+        config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address="127.0.0.1:0")
+        async with Node(members, config, machine) as node:
+            await node.propose(b"quick", timeout=30)
+            result = await (node.propose if kind == "command" else node.query)(b"confidential", timeout=30)
+            await asyncio.sleep(10 * POLL_SECONDS)
+            count = len(warnings.lines)
+            await asyncio.sleep(50 * POLL_SECONDS)
+            return result, [each for each in warnings.lines[count:] if "has been running" in each]
+
+    result, later = asyncio.run(hang())
+
+    subject = f"the command at index {int(result)}" if kind == "command" else "a query"
+    assert [each for each in machine.reports() if each.startswith(f"n1: {subject} has been running for ")]
+    assert "confidential" not in "".join(warnings.lines)
+    assert not later
 
 
 def test_a_stall_outside_a_command_is_logged_once_and_without_an_index(warnings: Warnings) -> None:
