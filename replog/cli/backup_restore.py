@@ -18,7 +18,7 @@ from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, Form, ProgressLine, emit, print_result, print_warning, say
 from replog.cli.restore_trial import TrialInconclusive, try_replay
-from replog.errors import ConfigError
+from replog.errors import ApplicationOutdated, ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
 from replog.restore import RestorePlan, plan_restore, restore_node
@@ -184,6 +184,10 @@ def restore(
             try:
                 if try_replay(plan, target, config, environment):
                     lines.append(f"check: {target.process.app} replays the backup")
+            except ApplicationOutdated:
+                for note in plan.notes:  # one may name an earlier point that this code can restore
+                    say(note, stderr=True)
+                raise
             except TrialInconclusive as reason:
                 if replaces and (force or not dry_run):  # a dry run must predict the real one
                     raise NegativeAnswer(

@@ -191,6 +191,79 @@ def test_a_trial_that_hangs_says_where_and_ends_with_the_command(script, tmp_pat
     assert not [*tmp_path.glob("data/*trial*")]
 
 
+BANK = """
+import time
+from replog.sqlite import SQLiteStateMachine
+
+class Bank(SQLiteStateMachine):
+    def execute(self, db, entry):
+        time.sleep({})
+        return b""
+"""
+ECHO = """
+import replog
+
+class Echo(replog.StateMachine):
+    def apply(self, entry):
+        return {}
+
+    def snapshot(self):
+        return replog.BytesSnapshot(b"")
+
+    def restore(self, source):
+        source.read()
+"""
+
+
+def back_up_one_command(directory, source, name):
+    """Write `one.rbk`, a backup of `name` in `source`, with a command after its snapshot."""
+    exec(source, module := {"__name__": "stock"})
+
+    async def back_up():
+        cluster = replog.ClusterConfig(initial_members={"node1": "127.0.0.1:1"})
+        config = replog.NodeConfig(
+            node_id="node1", data_dir=str(directory / "one"), bind_address="127.0.0.1:0", code_version="1"
+        )
+        async with replog.Node(cluster, config, module[name]()) as node:
+            await node.propose(b"first")
+            await node.take_snapshot()
+            await node.propose(b"second")
+            await node.create_backup(directory / "one.rbk")
+
+    asyncio.run(back_up())
+
+
+@pytest.mark.timeout(120)
+def test_a_trial_says_where_a_sqlite_command_hangs(script, tmp_path):
+    back_up_one_command(tmp_path, BANK.format(0), "Bank")
+    (tmp_path / "stock.py").write_text(BANK.format(20))
+    command = ["replog", "backup", "restore", "one.rbk", "--check", "--force", "--dry-run"]
+    options = {"cwd": tmp_path, "env": script.environment | {"REPLOG_APP": "stock:Bank"}, "text": True}
+
+    with subprocess.Popen(command, stderr=subprocess.PIPE, **options) as restore:
+        warning = next((line for line in restore.stderr if "has been running" in line), "")
+        restore.kill()
+        restore.stderr.read()
+
+    assert "the trial: the command at index" in warning
+    assert "stock.py:7" in warning
+
+
+def test_a_failed_trial_shows_the_warnings_of_the_plan(script, tmp_path):
+    """They say which code is needed, and which earlier point can be verified."""
+    back_up_one_command(tmp_path, ECHO.format("entry.payload"), "Echo")
+    (tmp_path / "stock.py").write_text(ECHO.format("b'other'"))
+    script.environment["REPLOG_APP"] = "stock:Echo"
+    command = ["backup", "restore", "one.rbk", "--force", "--dry-run"]
+    warnings = {line for line in script(*command, program="replog").stdout.splitlines() if line.startswith("!")}
+
+    refused = script(*command, "--check", program="replog")
+
+    assert "cannot serve that point" in refused.stderr
+    assert warnings
+    assert warnings <= {*refused.stderr.splitlines()}
+
+
 def test_code_that_reads_standard_input_does_not_block_the_trial(script, tmp_path):
     (tmp_path / "stock.py").write_text("import sys; sys.stdin.read()\n" + STOCK.format("count"))
 
