@@ -12,10 +12,10 @@ from replog import ReplogClient
 from tests import ROOT
 
 
-def commands(page, heading, replacements=None):
-    """The first shell block under `heading`, with its example values replaced."""
+def commands(page, heading, replacements=None, position=0):
+    """The shell block at `position` under `heading`, with its example values replaced."""
     text = (ROOT / f"docs/{page}.md").read_text()
-    block = re.search(rf"^#+ {heading}\n.*?```sh\n(.*?)```", text, re.MULTILINE | re.DOTALL)[1]
+    block = re.findall(r"```sh\n(.*?)```", re.split(rf"(?m)^#+ {heading}\n", text)[1], re.DOTALL)[position]
     for example, value in (replacements or {}).items():
         assert example in block
         block = block.replace(example, value)

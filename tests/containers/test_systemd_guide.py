@@ -86,14 +86,22 @@ def test_a_backup_is_restored_on_old_and_new_servers(servers):
             server.wait_ready()
         with load.paused():
             wait_for(lambda: servers.replog("status"), is_backed_up)
-            for server in servers:
-                server("systemctl stop replog")
             plan = servers[0](f"replog backup restore /mnt/backups/orders --config {CONFIG} --force --dry-run")
             name, index = re.search(r"--backup (\S+) --to-index (\d+)", plan).groups()
-            point = {"orders-20260301T020000Z-9f41c2": name, "--to-index 48211": f"--to-index {index}"}
+            members = ",".join(f"{each.node_id}={each.address}" for each in servers)
+            values = {
+                "orders-20260301T020000Z-9f41c2": name,
+                "--to-index 48211": f"--to-index {index}",
+                "n1=10.1.0.1:7000,n2=10.1.0.2:7000,n3=10.1.0.3:7000": members,
+            }
+            trial, restore = (commands("deployment", "Restoring under systemd", values, each) for each in (0, 1))
+            for step in (trial, "systemctl stop replog"):
+                for server in servers:
+                    server(step)
             servers[-1]("rm -r /var/lib/replog")  # as on a new server
-            for server in servers:
-                server(commands("deployment", "Restoring under systemd", point))
+            for step in (restore, "systemctl start replog"):
+                for server in servers:
+                    server(step)
             servers.wait_ready()
 
     assert "epoch 1" in servers.replog("status")
