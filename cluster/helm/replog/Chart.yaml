@@ -2,6 +2,6 @@ apiVersion: v2
 name: replog
 description: A Raft cluster that serves etcd's v3 API or your own replicated state machine
 type: application
-version: 0.15.1
-appVersion: "0.15.1"
+version: 0.15.2
+appVersion: "0.15.2"
 kubeVersion: ">=1.27.0-0"
