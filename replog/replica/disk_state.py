@@ -66,6 +66,7 @@ def load_disk_state(storage: Storage, application: Application) -> None:
     can_rebuild = base is not None or found.first_index == 1
     if not can_rebuild and _is_alone(found):
         raise CommittedEntriesLost(_without_peers(cause, found, files))
+    is_expected = files is not None and files.is_invalid and _is_just_restored(found)
     if problem and files is not None:
         application.discard(files.path)
         files.emptied()
@@ -75,7 +76,7 @@ def load_disk_state(storage: Storage, application: Application) -> None:
         application.cluster_version, application.is_state_missing = newest.cluster_version, True
         application.start_problem = f"{cause}; fetching a snapshot from another member"
         return
-    if cause:
+    if cause and not is_expected:
         application.start_problem = f"{cause}; rebuilding the state from this node's snapshot and log"
     if base is not None:
         with storage.open_snapshot(base) as body:
@@ -132,6 +133,15 @@ def _term_at(found: Recovered, index: Index) -> Term | None:
     if not found.first_index <= index <= found.last_index:
         return None
     return next(term for first, term in reversed(found.terms) if first <= index)
+
+
+def _is_just_restored(found: Recovered) -> bool:
+    """Whether the log ends with the entries that a restore has written, in a term of their own.
+
+    The files of the previous cluster are then discarded as a matter of course, which is no repair.
+    """
+    own_from = next((index for index, each in found.memberships if each.restored_at), None)
+    return own_from is not None and found.terms[-1][0] == own_from
 
 
 def _is_alone(found: Recovered) -> bool:

@@ -82,6 +82,26 @@ def test_a_partitioned_leader_serves_no_stale_read_and_loses_no_update(conflicts
 
 
 @pytest.mark.long
+def test_files_that_a_restore_has_outdated_are_discarded_without_a_report_of_corruption(tmp_path):
+    cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
+    config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address="127.0.0.1:0", preallocate=False)
+    with Node(cluster, config, SQLService()) as node, closing(dbapi.connect(node)) as db:
+        db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES ('kept')")
+        node.create_backup(tmp_path / "sql.rbk")
+        db.executescript("INSERT INTO t VALUES ('undone')")
+    restore_node(plan_restore(tmp_path / "sql.rbk"), cluster, config, force=True)
+
+    def start():
+        with Node(cluster, config, SQLService()) as node, closing(dbapi.connect(node)) as db:
+            assert column(db, SLOW) == ["kept"]
+            return [each.kind for each in node.status().repairs]
+
+    assert start() == []
+    (tmp_path / "n1/state_machine.invalid").touch()  # as after corruption
+    assert start() == ["state_rebuilt"]
+
+
+@pytest.mark.long
 def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_path):
     ca, backup = Authority(tmp_path), tmp_path / "sql.rbk"
     with (
