@@ -101,6 +101,12 @@ class Host:
             self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index, machine)
             self._watchdog.start()
 
+    @property
+    def slow_call(self) -> str:
+        """Describes a command or query that keeps the state machine's thread busy; else empty."""
+        finding = self._watchdog.slow_call if self._watchdog is not None else ""
+        return finding and f"{finding}, and later commands wait for it. This node's log shows where it is"
+
     async def stop(self) -> None:
         """Finish the last write, and close all connections. The workers are still needed."""
         if self._watchdog is not None:

@@ -51,7 +51,7 @@ from replog.replica.pending import Interrupted
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
-from replog.storage.repairs import ScrubReport
+from replog.storage.repairs import Repair, ScrubReport
 from replog.types import EntryId, Index, NodeId, OrderedCommand, Page, SnapshotMeta, Term, Time
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
@@ -619,6 +619,8 @@ class Node(ObjectAccess):
         status = describe(owner, endpoints.transport, endpoints.certificates)
         if self._joiner.waiting_for:
             status = replace(status, bootstrap_pending=self._joiner.waiting_for)
+        if self._host is not None and (slow_call := self._host.slow_call):
+            status = replace(status, repairs=(*status.repairs, Repair(kind="slow_call", text=slow_call)))
         return status if self._shipper is None else replace(status, backup=self._shipper.status())
 
     def not_ready_reason(self) -> str:

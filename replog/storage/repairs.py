@@ -60,7 +60,7 @@ class Repair:
     """One repair, with advice for the operator in `text`."""
 
     kind: str
-    """A value of `RepairKind`, or `state_kept`."""
+    """A value of `RepairKind`, or `state_kept` or `slow_call`, which are listed while they last."""
     text: str
 
 

@@ -50,6 +50,8 @@ class Watchdog:
         self._call: tuple[int, object] | None = None
         """What the state machine's thread was running at the latest poll."""
         self._call_polls = 0
+        self.slow_call = ""
+        """Names that call once it has run for long enough to be logged; otherwise empty."""
         self._loop = asyncio.get_running_loop()
         self._loop_thread = threading.get_ident()
         self._has_answered = True
@@ -67,6 +69,7 @@ class Watchdog:
         self._stopping.set()
         if self._thread.is_alive():
             self._thread.join()
+        self.slow_call = ""
 
     def _watch(self) -> None:
         missed = 0
@@ -92,10 +95,14 @@ class Watchdog:
         call = self._machine._replog_call_in_thread() if self._machine is not None else None
         self._call_polls = self._call_polls + 1 if call is self._call else 0
         self._call = call
-        if call is not None and self._call_polls % _POLLS_BETWEEN_WARNINGS == _POLLS_BEFORE_WARNING:
-            thread, work = call
-            subject = f"the command at index {work.index}" if isinstance(work, Entry) else "a query"
-            self._report(f"{subject} has been running for {self._call_polls * _POLL_SECONDS:.0f} s", _stack(thread))
+        if call is None or self._call_polls < _POLLS_BEFORE_WARNING:
+            self.slow_call = ""
+            return
+        thread, work = call
+        subject = f"the command at index {work.index}" if isinstance(work, Entry) else "a query"
+        self.slow_call = f"{subject} has been running for {self._call_polls * _POLL_SECONDS:.0f} s"
+        if self._call_polls % _POLLS_BETWEEN_WARNINGS == _POLLS_BEFORE_WARNING:
+            self._report(self.slow_call, _stack(thread))
 
     def _warn(self, seconds: float) -> None:
         stack = _stack(self._loop_thread)

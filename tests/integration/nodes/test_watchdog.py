@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import os
 import signal
@@ -17,6 +18,7 @@ from typing import BinaryIO
 import pytest
 
 from replog import BytesSnapshot, ClusterConfig, Entry, Node, NodeConfig, SnapshotWriter, StateMachine
+from replog.client.cluster_report import report_of
 from replog.node.driver import watchdog
 from replog.node.driver.watchdog import Watchdog
 from replog.sqlite import SQLiteStateMachine
@@ -139,6 +141,45 @@ def test_a_hang_in_the_thread_of_a_sqlite_machine_is_logged_until_it_ends(warnin
     subject = f"the command at index {int(result)}" if kind == "command" else "a query"
     assert [each for each in machine.reports() if each.startswith(f"n1: {subject} has been running for ")]
     assert "confidential" not in "".join(warnings.lines)
+    assert not later
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["command", "query"])
+def test_the_status_names_a_sqlite_call_for_as_long_as_it_hangs(warnings, tmp_path, kind):
+    released = threading.Event()
+
+    class Blocked(SQLiteStateMachine):
+        def execute(self, db, entry):
+            return self.read(db, entry.payload)
+
+        def read(self, db, request):
+            released.wait(30 if request else 0)
+            return b""
+
+    async def notes(node, *, are_expected):
+        for _ in range(1000):
+            report = report_of({"127.0.0.1:1": json.loads(node.status().to_json())})
+            if bool(found := [each for each in report.notes if "has been running" in each]) == are_expected:
+                break
+            await asyncio.sleep(POLL_SECONDS)
+        return found
+
+    async def hang():
+        members = ClusterConfig(cluster_id="test", initial_members={"n1": "127.0.0.1:1"})
+        config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address="127.0.0.1:0")
+        async with Node(members, config, Blocked()) as node:
+            await node.propose(b"", timeout=30)
+            call = asyncio.ensure_future((node.propose if kind == "command" else node.query)(b"x", timeout=60))
+            during, counts = await notes(node, are_expected=True), node.status().repair_counts
+            released.set()
+            await asyncio.gather(call, return_exceptions=True)
+            return during, counts, await notes(node, are_expected=False)
+
+    [note], counts, later = asyncio.run(hang())
+
+    assert note.startswith("n1: the command at index " if kind == "command" else "n1: a query ")
+    assert not counts
     assert not later
 
 
