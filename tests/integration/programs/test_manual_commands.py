@@ -172,14 +172,15 @@ def test_commands_for_a_running_cluster(name, cluster, lines, run, monkeypatch):
             r"10\.0\.0\.2:7000": cluster.addresses[1],
             r"(s3:/|/mnt)?/backups/\S*|SOURCE|DEST": "backups/",
             r"age1\.\.\.": recipient,
-            r"/etc/replog/node\.toml": "node.toml",
+            r"/etc/replog/node\.toml|replog\.toml": "node.toml",
+            r"orders-\d+T\d+Z-\w+": "first.rbk",
             r"\[NODE\]|NODE": "n1",
             "rehearsal": "data",
         }
         if name.startswith("backup"):
             for variable, value in configure().items():
                 monkeypatch.setenv(variable, value)
-            values[r"a=10\.1\.0\.1:7000,\S+"] = os.environ["REPLOG_INITIAL_MEMBERS"]
+            values[r"(a|n1)=10\.1\.0\.1:7000,\S+"] = os.environ["REPLOG_INITIAL_MEMBERS"]
             encrypted = f"--recipient {recipient}" if "--identity" in line else ""
             run("kv put key value")
             values["48211"] = json.loads(run(f"backup create backups/first.rbk --json {encrypted}"))["index"]
