@@ -28,6 +28,7 @@ RELEASES = (
     "57788314",
     "5bce2bf1",
     "eb361df8",
+    "b4bb88dc",
 )
 """Add each new release here."""
 
