@@ -112,7 +112,7 @@ wait_for_voter() { wait_until is_voter "$1" "a voter" 2; } # NODE. One crash mus
 # The commands of replog advise someone who handles one node by hand. Here the script takes those steps.
 without_advice() { # COMMAND...
     output=$("$@") || { printf '%s\n' "$output" && return 1; }
-    printf '%s\n' "$output" | sed -e 's/\. Start the node, and .*//' \
+    printf '%s\n' "$output" | sed -e 's/\. Start the node, and .*//' -e '/^done: start /d' \
         -e '/^restore the other nodes /d; /^the data in that directory /d; /^dry run: /d; /^restored; /d; /^$/d'
 }
 
@@ -129,9 +129,14 @@ set_members() { # NODE...
     unlock 'node*'
 }
 
+reset_node() { # NODE
+    echo "== $1"
+    without_advice offline "$1" reset $data --yes
+}
+
 reset_all_but() { # NODE
     for node in $five; do
-        [ "$node" = "$1" ] || without_advice offline "$node" reset $data --yes
+        [ "$node" = "$1" ] || reset_node "$node"
     done
 }
 
@@ -172,7 +177,7 @@ scale() {
     else
         set_members $three
         compose rm --stop --force node4 node5
-        for node in node4 node5; do without_advice offline $node reset $data --yes; done
+        for node in node4 node5; do reset_node $node; done
     fi
 }
 
@@ -348,7 +353,7 @@ recover)
     stop_for_recovery
     offline "$2" recover $data >/dev/null # naming an empty node locks nothing
     lock
-    offline "$2" recover $data --yes
+    without_advice offline "$2" recover $data --yes
     reset_all_but "$2"
     continue_from "$2"
     ;;

@@ -23,6 +23,8 @@ case "$*" in
     *"replog status") grep -q "up --detach" calls ;;
     *healthcheck*) echo '{"voters":["node1","node2","node3","node4","node5"]}' ;;
     *"member list"*) echo '{"voters":["node1","node2","node3"],"learners":["node4"]}' ;;
+    *" recover "*--yes) echo "term 7"; echo "done: start $8 again, wipe the others' directories" ;;
+    *" reset "*) echo "/var/lib/replog: reset" ;;
     *"--entrypoint test"*) [ ! -e "data-${10}" ] ;;
 esac
 """
@@ -93,6 +95,14 @@ def test_the_other_nodes_stay_locked_until_they_are_members(run, tmp_path, finis
     assert locked_nodes(tmp_path) == "2345"
     assert run(finish)[0].returncode == 0
     assert locked_nodes(tmp_path) == ""
+
+
+def test_a_recovery_names_the_nodes_that_it_resets_and_does_not_ask_for_that(run):
+    done, _ = run("recover node2 --yes")
+
+    assert "term 7" in done.stdout
+    assert "wipe" not in done.stdout
+    assert re.findall(r"== node(\d)\n/var/lib/replog: reset", done.stdout) == list("1345")
 
 
 def test_a_restore_ends_if_the_node_keeps_stopping(run, tmp_path):
