@@ -73,7 +73,7 @@ def project(built, tmp_path_factory):
     images.succeeds("docker", "image", "rm", IMAGE)
 
 
-def test_from_a_class_to_a_restore(project):
+def test_from_a_class_to_a_restore(project, tmp_path):
     def follow(heading, replacements=None):
         return project.shell(commands("compose", heading, replacements))
 
@@ -114,6 +114,27 @@ def test_from_a_class_to_a_restore(project):
     wait_for(lambda: project.shell(dry_run))
     wait_for(lambda: follow("Find the mistake"), lambda found: "Visits.add(" in found)
     follow("Restore the backup", {"2026-03-01T14:30:00Z": moment})
+    assert wait_for(lambda: fetch(web)) == kept
+
+    with traffic(f"{web}/replacement"):
+        project.shell(commands("deployment", "Replacing a node's data"))
+        project.wait_healthy("node3")
+        wait_for(lambda: project.replog("node3", "status"), lambda status: "failures tolerated now: 1" in status)
+    check_a_new_host(project, web, tmp_path / "offsite")
+
+
+def check_a_new_host(project, web, copy):
+    fetch(f"{web}/last-visit", "POST")
+    kept = fetch(web)
+    search = commands("compose", "Find the mistake", {"mistake": "last-visit"})
+    wait_for(lambda: project.shell(search), lambda found: "Visits.add(" in found)
+    offsite = {"/mnt/offsite/replog": str(copy)}
+    project.shell(commands("deployment", "Continuous backup", offsite, position=1))
+    project("down", "--volumes")
+
+    with_key = {"restore /backups": "restore /backups --identity backup.key"}
+    project.shell(commands("deployment", "Restoring on a new host", offsite | with_key))
+
     assert wait_for(lambda: fetch(web)) == kept
 
 
