@@ -35,7 +35,9 @@ VERSION_12: Final = 12
 """A SQL database may hold rows that lack their parent (`replog.sqlite.foreign_keys`)."""
 VERSION_13: Final = 13
 """No foreign key hinders a SQL statement while keys are off (`replog.sqlite.hidden_keys`)."""
-NEWEST_VERSION: Final = VERSION_13
+VERSION_14: Final = 14
+"""The format of release 0.16.0, whose rules may change until that release."""
+NEWEST_VERSION: Final = VERSION_14
 """The newest one that this release supports."""
 
 

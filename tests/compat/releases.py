@@ -29,8 +29,9 @@ RELEASES = (
     "5bce2bf1",
     "eb361df8",
     "b4bb88dc",
+    "270eda3a",
 )
-"""Add each new release here."""
+"""Add each numbered version here."""
 
 
 def release_id(commit):
