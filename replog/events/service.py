@@ -15,6 +15,7 @@ from zlib import crc32
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
+from replog.cluster_version import VERSION_2, VERSION_14
 from replog.errors import AlreadyCommitted, ConfigError, LeaseLost, LocalFailure, VersionConflict
 from replog.events import protocol, snapshot
 from replog.events.head import BLOCK_BYTES, BLOCK_MS, Block, ConsumerState, Epoch, Head
@@ -51,6 +52,7 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
 
     def __init__(self) -> None:
         self._head = Head()
+        self._cluster_version: int = VERSION_2
         self._opened: Store | None = None
         self._versions: dict[str, int] = {}
         """A cache of the versions of streams. It always has those with a consumer."""
@@ -60,6 +62,10 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         """What a query has met. Only `needs_checkpoint` can stop the node with it."""
 
     # -- commands ---------------------------------------------------------------------------------
+
+    def set_cluster_version(self, version: int) -> None:
+        """Select the rules for the following entries."""
+        self._cluster_version = version
 
     def apply(self, entry: Entry) -> bytes:
         """Apply a command of `replog.events.protocol`."""
@@ -238,6 +244,16 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         if consumer.holder is not None:
             consumer.holder = _NOBODY
         return True
+
+    def after_recovery(self, floor: int) -> None:  # noqa: ARG002 - positions are told apart by their `Epoch`
+        """Void every hold, as a reset does.
+
+        A holder may be ahead of the restored position. Its next commit would cover the records in
+        between, whose output was undone.
+        """
+        if self._cluster_version >= VERSION_14:
+            for consumer in self._holders():
+                consumer.holder = _NOBODY
 
     def _held(self, name: str, holder: int) -> ConsumerState:
         consumer = self._head.consumers.get(name)

@@ -14,6 +14,7 @@ import pytest
 from replog.events import EventLogService, Record, head, index, protocol
 from replog.types import Entry, EntryKind
 from tests import ROOT
+from tests.unit.events.support import Driver
 
 FIXTURE = ROOT / "tests/data/compat/event-log-1"
 STEPS = [json.loads(line) for line in (FIXTURE / "steps.jsonl").read_text(encoding="utf-8").splitlines()]
@@ -57,3 +58,14 @@ def test_the_numbers_that_shape_the_state_and_the_index_stay():
 def test_the_commands_that_the_fixture_lacks_keep_their_bytes():
     assert protocol.pack(protocol.ResetConsumer("c", 2)) == b"EV\x01\x93\x07\xa1c\x02"
     assert protocol.pack(protocol.SetRetention(protocol.UNCHANGED, None)) == b"EV\x01\x93\x06\x00\xc0"
+
+
+@pytest.mark.parametrize(("version", "holder"), [(13, 7), (14, 2**62)])
+def test_a_recovery_voids_a_hold_from_cluster_version_14_on(version, holder, tmp_path):
+    with closing((driver := Driver(tmp_path)).service) as service:
+        service.set_cluster_version(version)
+        driver.apply(protocol.Claim("c", 7, 1000, "a", None))
+
+        service.after_recovery(1)
+
+        assert protocol.encode(service._head.consumers) == protocol.encode({"c": ["a", 0, holder, 1000, 1000]})
