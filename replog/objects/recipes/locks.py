@@ -28,6 +28,8 @@ TTL_MS_MAX: Final = 7 * 24 * 3600 * 1000
 TTL_SECONDS_MIN: Final = 1
 """A leader election takes a second or two, during which no lock can be renewed."""
 _NAME_CHARACTERS_MAX: Final = 512
+_VOID: Final = "\0void:"
+"""The prefix of the owner of a place that a restore or recovery has voided."""
 
 
 def check_ttl(ttl: object) -> None:
@@ -91,6 +93,9 @@ class Locks(Replicated):
         if limit < 1 or (queue is not None and queue.limit != limit):
             allowed = f"{queue.limit}, as others use it" if queue is not None else "1 or more"
             raise ValueError(f"{name}: found the limit {limit}, allowed: {allowed}")
+        if queue is not None and _VOID + owner in queue.places:
+            self.leave(name, _VOID + owner)
+            queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = WaitQueue(limit, {})
         until = self.time + ttl_ms
@@ -110,15 +115,18 @@ class Locks(Replicated):
     @command(undo=False, frees_space=True)
     def renew(self, name: str, owner: str, ttl_ms: int) -> bool:
         """Extend a held lock to `ttl_ms` from now. Returns False if `owner` does not hold it."""
-        if not self.token(name, owner):
+        if not self.token(name, owner) or owner not in self.queues[name].places:
             return False
         self.enter(name, owner, ttl_ms, self.queues[name].limit)
         return True
 
     @command(undo=False, frees_space=True)
     def leave(self, name: str, owner: str) -> bool:
-        """Leave the queue. Returns whether `owner` was in it."""
+        """Leave the queue. Returns whether `owner` was in it, with a place that is not void."""
         queue = self.queues.get(name)
+        if queue is not None and _VOID + owner in queue.places:
+            self.leave(name, _VOID + owner)
+            return False
         contender = queue.places.pop(owner, None) if queue is not None else None
         if queue is None or contender is None:
             return False
@@ -135,9 +143,12 @@ class Locks(Replicated):
     @query
     @keyed(2)
     def token(self, name: str, owner: str) -> int:
-        """The fencing token of `owner`, or 0 if it does not hold the lock."""
+        """The fencing token of `owner`, or 0 if it is not its turn.
+
+        A void place counts, so that its waiter wakes up and enters again.
+        """
         queue = self.queues.get(name)
-        contender = queue.places.get(owner) if queue is not None else None
+        contender = queue.places.get(owner) or queue.places.get(_VOID + owner) if queue is not None else None
         return contender.token if contender is not None else 0
 
     @query
@@ -166,7 +177,20 @@ class Locks(Replicated):
     def _grant(self, name: str, owner: str, contender: Contender) -> None:
         self.last_token += 1
         contender.token = self.last_token
-        notify(self, name, owner)
+        notify(self, name, owner.removeprefix(_VOID))
+
+    def _replog_void_holds(self) -> None:
+        """Void every place after a restore or recovery, which may have undone a holder's writes.
+
+        That includes the waiters, since a lost entry may have granted them the lock. A void place
+        cannot be renewed. Its owner may still be at work, so it keeps others waiting until it
+        expires, or until the owner leaves or enters again.
+        """
+        self.expiries = Expiries()
+        for name, queue in self.queues.items():
+            queue.places = {_VOID + owner.removeprefix(_VOID): each for owner, each in queue.places.items()}
+            for owner, contender in queue.places.items():
+                self.expiries.add(contender.until, (name, owner))
 
     def advance(self, time: int) -> None:
         self.time = time

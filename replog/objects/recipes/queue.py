@@ -223,6 +223,18 @@ class Queue(Replicated, Generic[_T]):
     def wakes_at(self) -> int | None:
         return self.expiries.next_end()
 
+    def _replog_void_holds(self) -> None:
+        """End every claim after a restore or recovery, which may have undone its worker's writes.
+
+        A running job is redelivered at its deadline, so that its worker has time to stop. Any job
+        may have been delivered by a lost entry. That counts as an attempt, or the next worker would
+        get the same number, and the earlier one could finish the job in its place.
+        """
+        self.rests.update(self.ends)
+        self.ends.clear()
+        for job in self.jobs.values():
+            job.attempt += 1
+
     def _is_held(self, number: int, attempt: int) -> bool:
         return number in self.ends and self.jobs[number].attempt == attempt
 

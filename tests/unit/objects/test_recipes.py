@@ -42,6 +42,21 @@ def test_a_holder_that_does_not_renew_loses_the_lock_to_the_next_one() -> None:
     assert locks.wakes_at() == 3000
 
 
+def test_places_that_restores_have_voided_cannot_be_renewed_and_expire() -> None:
+    locks = Locks()
+    locks.enter("report", "ann", 1000)
+    locks.enter("report", "bob", 2000)
+    for _ in range(2):
+        locks._replog_void_holds()
+
+    assert not locks.enter("report", "carl", 3000)
+    assert not locks.leave("report", "ann")
+    assert not locks.renew("report", "bob", 2000)
+    assert not locks.token("report", "carl")
+    locks.advance(2000)
+    assert locks.renew("report", "carl", 3000)
+
+
 def test_a_lock_is_refused_with_another_limit_than_others_use() -> None:
     locks = Locks()
     locks.enter("downloads", "ann", 1000, 3)
