@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10, VERSION_14
 from replog.errors import (
     IncompatibleSchema,
     LocalFailure,
@@ -474,7 +474,7 @@ class ObjectMachine(VersionedStateMachine):
         )
 
     def after_recovery(self, floor: int) -> None:
-        """Skip the fencing tokens and job numbers that lost entries may have issued."""
+        """Skip the fencing tokens and job numbers of lost entries, and void all holds."""
         for each in self.hosted.values():
             each.catch_up()
             for instance in (each.instance, each.shadow and each.shadow.instance):
@@ -482,6 +482,8 @@ class ObjectMachine(VersionedStateMachine):
                     instance.last_token = beyond_loss(instance.last_token, floor)
                 elif isinstance(instance, Queue):
                     instance.last_number = beyond_loss(instance.last_number, floor)
+                if isinstance(instance, Locks | Queue) and self.cluster_version >= VERSION_14:
+                    instance._replog_void_holds()
 
     def wakes_at(self) -> Time | None:
         times = [time for each in self.hosted.values() if each.advances and (time := each.wakes_at()) is not None]
