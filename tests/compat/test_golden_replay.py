@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.objects import Queue
+from replog.objects.machine import ObjectMachine
+from replog.objects.recipes.locks import LOCKS_NAME
 from tests.data.compat import golden
 from tests.sweeps import sweep
 
@@ -23,3 +26,20 @@ def test_a_log_replays_as_in_the_release_of_its_version(version, restores):
 
     for machine, expected in recorded.items():
         assert found[machine] == expected, machine
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"), [(13, (["a"], {1: 900}, {}, [1, 0])), (14, (["\0void:a"], {}, {1: 900}, [2, 1]))]
+)
+def test_a_recovery_voids_locks_and_jobs_from_cluster_version_14_on(version, expected):
+    jobs = Queue[str]()
+    jobs.put_all(["running", "ready"])
+    jobs.get(900)
+    machine = ObjectMachine(jobs)
+    machine.set_cluster_version(version)
+    locks = machine.hosted[LOCKS_NAME].instance
+    locks._enter("l", "a", 900, 1, "", is_reader=False)
+
+    machine.after_recovery(1)
+
+    assert ([*locks.queues["l"].places], jobs.ends, jobs.rests, [job.attempt for job in jobs.jobs.values()]) == expected

@@ -102,6 +102,27 @@ def test_files_that_a_restore_has_outdated_are_discarded_without_a_report_of_cor
 
 
 @pytest.mark.long
+def test_a_transaction_cannot_commit_on_rows_that_a_restore_has_undone(tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    cluster = ClusterConfig(initial_members={"n1": address}, tick_ms=10)
+    config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address=address, preallocate=False)
+    with ExitStack() as stack:
+        with Node(cluster, config, SQLService()) as node:
+            db = stack.enter_context(closing(dbapi.connect(address)))
+            db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)")
+            node.create_backup(tmp_path / "sql.rbk")
+            db.executescript("UPDATE t SET v = 2; BEGIN")
+            db.execute("UPDATE t SET v = ? + 1", column(db, "SELECT v FROM t"))
+        restore_node(plan_restore(tmp_path / "sql.rbk"), cluster, config, force=True)
+
+        with Node(cluster, config, SQLService()):
+            with pytest.raises(sqlite3.OperationalError):
+                db.commit()
+            db.rollback()
+            assert column(db, "SELECT v FROM t") == [1]
+
+
+@pytest.mark.long
 def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_path):
     ca, backup = Authority(tmp_path), tmp_path / "sql.rbk"
     with (
