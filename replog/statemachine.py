@@ -659,6 +659,10 @@ class VersionedStateMachine(BuiltInStateMachine):
         logged, but may not be applied yet.
         """
 
+    def _replog_mistyped_attributes(self) -> tuple[str, ...]:
+        """Name the attributes that are known to hold a value that contradicts its annotation."""
+        return ()
+
     def _replog_failed_migrations(self) -> Sequence[str]:
         """Describe the migrations that the latest `announcement` left out, because they raised."""
         return ()

@@ -268,6 +268,8 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     # The notes above are about a cluster or a node that does not serve. Those below may be effects.
     if best["transfer_target"]:
         notes.append(f"leadership is being transferred to {best['transfer_target']}")
+    mistyped = sorted({name for status in by_node.values() for name in status.get("mistyped_attributes", ())})
+    notes += [f"{name} holds a value that contradicts its annotation; see a node's log" for name in mistyped]
     for row in rows:
         if row.corruption:
             notes.append(f"{row.node}: {row.corruption}")

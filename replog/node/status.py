@@ -166,6 +166,10 @@ class NodeStatus:
     """The number of repairs since the node started, by kind."""
     application_failures: tuple[HookFailures, ...] = ()
     """Failures of the application's code since the node started, by method."""
+    mistyped_attributes: tuple[str, ...] = ()
+    """The attributes of replicated objects that held a value that contradicts its annotation, at
+    the latest digest or snapshot. The node's log describes the value.
+    """
     certificate_seconds_left: int | None = None
     """Seconds until this node's certificate or its CA expires; negative if expired, None without
     TLS.
@@ -281,6 +285,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
             HookFailures(hook=hook, count=count, last=last)
             for hook, (count, last) in sorted(replica.application.failures.by_hook.items())
         ),
+        mistyped_attributes=it._replog_mistyped_attributes() if (it := replica.application.versioned) else (),
         certificate_seconds_left=int(certificates.seconds_left) if certificates is not None else None,
         certificate_expiring=certificates.expiry.of if certificates is not None and certificates.expiry.is_near else "",
         revocation_error=certificates.revocation_error if certificates is not None else "",

@@ -24,6 +24,7 @@ import msgspec
 
 from replog.cluster_version import VERSION_7
 from replog.objects.encoding import tags
+from replog.objects.encoding.mistyped import AttributeCodec, has_mistyped_object
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import current_name, differences, members
 from replog.objects.encoding.shapes import Shape
@@ -260,13 +261,14 @@ def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
     return found
 
 
-def encode_leniently(codec: ValueCodec, value: Any) -> msgspec.Raw:
+def encode_leniently(codec: AttributeCodec, value: Any) -> msgspec.Raw:
     """A value that does not fit its annotation gets the digest that a wider one would give it.
 
-    `Any` provides that, except for times, and for unions that store the name of their member.
+    Before cluster version 14, `store` refuses it and `Any` stands in. That does not work for times,
+    and for unions that store the name of their member.
     """
     try:
-        return msgspec.Raw(codec.encode(value))
+        return msgspec.Raw(codec.store(value).data)
     except ValueError:
         data = _ANY.encode(value)
         if codec.model.has_structs or not {"datetime", "time"}.isdisjoint(tags.tag_names(tags.parse(data))):
@@ -309,4 +311,8 @@ class Digests:
             attributes = {} if is_version_6 else _one_by_one(active, stored.state)
         for name, (part, layout) in plan.layouts.items():
             if name in attributes:
-                yield f"{stored.name}.{part}", attributes[name], layout
+                # A corrected annotation may encode the value differently, without a divergence.
+                state = active.hosted.state
+                is_apart = state.mistyped and state.stores_mistyped() and has_mistyped_object(attributes[name])
+                suffix = " (mistyped)" if is_apart else ""
+                yield f"{stored.name}.{part}{suffix}", attributes[name], layout

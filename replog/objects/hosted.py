@@ -75,7 +75,7 @@ class Hosted:
         if not self.methods:
             raise WrongClass(f"{type(instance).__name__}: has no @command and no @query")
         self._by = by
-        self.state = StateCodec(instance, lambda: by.cluster_version >= VERSION_4)
+        self.state = StateCodec(instance, self.methods.values(), lambda: by.cluster_version)
         cls = type(instance)
         self.advances = cls.advance is not Replicated.advance
         self._runs = {call_type: method.run for method in self.methods.values() for call_type in method.call_types}

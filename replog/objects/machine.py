@@ -566,6 +566,9 @@ class ObjectMachine(VersionedStateMachine):
     def _replog_would_lose_state(self) -> bool:
         return not self.versions.schemas or any(discarded(self.code, self.versions))
 
+    def _replog_mistyped_attributes(self) -> tuple[str, ...]:
+        return tuple(f"{each.name}.{name}" for each in self.own_hosted for name in each.state.mistyped)
+
     def check_snapshot(self, source: BinaryIO) -> None:
         check_format(source.read())
 

@@ -2,7 +2,8 @@
 
 The state is every attribute that `__init__` sets. Attributes are decoded by their type
 (`replog.objects.encoding.annotations`) and restored unchanged (`replog.objects.encoding.values`).
-Before cluster version 4, snapshots have no type tags, so a state that needs them is refused.
+Before cluster version 4, snapshots have no type tags, so a state that needs them is refused. From
+version 14 on, they also hold mistyped values (`replog.objects.encoding.mistyped`).
 
 An attribute that is missing from a snapshot gets its initial value.
 `replog.objects.evolution.lineage` handles the other differences between application versions.
@@ -10,22 +11,26 @@ An attribute that is missing from a snapshot gets its initial value.
 
 from __future__ import annotations
 
+import sys
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final, get_args
 
 import msgspec
 
+from replog.cluster_version import VERSION_4, VERSION_14
 from replog.errors import SnapshotCorrupt, WrongClass
-from replog.objects.calls import encode
+from replog.objects.calls import ObjectMethod, encode
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
 from replog.objects.encoding.converters import Mismatch
+from replog.objects.encoding.mistyped import AttributeCodec, KnownClasses, StoredValue, has_mistyped
 from replog.objects.encoding.survey import Survey, difference, survey
 from replog.objects.encoding.tags import is_extension
 from replog.objects.encoding.values import ValueCodec, describe
 from replog.objects.replicated import Replicated
+from replog.text.loggers import named_logger
 
 Attributes = Mapping[str, msgspec.Raw]
 SMALL: Final = 10_000
@@ -33,12 +38,14 @@ SMALL: Final = 10_000
 TINY: Final = 1_000
 """The number of values that can be copied in a millisecond or two."""
 
+logger = named_logger("replog")
+
 
 class StateCodec:
     """Encodes the attributes of one object."""
 
-    def __init__(self, instance: Replicated, may_tag: Callable[[], bool]) -> None:
-        """`may_tag` tells whether type tags are allowed yet.
+    def __init__(self, instance: Replicated, methods: Iterable[ObjectMethod], version: Callable[[], int]) -> None:
+        """`version` returns the cluster version, which decides what tags are allowed.
 
         Raises `WrongClass`, naming the class, attribute and type that are not supported.
         """
@@ -53,8 +60,12 @@ class StateCodec:
         """The classes that an object such as `Queue[Mail]()` was created with."""
         vars(instance).pop("__orig_class__", None)  # set by `typing`, and not part of the state
         hints = attribute_types(instance, variables)
-        self.codecs = {name: ValueCodec(f"{self._class}.{name}", hint, "state") for name, hint in hints.items()}
+        self.codecs = {
+            name: AttributeCodec(f"{self._class}.{name}", hint, self.stores_mistyped) for name, hint in hints.items()
+        }
+        known_classes = KnownClasses(_namespaces(cls, list(methods), self.codecs.values()))
         for codec in self.codecs.values():
+            codec.known_classes = known_classes
             codec.model.check_no_cache()
         self._in_order = dict.fromkeys(vars(instance), msgspec.Raw())
         """Preserves the attribute order, because a command may iterate over `vars(self)`."""
@@ -62,33 +73,66 @@ class StateCodec:
             name: value.default_factory for name, value in vars(instance).items() if type(value) is defaultdict
         }
         self._initial: dict[str, msgspec.Raw] = {}
-        self._may_tag: Callable[[], bool] = lambda: True
+        self._instance = instance
+        self.mistyped: tuple[str, ...] = ()
+        """The attributes that held a mistyped value when the object was last encoded."""
+        self._logged: set[str] = set()
+        self._version: Callable[[], int] = lambda: VERSION_4  # the initial state may have tags, but must fit
         self.allow_extensions(allowed=True)
         try:
             self._initial = self.encode(instance)
             self.check_restored(self.survey(instance), self._initial)
         except (TypeError, SnapshotCorrupt) as error:
             raise WrongClass(f"{error}; this is the initial state") from error
-        self._may_tag = may_tag
+        self._version = version
+
+    def _may_tag(self) -> bool:
+        return self._version() >= VERSION_4
+
+    def stores_mistyped(self) -> bool:
+        return self._version() >= VERSION_14
 
     def allow_extensions(self, *, allowed: bool) -> None:
         """Set whether a `msgspec.msgpack.Ext` under `Any` can be encoded."""
         for codec in self.codecs.values():
             codec.options.takes_extensions = allowed
 
-    def encode(self, instance: Replicated) -> dict[str, msgspec.Raw]:
-        """Encode each attribute. Raises `TypeError`, naming one that cannot be encoded."""
-        encoded, may_tag = {}, self._may_tag()
+    def encode(self, instance: Replicated, *, strictly: bool = False) -> dict[str, msgspec.Raw]:
+        """Encode each attribute. Raises `TypeError`, naming one that cannot be encoded.
+
+        `strictly` also refuses mistyped values, for callers that can still reject their cause.
+        """
+        encoded, mismatches = {}, dict[str, str]()
+        reports = instance is self._instance and not strictly
         for name, value in sorted(vars(instance).items()):
             if name not in self.codecs:
                 raise TypeError(self._unknown(name))
-            codec = self.codecs[name]
             try:
-                encoded[name] = msgspec.Raw(codec.encode(value) if may_tag or not codec.is_native else encode(value))
+                data, mismatch = self._stored(self.codecs[name], value, strictly=strictly)
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
                 reason = describe(error, name) if isinstance(error, Mismatch) else error
+                if reports:
+                    self._report({**mismatches, name: f"{reason}. No snapshot can be taken while it is there"})
                 raise TypeError(f"{self._class}.{name} cannot be encoded: {reason}") from error
+            encoded[name] = msgspec.Raw(data)
+            if mismatch:
+                mismatches[name] = f"{mismatch}. It is stored unchanged; correct the annotation or the value"
+        if reports:
+            self._report(mismatches)
         return encoded
+
+    def _stored(self, codec: AttributeCodec, value: Any, *, strictly: bool) -> StoredValue:
+        if codec.is_native and not self._may_tag():
+            return StoredValue(encode(value))
+        return StoredValue(codec.encode(value)) if strictly else codec.store(value)
+
+    def _report(self, mismatches: Mapping[str, str]) -> None:
+        self.mistyped = tuple(mismatches)
+        for name in sorted(mismatches.keys() - self._logged):
+            self._logged.add(name)
+            logger.warning(
+                "%s.%s holds a value that contradicts its annotation: %s", self._class, name, mismatches[name]
+            )
 
     def nesting_defaultdicts(self) -> list[str]:
         """The attributes that are known to have a `defaultdict` inside another value."""
@@ -99,9 +143,10 @@ class StateCodec:
         return [*self._factories, *self.nesting_defaultdicts()]
 
     def encode_small(self, instance: Replicated, values_max: int = SMALL) -> dict[str, msgspec.Raw] | None:
-        """Like `encode`, but return None if the state is large or cannot be encoded."""
+        """Like `encode`, but return None if the state is large or invalid."""
         try:
-            return self.encode(instance) if survey(self._class, vars(instance), values_max) is not None else None
+            is_small = survey(self._class, vars(instance), values_max) is not None
+            return self.encode(instance, strictly=True) if is_small else None
         except TypeError:
             return None
 
@@ -146,11 +191,11 @@ class StateCodec:
 
     def _encodes_to(self, name: str, value: Any, encoded: msgspec.Raw) -> bool:
         codec = self.codecs[name]
-        with suppress(TypeError, ValueError):
-            if codec.is_native and _matches(encode(value), encoded, round_trips):
+        with suppress(TypeError, ValueError, OverflowError):
+            if codec.is_native and not has_mistyped(encoded) and _matches(encode(value), encoded, round_trips):
                 return True
         with suppress(TypeError, ValueError):
-            return _matches(codec.encode(value), encoded, round_trips_tagged)
+            return _matches(codec.store(value).data, encoded, round_trips_tagged)
         return False
 
     def check_small(self, instance: Replicated) -> bool:
@@ -162,7 +207,7 @@ class StateCodec:
         if now is None:
             return False
         try:
-            self.check_restored({} if self._may_tag() else now, self.encode(instance))
+            self.check_restored({} if self._may_tag() else now, self.encode(instance, strictly=True))
         except SnapshotCorrupt as error:
             raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True
@@ -187,6 +232,16 @@ class StateCodec:
             f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
             " class body"
         )
+
+
+def _namespaces(cls: type, methods: list[ObjectMethod], codecs: Iterable[ValueCodec]) -> Iterator[Mapping[str, Any]]:
+    """Yield the namespaces in which the class of a mistyped value is looked up."""
+    every_codec = (*codecs, *(codec for method in methods for codec in method.codecs))
+    annotated = sorted({each for codec in every_codec for each in codec.model.classes}, key=repr)
+    yield {repr(each): each for each in annotated}
+    yield from (method.scope for method in methods)
+    yield from map(vars, (*cls.__mro__, *annotated))
+    yield {each.__module__: sys.modules.get(each.__module__) for each in annotated}
 
 
 def first_change(one: Mapping[str, Any], other: Mapping[str, Any]) -> str | None:

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import repeat
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Raw
@@ -18,7 +18,16 @@ from msgspec import Raw
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import bare, counterpart, current_name, is_widened, members, names_in, widens
 from replog.objects.encoding.shapes import RECORDS, Shape, type_of
-from replog.objects.encoding.tags import MAP_HEADERS, Tagged, convert_content, number_in, split_map, write
+from replog.objects.encoding.tags import (
+    MAP_HEADERS,
+    MISTYPED,
+    Tagged,
+    convert_content,
+    number_in,
+    parse,
+    split_map,
+    write,
+)
 
 Convert = Callable[[Raw], Raw]
 Keeps = Callable[[int], bool] | None
@@ -32,6 +41,14 @@ fields_in: Final = msgspec.msgpack.Decoder(dict[str, Raw]).decode
 _BATCH: Final = 200
 """Records that are decoded at a time. More would start the garbage collector."""
 _ARRAY_HEADS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
+_PLAIN_TYPES: Final = {"None": type(None), "Bool": bool, "Int": int, "Float": float, "Str": str, "Bytes": bytes}
+
+
+class _Rules(NamedTuple):
+    """The options of `downgrader`, which the cluster version selects."""
+
+    keeps: Keeps = None
+    tags_mistyped: bool = False
 
 
 class UnknownField(ValueError):
@@ -40,12 +57,16 @@ class UnknownField(ValueError):
 
 def upgrader(shape: Shape, path: str) -> Convert:
     """Converts a value that an earlier version stored to `shape`. It raises `UnknownField`."""
-    return _compile(shape, None, path, [], None) or _unchanged
+    return _compile(shape, None, path, [], _Rules()) or _unchanged
 
 
-def downgrader(shape: Shape, old: Shape, keeps: Keeps = None) -> Convert:
-    """Converts a value of `shape` to the earlier shape `old`, without the fields added since."""
-    return _compile(shape, old, "", [], keeps) or _unchanged
+def downgrader(shape: Shape, old: Shape, keeps: Keeps = None, *, tags_mistyped: bool = False) -> Convert:
+    """Converts a value of `shape` to the earlier shape `old`, without the fields added since.
+
+    With `tags_mistyped`, a plain value that only `shape` allows is tagged as mistyped. If a release
+    corrects `str` to `str | None`, the previous one can then still read its snapshots.
+    """
+    return _compile(shape, old, "", [], _Rules(keeps, tags_mistyped)) or _unchanged
 
 
 def int_keeper(shape: Shape, old: Shape, keeps: Keeps) -> Convert:
@@ -117,20 +138,22 @@ def _unchanged(raw: Raw) -> Raw:
     return raw
 
 
-def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert | None:
+def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], rules: _Rules) -> Convert | None:
     """Returns None if there is nothing to convert. Without `old`, the conversion is an upgrade."""
     if old is not None and (old[0] == "Any" or (shape == old and not _is_recursive(shape))):
         return None
     choices: list[tuple[Shape, Convert]] = []
+    keeps = rules.keeps
+    gained = _gained_types(shape, old) if old is not None and rules.tags_mistyped else set()
     was_int = old is not None and is_widened(shape, old)
     restores_ints = keeps is not None and old is not None and all(each[0] != "Float" for each in members(old))
     for each in members(shape):
         other = next((one for one in members(old) if counterpart(one, shape) is each), None) if old else None
         if old is None or other is not None:
-            convert = _compile_one(each, other, path, enclosing, keeps)
+            convert = _compile_one(each, other, path, enclosing, rules)
             if convert is not None:
                 choices.append((each, convert))
-    if not choices and not was_int:
+    if not choices and not was_int and not gained:
         return None
 
     def choose(raw: Raw) -> Raw:
@@ -139,12 +162,20 @@ def _compile(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert
             number = int(number)
         if type(number) is int:
             return Raw(write(Tagged("int", number) if keeps and keeps(number) else number))
+        if gained and type(parse(raw)) in gained:
+            return Raw(write(Tagged(MISTYPED, raw)))
         for each, convert in choices:
             if _is_instance(raw, each):
                 raw = convert(raw)  # at most one alternative changes it
         return convert_content(raw, choose) or raw
 
     return choose
+
+
+def _gained_types(shape: Shape, old: Shape) -> set[type]:
+    """Return the plain types that `shape` allows, and for which `old` has no alternative."""
+    new = [[word, {}] for word in _PLAIN_TYPES] if shape[0] == "Any" else members(shape)
+    return {_PLAIN_TYPES[each[0]] for each in new if each[0] in _PLAIN_TYPES and counterpart(each, old) is None}
 
 
 def _is_recursive(shape: Shape) -> bool:
@@ -165,15 +196,15 @@ def _is_instance(raw: Raw, shape: Shape) -> bool:
     return tag is None or bool(msgspec.msgpack.decode(tag) == limits["tag"])
 
 
-def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert | None:
+def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], rules: _Rules) -> Convert | None:
     word, _, *parts = shape
     if word == "Same":
         return enclosing[-int(parts[0])]
     if word in RECORDS:
-        return _compile_record(shape, old, path, enclosing, keeps)
+        return _compile_record(shape, old, path, enclosing, rules)
     if word == "Literal":
         return None
-    found = [_compile(each, old and old[at], f"{path}[]", enclosing, keeps) for at, each in enumerate(parts, 2)]
+    found = [_compile(each, old and old[at], f"{path}[]", enclosing, rules) for at, each in enumerate(parts, 2)]
     if not any(found):
         return None
     converts = [each or _unchanged for each in found]
@@ -215,7 +246,7 @@ def _without_fields(records: list[Raw], names: set[str]) -> list[Raw]:
     return made
 
 
-def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], keeps: Keeps) -> Convert:
+def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], rules: _Rules) -> Convert:
     word, limits, *fields = shape
     tag = [limits["tag_field"]] if "tag" in limits else []
     targets: dict[str, tuple[str, Convert] | None] = {name: (name, _unchanged) for name in tag}
@@ -246,7 +277,7 @@ def _compile_record(shape: Shape, old: Shape | None, path: str, enclosing: list[
         old_name, old_shape = before.get(name, (name, None))
         is_kept = old is None or name in before
         targets[name] = (
-            (old_name, _compile(each, old_shape, f"{path}.{name}", inside, keeps) or _unchanged) if is_kept else None
+            (old_name, _compile(each, old_shape, f"{path}.{name}", inside, rules) or _unchanged) if is_kept else None
         )
     if old is None:
         targets |= dict.fromkeys(limits.get("removed", ()))

@@ -8,12 +8,13 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 from itertools import chain, repeat
 from operator import attrgetter, contains
-from typing import Any, Final, Literal, get_origin
+from typing import Any, Final, Literal, Self, get_origin
 
 import msgspec
 from msgspec import inspect as types
@@ -99,11 +100,31 @@ class Converter(ABC):
     def decode(self, tree: Any) -> Any:
         """Convert output of `tags.parse` to a value. Raises `Mismatch`."""
 
+    def encode_each(self, values: list[Any], keys: list[Any] | None = None) -> list[Any]:
+        """`encode` for the items of one container. An error names the item's key or position."""
+        return _each(self.encode, values, keys)
+
+    def meets_constraints(self, values: list[Any]) -> bool:  # noqa: ARG002 - most types have none
+        """Whether encodable `values`, apart from their parts, satisfy the type's `msgspec.Meta`."""
+        return True
+
+    def with_parts(self, replace: Replace) -> Self:  # noqa: ARG002 - a single value has no parts
+        """Return an equal converter that uses `replace(part)` for its items, keys and fields."""
+        return self
+
+    def _with(self, **attributes: Any) -> Self:
+        made = copy(self)
+        vars(made).update(attributes)
+        return made
+
     def expected(self, found: object) -> Mismatch:
         name = found.name if type(found) is Tagged else type(found).__name__
         is_subclass = isinstance(found, self.classes) and type(found) not in self.classes
         advice = f"; it would arrive as `{self.name}`, so convert it or change the annotation" * is_subclass
         return Mismatch(f"Expected `{self.name}`, got `{name}`{advice}")
+
+
+Replace = Callable[[Converter], Converter]
 
 
 def _each(convert: Callable[[Any], Any], values: Iterable[Any], keys: Iterable[Any] | None = None) -> list[Any]:
@@ -117,7 +138,7 @@ def _each(convert: Callable[[Any], Any], values: Iterable[Any], keys: Iterable[A
     return done
 
 
-def _attempt(function: Callable[..., Any], *arguments: Any) -> Any:
+def attempt(function: Callable[..., Any], *arguments: Any) -> Any:
     """Call a constructor or hook, and report any failure as a `Mismatch`."""
     try:
         return function(*arguments)
@@ -137,6 +158,8 @@ class Native(Converter):
         self.name, self.info, self.classes = cls.__name__, types.type_info(hint), (cls,)
         self._substitutes = substitutes
         self._decode = msgspec.msgpack.Decoder(hint).decode
+        many: Any = list
+        self._validate = None if hint is cls else msgspec.msgpack.Decoder(many[hint]).decode
         self._as_is = cls if cls in PLAIN and hint is cls else None
         self._is_clock = cls in scalars.CLOCK_TYPES
         self.unchecked = frozenset(() if self._is_clock else self.classes)
@@ -148,6 +171,14 @@ class Native(Converter):
             return {*map(type, values)} <= {*self.classes} and all(map(scalars.needs_no_tag, values))
         return super().fits(values)
 
+    def meets_constraints(self, values: list[Any]) -> bool:
+        try:
+            if self._validate is not None:
+                self._validate(write(values))
+        except msgspec.ValidationError:
+            return False
+        return True
+
     def encode(self, value: Any) -> Any:
         cls = type(value)
         if cls in self.unchecked or (cls in self.classes and scalars.needs_no_tag(value)):
@@ -155,7 +186,7 @@ class Native(Converter):
         if cls in self._substitutes and cls is not int:
             return Misfit(cls.__name__, value)
         if cls in self.classes or cls in self._substitutes:
-            return _attempt(scalars.tagged, value)
+            return attempt(scalars.tagged, value)
         if self._takes_enums and isinstance(value, Enum) and type(value.value) in self.classes and value == value.value:
             return value.value
         raise self.expected(value)
@@ -164,12 +195,12 @@ class Native(Converter):
         if type(tree) is self._as_is:
             return tree
         if type(tree) is not Tagged:
-            return _attempt(self._decode, write(tree))
+            return attempt(self._decode, write(tree))
         scalar = scalars.BY_NAME.get(tree.name)
         if scalar is None or scalar.cls not in (*self.classes, *self._substitutes):
             raise self.expected(tree)
-        _attempt(self._decode, write(tree.content))  # checks the constraints
-        return _attempt(scalars.from_tag, tree)
+        attempt(self._decode, write(tree.content))  # checks the constraints
+        return attempt(scalars.from_tag, tree)
 
 
 class Choice(Converter):
@@ -209,15 +240,15 @@ class Text(Converter):
     def encode(self, value: Any) -> Any:
         if type(value) not in self._accepted:
             raise self.expected(value)
-        return _attempt(scalars.as_text if type(value) in self.classes else scalars.tagged, value)
+        return attempt(scalars.as_text if type(value) in self.classes else scalars.tagged, value)
 
     def decode(self, tree: Any) -> Any:
         if type(tree) is str:
-            return _attempt(self.classes[0], tree)
+            return attempt(self.classes[0], tree)
         scalar = scalars.BY_NAME.get(tree.name) if type(tree) is Tagged else None
         if scalar is None or scalar.cls not in self._accepted:
             raise self.expected(tree)
-        return _attempt(scalars.from_tag, tree)
+        return attempt(scalars.from_tag, tree)
 
 
 class Registered(Converter):
@@ -230,16 +261,19 @@ class Registered(Converter):
     def encode(self, value: Any) -> Any:
         if type(value) not in self.classes:
             raise self.expected(value)
-        stored = _attempt(self._custom.encode, value)
-        again = _attempt(self._custom.decode, stored)
+        stored = attempt(self._custom.encode, value)
+        again = attempt(self._custom.decode, stored)
         has_equality = any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
-        pair = (again, value) if has_equality else (_attempt(self._custom.encode, again), stored)
+        pair = (again, value) if has_equality else (attempt(self._custom.encode, again), stored)
         if type(again) is not type(value) or _differs(*pair):
             raise Mismatch(f"{value!r:.80} would arrive as {again!r:.80}; check the functions registered for it")
         return self._stored.encode(stored)
 
     def decode(self, tree: Any) -> Any:
-        return _attempt(self._custom.decode, self._stored.decode(tree))
+        return attempt(self._custom.decode, self._stored.decode(tree))
+
+    def with_parts(self, replace: Replace) -> Self:
+        return self._with(_stored=replace(self._stored))
 
 
 def _differs(one: Any, other: Any) -> bool:
@@ -279,7 +313,7 @@ class Items(Converter):
             raise self.expected(value)
         items = list(value)
         if not self._item.fits(items):
-            items = _each(self._item.encode, items)
+            items = self._item.encode_each(items)
         if cls in UNORDERED and self._options.sorts_sets:
             items.sort(key=write)
         details = [value.maxlen] if cls is deque and value.maxlen is not None else []
@@ -292,7 +326,13 @@ class Items(Converter):
             raise self.expected(content)
         _check_length(self.info, len(content))
         items = _each(self._item.decode, content)
-        return _attempt(cls, items, *details)
+        return attempt(cls, items, *details)
+
+    def meets_constraints(self, values: list[Any]) -> bool:
+        return _have_valid_lengths(self.info, values)
+
+    def with_parts(self, replace: Replace) -> Self:
+        return self._with(_item=replace(self._item))
 
 
 def _container(converter: Converter, tree: Any, accepted: tuple[type, ...]) -> tuple[Any, Any, tuple[Any, ...]]:
@@ -310,6 +350,13 @@ def _check_length(info: Any, length: int) -> None:
         raise Mismatch(f"Expected a length >= {info.min_length}")
     if info.max_length is not None and length > info.max_length:
         raise Mismatch(f"Expected a length <= {info.max_length}")
+
+
+def _have_valid_lengths(info: Any, values: list[Any]) -> bool:
+    if not values or (info.min_length is None and info.max_length is None):
+        return True
+    lengths = set(map(len, values))
+    return min(lengths) >= (info.min_length or 0) and (info.max_length is None or max(lengths) <= info.max_length)
 
 
 class FixedTuple(Converter):
@@ -339,6 +386,9 @@ class FixedTuple(Converter):
         if type(content) not in (list, tuple):
             raise self.expected(content)
         return cls(_each(lambda pair: pair[0].decode(pair[1]), self._paired(content)))
+
+    def with_parts(self, replace: Replace) -> Self:
+        return self._with(_items=list(map(replace, self._items)))
 
     def _paired(self, values: Sequence[Any]) -> Iterable[tuple[Converter, Any]]:
         if len(values) != len(self._items):
@@ -384,11 +434,11 @@ class Map(Converter):
             raise self.expected(value)
         keys, values = list(value), list(value.values())
         if not self._value.fits(values):
-            values = _each(self._value.encode, values, keys)
+            values = self._value.encode_each(values, keys)
         if self._key.fits(keys):
             content: Any = dict(zip(keys, values, strict=True))
         else:
-            content = Pairs(zip(_each(self._key.encode, keys, keys), values, strict=True))
+            content = Pairs(zip(self._key.encode_each(keys, keys), values, strict=True))
         if cls is not defaultdict:
             return content if cls in self.classes else Tagged(cls.__name__, content)
         self._note_defaultdict()
@@ -405,11 +455,17 @@ class Map(Converter):
         pairs = content.items()
         _check_length(self.info, len(pairs))
         keys = _each(self._key.decode, [key for key, _ in pairs])
-        found = _attempt(dict, zip(keys, _each(self._value.decode, [each for _, each in pairs], keys), strict=True))
+        found = attempt(dict, zip(keys, _each(self._value.decode, [each for _, each in pairs], keys), strict=True))
         if cls is defaultdict:
             self._note_defaultdict()
-            return defaultdict(_attempt(_FACTORIES.__getitem__, *details) if details else None, found)
+            return defaultdict(attempt(_FACTORIES.__getitem__, *details) if details else None, found)
         return found if cls is dict else cls(found)
+
+    def meets_constraints(self, values: list[Any]) -> bool:
+        return _have_valid_lengths(self.info, values)
+
+    def with_parts(self, replace: Replace) -> Self:
+        return self._with(_key=replace(self._key), _value=replace(self._value))
 
 
 class Record(Converter):
@@ -519,7 +575,11 @@ class Record(Converter):
         known = {self._names[key]: each for key, each in given.items() if key in self._names}
         if self._forbids_unknown and len(known) < len(given):
             raise Mismatch(f"{self.name} has an unknown field")
-        return _attempt(records.build, self._cls, self._convert(known, "decode"))
+        return attempt(records.build, self._cls, self._convert(known, "decode"))
+
+    def with_parts(self, replace: Replace) -> Self:
+        fields = [(field, replace(converter)) for field, converter in self._fields]
+        return self._with(_fields=fields, _by_name={each[0].name: each for each in fields})
 
     @cached_property
     def _names(self) -> dict[str, str]:
@@ -545,6 +605,7 @@ class Alternatives(Converter):
     def __init__(self, members: Sequence[Converter], *, is_labelled: bool) -> None:
         self.name = " | ".join("None" if each.name == "NoneType" else each.name for each in members)
         self.classes = tuple(cls for each in members for cls in each.classes)
+        self._as_declared = members
         self._members = sorted(members, key=lambda each: float in each.classes)  # a float would read an int
         self._labels: dict[Converter, str] = {}
         if is_labelled:
@@ -605,6 +666,16 @@ class Alternatives(Converter):
                 failure = failure or (error if error.path else None)
         raise failure or self.expected(tree)
 
+    def meets_constraints(self, values: list[Any]) -> bool:
+        own = {member: member.classes for member in self._members}
+        if int not in self.classes:  # a float member then holds the ints
+            own |= {member: (float, int) for member in self._members if float in member.classes}
+        return all(member.meets_constraints([it for it in values if type(it) in own[member]]) for member in own)
+
+    def with_parts(self, replace: Replace) -> Self:
+        """The members are no parts: each must still refuse the values of the others."""
+        return type(self)([each.with_parts(replace) for each in self._as_declared], is_labelled=bool(self._labels))
+
 
 class Anything(Converter):
     """`Any`: the standard types, with a tag on each value that msgpack has no type for.
@@ -638,17 +709,20 @@ class Anything(Converter):
         if cls is msgspec.msgpack.Ext and self._options.takes_extensions and 0 <= value.code != CODE:
             return value  # negative codes are reserved by msgpack
         if cls in scalars.BY_CLASS:
-            return _attempt(scalars.tagged, value)
+            return attempt(scalars.tagged, value)
         if cls in MAPPINGS:
             return self._map.encode(value)
         if cls in ORDERED or cls in UNORDERED:
             return self._items.encode(value)
-        raise Mismatch(f"`{cls.__name__}` cannot be encoded as `Any`; name its type in the annotation")
+        raise self.unsupported(cls)
+
+    def unsupported(self, cls: type) -> Mismatch:
+        return Mismatch(f"`{cls.__name__}` cannot be encoded as `Any`; name its type in the annotation")
 
     def decode(self, tree: Any) -> Any:
         cls = type(tree)
         if cls is Tagged and tree.name in scalars.BY_NAME:
-            return _attempt(scalars.from_tag, tree)
+            return attempt(scalars.from_tag, tree)
         if cls is Tagged:
             cls = _CONTAINERS.get(tree.name, list)
         elif cls is tuple:  # an untagged key
@@ -656,3 +730,6 @@ class Anything(Converter):
         if cls in MAPPINGS or cls is Pairs:
             return self._map.decode(tree)
         return self._items.decode(tree) if cls in ORDERED or cls in UNORDERED else tree
+
+    def with_parts(self, replace: Replace) -> Self:
+        return self._with(_items=self._items.with_parts(replace), _map=self._map.with_parts(replace))

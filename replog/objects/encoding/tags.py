@@ -18,6 +18,8 @@ import msgspec
 from msgspec.msgpack import Decoder, Encoder, Ext
 
 CODE: Final = 82
+MISTYPED: Final = "mistyped"
+"""The tag of a value that is stored by its runtime type (`replog.objects.encoding.mistyped`)."""
 MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The length of a msgpack map's header, by its first byte."""
 _ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
@@ -163,6 +165,8 @@ def convert_content(raw: msgspec.Raw, convert: Callable[[msgspec.Raw], msgspec.R
     if type(extension) is not Ext or extension.code != CODE:
         return None
     name, content, *details = _split(extension.data)
+    if parse(name) == MISTYPED:
+        return raw  # its content does not have the shape that `convert` expects
     return msgspec.Raw(write(Ext(CODE, write([name, convert(content), *details]))))
 
 

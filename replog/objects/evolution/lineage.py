@@ -42,6 +42,7 @@ from replog.objects.encoding.conversion import (
     upgrade_large,
     upgrader,
 )
+from replog.objects.encoding.mistyped import has_mistyped
 from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
 from replog.objects.encoding.shapes import Shape, default_limits
 from replog.objects.evolution import remedies
@@ -173,7 +174,8 @@ class Generation:
             return {former.get(name, name): raw for name, raw in attributes.items()}
         if stored == self.state:
             return attributes
-        return fields_in(downgrader(self.schema.state, stored, keeps)(Raw(encode(attributes))))
+        convert = downgrader(self.schema.state, stored, keeps, tags_mistyped=self.hosted.state.stores_mistyped())
+        return fields_in(convert(Raw(encode(attributes))))
 
     def detached(self, attributes: Attributes) -> Replicated:
         """Return an instance with these attributes that belongs to no node, for a migration."""
@@ -296,7 +298,8 @@ class ObjectLineage:
                     instance = generation.detached(_carried_over(old, generation, attributes, keeps))
                     function(instance, old.detached(attributes))
                 codec = generation.hosted.state
-                attributes = codec.encode(instance)
+                # A migration may pass mistyped values on, but must not introduce the first one.
+                attributes = codec.encode(instance, strictly=not any(map(has_mistyped, attributes.values())))
                 codec.check_restored(codec.survey(instance), attributes)
         except BaseException as error:
             reraise_if_interrupt(error)

@@ -37,7 +37,7 @@ def varying_defaults(code: Code, versions: Versions) -> Iterator[str]:
         stored = versions.stored(lineage.names)
         if stored is None or stored.state is None or (generation := lineage.at(stored.version)) is None:
             continue
-        codecs = list(generation.hosted.state.codecs.values())
+        codecs = list[ValueCodec](generation.hosted.state.codecs.values())
         yield from _varying_fields(stored.state, generation.schema.state, stored.name, codecs)
         for tag, _ in versions.commands():
             if object_of(tag) in lineage.names and tag in versions.parameters and (it := generation.reader(tag)):

@@ -1,15 +1,19 @@
 """A cluster of objects under a real earlier release is upgraded, and then its application is."""
 
 import asyncio
+import os
+import sys
 
 import msgspec
 import pytest
 
 import replog
+from replog.cluster_version import VERSION_14
 from replog.errors import ConfigError
 from replog.server.local import SERVE, LocalCluster
 from replog.testing import check_upgrade
-from tests.fault.operations.test_rolling_upgrade import FORMAT_2, FORMAT_3, old_program, output_of, restart
+from tests import ROOT
+from tests.fault.operations.test_rolling_upgrade import FORMAT_2, FORMAT_3, old_program, output_of, restart, versions
 
 pytestmark = [pytest.mark.long, pytest.mark.fault]
 
@@ -100,3 +104,88 @@ async def test_old_data_old_nodes_and_old_clients_keep_working(commit, tmp_path,
         await cluster.disconnect()
 
     assert states == [msgspec.msgpack.encode([("backup", "ann")] * 4)] * 2
+
+
+SHOP = """
+import replog
+
+class Shop(replog.Replicated):
+    def __init__(self) -> None:
+        self.cents: list[int] = []
+
+    @replog.command(undo=False)
+    def sell(self) -> None:
+        self.cents.append({price})
+
+    @replog.query
+    def shown(self) -> str:
+        return repr(self.cents)
+"""
+BUYER = """
+import sys, replog.blocking
+from shop import Shop
+
+with replog.blocking.ReplogClient(sys.argv[1:], timeout=60) as client:
+    client.call(Shop().sell)
+    print(client.read(Shop().shown), end="")
+"""
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    """The file of the module `shop`."""
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT}")
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    return tmp_path / "shop.py"
+
+
+async def buy(cluster):
+    return await output_of(sys.executable, "-c", BUYER, *cluster.addresses)
+
+
+async def restart_each(cluster):
+    for name in cluster.nodes:
+        await asyncio.to_thread(cluster.stop, name)
+        cluster.start(name)
+        await cluster.wait_serving(name)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_a_mistyped_value_of_0_15_is_kept_by_upgrading_replog_and_then_the_code(count, shop, tmp_path):
+    shop.write_text(SHOP.format(price="5 / 2"))
+    with LocalCluster.create(str(tmp_path / "cluster"), count, node={"preallocate": False}) as cluster:
+        cluster.command = (*old_program("270eda3a", tmp_path), "serve", "shop:Shop")
+        cluster.start_all()
+        await cluster.wait_serving()
+        assert await buy(cluster) == "[2.5]"
+
+        cluster.command = (*SERVE, "shop:Shop")
+        await restart_each(cluster)
+        async with asyncio.timeout(60):
+            while min(await versions(cluster)) < VERSION_14:
+                await asyncio.sleep(0.1)
+        shop.write_text(SHOP.format(price="5 // 2"))
+        await restart_each(cluster)
+
+        assert await buy(cluster) == "[2.5, 2]"
+        await cluster.disconnect()
+
+
+async def test_a_state_that_cannot_be_stored_is_rebuilt_by_accepting_the_corrected_code(shop, tmp_path):
+    shop.write_text(SHOP.format(price="{1: 2}.values()"))
+    with LocalCluster.create(str(tmp_path / "cluster"), 3, node={"preallocate": False}) as cluster:
+        cluster.command = (*SERVE, "shop:Shop")
+        cluster.start_all()
+        await cluster.wait_serving()
+        assert await buy(cluster) == "[dict_values([2])]"
+
+        await asyncio.to_thread(cluster.stop_all)
+        shop.write_text(SHOP.format(price="sum({1: 2}.values())"))
+        await output_of(*SERVE[:-1], "accept", str(cluster.nodes["n1"].data_dir))
+        cluster.start_all()
+        await cluster.wait_serving()
+
+        assert await buy(cluster) == "[2, 2]"
+        for name in cluster.nodes:
+            await restart(cluster, name, cluster.command)  # which takes a snapshot
+        await cluster.disconnect()

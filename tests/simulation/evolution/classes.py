@@ -289,7 +289,6 @@ def _first_release(random, change):
         "widened attribute with //": {"indexes_by": "$"},
     }
     commands["c0"] = replace(commands["c0"], **prepared.get(change, {}))
-    # A state that does not fit its annotations cannot be converted to another schema.
     may_misfit = change.startswith(("widened", "another effect"))
     return Release(attributes=attributes, commands=commands, misfit="int" if may_misfit else None)
 

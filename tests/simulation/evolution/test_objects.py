@@ -19,11 +19,6 @@ OBJECT_MUTANTS = tuple(
             *("replog.objects.snapshot", "prepare_restore", "always if versions.keeps_ints else None", "None"),
         ),
         (
-            "object_skipped",
-            "One invalid attribute leaves its object out of the digest.",
-            *(_DIGEST, "Digests._capture", "_one_by_one(active, stored.state)", "{}"),
-        ),
-        (
             "tuple_unordered",
             "A set in a tuple hides the order of a list beside it.",
             *(_DIGEST, "Layout.each_item", "if positions else", "if False else"),
@@ -40,7 +35,6 @@ MUTANT_SEEDS = {
     "no_state_check": (39, 42, 63, 87, 90),
     "never_late": (18, 40),
     "early_floats": (107, 132, 198),
-    "object_skipped": (42, 63, 159),
     "tuple_unordered": (63, 525, 1029),
     "empty_skipped": (42, 1245, 1434),
 }

@@ -566,3 +566,11 @@ def test_what_stops_service_is_the_first_note(fields, words):
     first, _ = report_of(answers(replace(LEADER, disk_stalls=True), status("n2"), status("n3", **fields))).notes
 
     assert first.startswith(words)
+
+
+def test_a_mistyped_attribute_is_one_note_for_all_nodes():
+    others = (status(name, mistyped_attributes=("Shop.orders",)) for name in ("n2", "n3"))
+
+    (note,) = report_of(answers(LEADER, *others)).notes
+
+    assert note.startswith("Shop.orders holds a value that contradicts its annotation")

@@ -66,7 +66,7 @@ def parts_with(machine, **attributes):
 
 def digest(hint, value, recorded=None):
     parts = parts_with(hosting(hint, recorded), value=value)
-    return parts.get("Holder.value") or parts["Holder.value (defaultdict)"]
+    return next(each for name, each in parts.items() if name.startswith("Holder.value"))
 
 
 def whole_parts(hint, value, recorded=None):
@@ -169,22 +169,21 @@ def test_a_value_that_cannot_be_encoded_hides_no_other_attribute(invalid):
 
 
 @pytest.mark.parametrize(
-    ("narrow", "wide", "value", "is_compared"),
+    ("narrow", "wide", "value"),
     [
-        (int, float, 1.5, True),
-        (dict[str, list[int]], dict[str, list[int | None]], {"a": [1, None]}, True),
-        (set[tuple[int, int]], set[tuple[int, float]], {(1, 2), (3, 0.5)}, True),
-        (defaultdict[str, int], defaultdict[str, float], defaultdict(int, a=0.5, read=0), True),
-        (dict[datetime, int], dict[datetime, float], {datetime(2026, 1, 1, tzinfo=UTC): 0.5}, False),
-        (tuple[int, list[int] | set[int]], tuple[float, list[int] | set[int]], (0.5, [1]), False),
+        (int, float, 1.5),
+        (dict[str, list[int]], dict[str, list[int | None]], {"a": [1, None]}),
+        (set[tuple[int, int]], set[tuple[int, float]], {(1, 2), (3, 0.5)}),
+        (defaultdict[str, int], defaultdict[str, float], defaultdict(int, a=0.5, read=0)),
+        (dict[datetime, int], dict[datetime, float], {datetime(2026, 1, 1, tzinfo=UTC): 0.5}),
+        (tuple[int, list[int] | set[int]], tuple[float, list[int] | set[int]], (0.5, [1])),
     ],
 )
-def test_widening_an_annotation_to_fit_a_value_is_no_difference(narrow, wide, value, is_compared):
+def test_widening_an_annotation_to_fit_a_value_is_no_difference(narrow, wide, value):
     before, after = parts_with(hosting(narrow), value=value), parts_with(hosting(wide, narrow), value=value)
 
-    assert before.items() <= after.items()
-    assert (before == after) == is_compared
-    assert whole_parts(narrow, value) == (whole_parts(wide, value, narrow) if is_compared else {})
+    assert before == after
+    assert whole_parts(narrow, value) == whole_parts(wide, value, narrow)
 
 
 def test_values_that_change_places_change_the_digest():
