@@ -196,6 +196,7 @@ class EventLog:
     async def reset_consumer(self, name: str, *, start: int | None = None) -> bool:
         """Make a consumer continue at `start`, by default the oldest retained record.
 
+        Without `start`, a holder begins at the record that is then the oldest, until one commits.
         Returns whether it exists. A holder gets `LeaseLost`, and the consumer can be entered again
         once that hold would have expired. Raises the errors of `read` for `start`.
         """

@@ -16,6 +16,7 @@ from replog.errors import (
     LeaseLost,
     OutcomeUnknown,
     PositionUnknown,
+    RecordsRemoved,
     ReplogError,
     SessionExpired,
 )
@@ -79,9 +80,7 @@ class Consumer:
             self._holder = None  # a claim that was granted all the same expires
             raise
         self._fetched.clear()
-        self._subscriber = Subscriber(
-            self._access, first_read(stream, start, None, None), self._idle_timeout, self._held
-        )
+        self._subscribe(start)
         self._renewals = asyncio.create_task(self._keep_renewing(), name=f"replog-consumer-{self.name}")
         return self
 
@@ -107,13 +106,29 @@ class Consumer:
         self._held()
         if not self._fetched:
             try:
-                self._fetched += await self._subscriber.next_page()
+                self._fetched += await self._next_page()
             except PositionUnknown as error:
                 raise self._lost_in_a_restore() from error
         # After a pause of this process, another client may be working on these records.
         while self._fetched and asyncio.get_running_loop().time() >= self._held_until:
             await self._renew()
         return self._fetched.popleft() if self._fetched else None
+
+    def _subscribe(self, start: int | None) -> None:
+        read = first_read(self._read.stream, start, None, None)
+        self._subscriber = Subscriber(self._access, read, self._idle_timeout, self._held)
+        self._has_fetched = False
+
+    async def _next_page(self) -> list[Record]:
+        try:
+            page = await self._subscriber.next_page()
+        except RecordsRemoved:
+            if self._has_fetched or not await self._renew():
+                raise
+            self._subscribe(None)  # the oldest record was removed between the claim and the read
+            page = await self._subscriber.next_page()
+        self._has_fetched = True
+        return page
 
     async def commit(
         self,
@@ -188,8 +203,9 @@ class Consumer:
         self._held_until = max(self._held_until, sent_at + self._ttl)
         return result
 
-    async def _renew(self) -> None:
-        await through_outages(lambda: self._hold(protocol.Renew(self.name, self._held())))
+    async def _renew(self) -> bool:
+        """Returns whether the consumer was reset to the oldest record, and has no commit since."""
+        return bool(await through_outages(lambda: self._hold(protocol.Renew(self.name, self._held()))))
 
     async def _keep_renewing(self) -> None:
         while not self._is_lost:

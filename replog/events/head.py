@@ -47,12 +47,22 @@ class Epoch(NamedTuple):
 
 class ConsumerState(Struct, array_like=True):
     stream: str | None
-    committed: int
+    progress: int
+    """The committed number, or minus the next number if `follows_oldest` (cluster version 14)."""
     holder: int | None = None
     """A random number that the holding client has chosen."""
     ttl_ms: int = 0
     expires_at: int = 0
     """The cluster time at which the holder loses the consumer, unless it renews."""
+
+    @property
+    def follows_oldest(self) -> bool:
+        """Whether the consumer skips the records that retention removes, until its next commit."""
+        return self.progress < 0
+
+    @property
+    def committed(self) -> int:
+        return -self.progress - 1 if self.follows_oldest else self.progress
 
 
 class Head(Struct, array_like=True):

@@ -86,6 +86,8 @@ class Claim(Message, frozen=True, tag=2):
 
 
 class Renew(Message, frozen=True, tag=3):
+    """Returns True if the consumer starts at whichever record is the oldest; otherwise None."""
+
     consumer: Name
     holder: Number
 

@@ -115,7 +115,8 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
                 case protocol.Claim():
                     result = self._claim(command, entry.time)
                 case protocol.Renew():
-                    self._extend(self._held(command.consumer, command.holder), entry.time)
+                    self._extend(consumer := self._held(command.consumer, command.holder), entry.time)
+                    result = consumer.follows_oldest or None
                 case protocol.Release():
                     self._held(command.consumer, command.holder).holder = None
                 case protocol.DeleteConsumer():
@@ -145,7 +146,7 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         if (conflict := self._conflict(command, {})) is not None:
             raise conflict
         if commit is not None:
-            consumer.committed = max(consumer.committed, commit.number)
+            consumer.progress = max(consumer.committed, commit.number)
         if command.records:
             self._begin_epoch_if_new(command, entry)
             self._add(command.records, entry.time, command.sent_ms)
@@ -225,13 +226,15 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
     def _claim(self, claim: protocol.Claim, time: int) -> int | None:
         consumer = self._head.consumers.get(claim.consumer)
         if consumer is None:
-            start = self._pager(protocol.Read(claim.stream, claim.start, None, False, 0, None)).start()
+            start = self._start(claim.stream, claim.start)
             consumer = self._head.consumers[claim.consumer] = ConsumerState(claim.stream, start - 1)
         elif consumer.stream != claim.stream:
             allowed = f"{consumer.stream!r}, with which consumer {claim.consumer!r} was created"
             raise Refusal(ConfigError, "stream", claim.stream, allowed)
         elif consumer.holder not in (None, claim.holder):
             return None
+        elif consumer.follows_oldest:
+            consumer.progress = -self._start(consumer.stream, None)
         consumer.holder, consumer.ttl_ms = claim.holder, claim.ttl_ms
         self._extend(consumer, time)
         return consumer.committed + 1
@@ -240,10 +243,17 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         """A holder loses the consumer, but may be at work until its hold would have expired."""
         if (consumer := self._head.consumers.get(reset.consumer)) is None:
             return False
-        consumer.committed = self._pager(protocol.Read(consumer.stream, reset.start, None, False, 0, None)).start() - 1
+        start = self._start(consumer.stream, reset.start)
+        # In a log that is at its limit, the oldest record is gone before the next holder arrives.
+        follows_oldest = reset.start is None and self._cluster_version >= VERSION_14
+        consumer.progress = -start if follows_oldest else start - 1
         if consumer.holder is not None:
             consumer.holder = _NOBODY
         return True
+
+    def _start(self, stream: str | None, start: int | None) -> int:
+        """Check the number `start`, or find that of the oldest retained record."""
+        return self._pager(protocol.Read(stream, start, None, False, 0, None)).start()
 
     def after_recovery(self, floor: int) -> None:  # noqa: ARG002 - positions are told apart by their `Epoch`
         """Void every hold, as a reset does.

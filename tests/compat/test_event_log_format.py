@@ -69,3 +69,14 @@ def test_a_recovery_voids_a_hold_from_cluster_version_14_on(version, holder, tmp
         service.after_recovery(1)
 
         assert protocol.encode(service._head.consumers) == protocol.encode({"c": ["a", 0, holder, 1000, 1000]})
+
+
+@pytest.mark.parametrize(("version", "progress"), [(13, 0), (14, -1)])
+def test_a_reset_follows_the_oldest_record_from_cluster_version_14_on(version, progress, tmp_path):
+    with closing((driver := Driver(tmp_path)).service) as service:
+        service.set_cluster_version(version)
+        driver.apply(protocol.Claim("c", 7, 1000, "a", None))
+
+        driver.apply(protocol.ResetConsumer("c", None))
+
+        assert protocol.encode(service._head.consumers["c"]) == protocol.encode(["a", progress, 2**62, 1000, 1000])

@@ -195,7 +195,7 @@ def the_last_commit_is_lost_with_its_holder(monkeypatch):
 
     def forgetful(self, command, time):
         if (consumer := self._head.consumers.get(command.consumer)) and consumer.holder is None:
-            consumer.committed = max(0, consumer.committed - 1)
+            consumer.progress = max(0, consumer.committed - 1)
         return claim(self, command, time)
 
     monkeypatch.setattr(EventLogService, "_claim", forgetful)

@@ -391,6 +391,32 @@ async def test_a_consumer_behind_the_retention_continues_after_a_reset():
 
 
 @virtual
+async def test_a_reset_consumer_starts_at_the_oldest_record_while_retention_keeps_removing_them():
+    async with event_log() as (_, log):
+
+        async def outrun():
+            return (await log.append_batch([("a", bytes(5000))] * 3))[-1]
+
+        async with log.consumer("c", "a"):
+            await log.set_retention(max_bytes=1)
+        await outrun()
+        await log.reset_consumer("c")
+        assert (await log.consumers())[0].lag == 1
+        await outrun()
+
+        async with log.consumer("c", "a") as consumer:
+            oldest = await outrun()
+            record = await anext(consumer)
+            assert record.position == oldest
+            await consumer.commit(record)
+
+        await outrun()
+        async with log.consumer("c", "a") as consumer:
+            with pytest.raises(RecordsRemoved):
+                await anext(consumer)
+
+
+@virtual
 async def test_an_outage_is_not_taken_for_an_idle_log(caplog):
     async with event_log() as (cluster, log):
         await log.append("a", b"first")
