@@ -101,7 +101,7 @@ def _version_notes(
 ) -> list[str]:
     from replog.cli.cluster.calls import ask
     from replog.client.cluster_report import report_of
-    from replog.node.code_version import code_version
+    from replog.node.code_version import identify_code
     from replog.server.code_check import version_in_directory, version_notes
 
     if data_dir is not None:
@@ -111,7 +111,8 @@ def _version_notes(
         if report.cluster_id is None:
             raise Unavailable("; ".join(report.notes))
         in_force = report.code_version_in_force
-    return version_notes(code_version(machine, label, served_modules), code_version(machine, label), in_force)
+    served, embedded = identify_code(machine, label, served_modules), identify_code(machine, label)
+    return version_notes(served.name(in_force), embedded.name(in_force), in_force)
 
 
 def _print_notes(notes: list[str]) -> None:

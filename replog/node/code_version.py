@@ -7,37 +7,72 @@ same code must agree on it, so it depends on no path, module name or run-time va
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from types import MemberDescriptorType
 from typing import Any, Final
 
+from replog.cluster_version import NEWEST_VERSION
 from replog.node.fingerprint.classes import fingerprint_of, imported_modules, injected_modules
 from replog.node.fingerprint.contents import checksum
-from replog.statemachine import DiskStateMachine, StateMachine, internal_hooks
+from replog.node.fingerprint.modules import Part
+from replog.replica.application.code_identity import CodeIdentity
+from replog.statemachine import DiskStateMachine, MachineKind, StateMachine, internal_hooks
 
 _LABEL_BYTES_MAX: Final = 140
 """Leaves room for the versions of Python and SQLite within 200 bytes."""
 _DIGITS: Final = 12
+_NAMES_MAX: Final = 256
 _ITEMS_MAX: Final = 64
 """How far a collection is searched for wrapped machines. It may hold the whole state."""
 
 
-def code_version(machine: StateMachine, label: str, served_modules: Sequence[str] = ()) -> str:
-    """The version of the code of `machine`, such as `3fa9c2d1e07b python-3.11 sqlite-3.40.1`.
+def identify_code(
+    machine: StateMachine, label: str, served_modules: Sequence[str] = (), cluster_version_max: int = NEWEST_VERSION
+) -> CodeIdentity:
+    """Compute the version of `machine`, such as `3fa9c2d1e07b python-3.11 sqlite-3.40.1`.
 
     `label`, unless empty, replaces the fingerprint of the source. The version is empty if only the
     cluster version decides what the machine's commands do. `served_modules` are the modules that
     MACHINE names on the command line, which may configure the machine with plain values.
     """
     if internal_hooks(machine)._replog_has_fixed_rules:
-        return ""
+        return CodeIdentity()
     machines = list(_with_wrapped(machine))
     sqlite = {each._replog_sqlite_version for _, each in machines if issubclass(type(each), DiskStateMachine)}
-    name = _shortened(label) or _fingerprint(machines, served_modules)
-    words = [name, f"python-{sys.version_info[0]}.{sys.version_info[1]}"]
-    return " ".join([*words, *(f"sqlite-{each}" for each in sorted(sqlite) if each)])
+    python = f" python-{sys.version_info[0]}.{sys.version_info[1]}"
+    runtime = python + "".join(f" sqlite-{each}" for each in sorted(sqlite) if each)
+    parts = set() if label else _parts(machines, served_modules)
+    name = former = _shortened(label) or _combined(each for each in parts if not each.is_since_14)
+    if parts:
+        # Always present, so that this name differs from the former one, which ignores the flag.
+        level = checksum(str(sys.flags.optimize))
+        parts.add(Part(level, "python -O", level, is_since_14=True))
+        name = _combined(parts)
+    # A subclass of the event log has code of its own, so only the class that sets the kind counts.
+    ignores_python = vars(type(machine)).get("_replog_kind") is MachineKind.EVENT_LOG
+    return CodeIdentity(
+        version=name if ignores_python else name + runtime,
+        version_before_14=former + runtime,
+        ignores_python=ignores_python,
+        cluster_version_max=cluster_version_max,
+        parts=_by_name(parts),
+    )
+
+
+def _combined(parts: Iterable[Part]) -> str:
+    return checksum(*sorted({each.checksum for each in parts}))[:_DIGITS]
+
+
+def _by_name(parts: Iterable[Part]) -> dict[str, int]:
+    """Return a short checksum for each name. Beyond `_NAMES_MAX`, the deepest files share one."""
+    found: dict[str, set[str]] = {}
+    for part in sorted(parts, key=lambda each: (each.name.count("/"), each.name)):
+        if name := _shortened(part.name):
+            has_room = name in found or len(found) < _NAMES_MAX - 1
+            found.setdefault(name if has_room else "other files", set()).add(part.own_checksum)
+    return {name: int(checksum(*sorted(each))[:8], 16) for name, each in found.items()}
 
 
 def _shortened(label: str) -> str:
@@ -49,7 +84,7 @@ def _shortened(label: str) -> str:
     return f"{start}~{checksum(text)[:_DIGITS]}"
 
 
-def _fingerprint(machines: list[tuple[str | None, Any]], served_modules: Sequence[str]) -> str:
+def _parts(machines: list[tuple[str | None, Any]], served_modules: Sequence[str]) -> set[Part]:
     parts = {each for name in served_modules for each in imported_modules(name)}
     for path, machine in machines:
         parts |= injected_modules(type(machine), _attributes(machine).values())
@@ -57,8 +92,8 @@ def _fingerprint(machines: list[tuple[str | None, Any]], served_modules: Sequenc
             found = fingerprint_of(cls)
             parts |= found.modules
             if found.identity and path is not None:
-                parts.add(checksum(path, role, found.identity))
-    return checksum(*sorted(parts))[:_DIGITS]
+                parts.add(Part(checksum(path, role, found.identity)))
+    return parts
 
 
 def _with_wrapped(outermost: object) -> Iterator[tuple[str | None, Any]]:

@@ -41,7 +41,7 @@ from replog.errors import (
 from replog.net.bursts import BurstGuard
 from replog.net.scheduling import Tasks
 from replog.node.change_feed import ChangeFeed
-from replog.node.code_version import code_version
+from replog.node.code_version import identify_code
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
@@ -159,7 +159,9 @@ class Group:
         """
         self._context, self._threads = copy_context(), workers
         application = self._new_application()
-        application.code_version = code_version(self.state_machine, self.config.code_version, self.served_modules)
+        application.code = identify_code(
+            self.state_machine, self.config.code_version, self.served_modules, self.config.cluster_version_max
+        )
         meter = MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass
             object.__setattr__(application.disk_machine, "_replog_meter", meter)

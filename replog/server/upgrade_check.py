@@ -26,7 +26,7 @@ from replog.errors import (
     UnknownCall,
 )
 from replog.filesystem import OS_FILE_SYSTEM, join
-from replog.node.code_version import code_version
+from replog.node.code_version import identify_code
 from replog.objects import moments
 from replog.objects.binding import name_in_cluster, named
 from replog.objects.calls import EXACT, encode, tag_of
@@ -225,7 +225,7 @@ class _TrialReplay(Replay):
         super().__init__(application, marks, index)
         self._machine = machine
         self._directory = directory
-        application.code_version = code_version(machine, machine.code_label, machine.served_modules)
+        application.code = identify_code(machine, machine.code_label, machine.served_modules)
 
     def at_stop(self, index: Index, time: Time) -> None:
         try:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from replog.node.fingerprint.contents import Contents, checksum, constant_checksum, of_bytecode
-from replog.node.fingerprint.modules import ImportGraph, Module, globals_of
+from replog.node.fingerprint.modules import ImportGraph, Module, Part, globals_of
 from replog.node.fingerprint.wiring import Wiring
 from replog.text.loggers import named_logger
 from replog.text.source import nested_code
@@ -22,8 +22,8 @@ logger = named_logger("replog.node")
 class Fingerprint(NamedTuple):
     identity: str
     """Tells the class from others in the same modules. Empty for a class of replog or Python."""
-    modules: frozenset[str]
-    """The checksums of the modules of the class and its bases, and of all that they reach."""
+    modules: frozenset[Part]
+    """The parts for the modules of the class and its bases, and of all that they reach."""
     wiring: Wiring | None = None
 
 
@@ -47,8 +47,8 @@ def fingerprint_of(cls: type) -> Fingerprint:
         return Fingerprint(cls.__qualname__, frozenset())
 
 
-def injected_modules(cls: type, attributes: Iterable[object]) -> frozenset[str]:
-    """The checksums of the modules that only the `attributes` of an instance of `cls` lead to."""
+def injected_modules(cls: type, attributes: Iterable[object]) -> frozenset[Part]:
+    """The parts for the modules that only the `attributes` of an instance of `cls` lead to."""
     wiring = fingerprint_of(cls).wiring
     try:
         with _computing:
@@ -58,13 +58,13 @@ def injected_modules(cls: type, attributes: Iterable[object]) -> frozenset[str]:
         return frozenset()
 
 
-def imported_modules(name: str) -> frozenset[str]:
-    """The checksums of the loaded module `name`, and of all that it imports."""
+def imported_modules(name: str) -> frozenset[Part]:
+    """The parts for the loaded module `name`, and of all that it imports."""
     module = Module.of_globals(globals_of(name))
     if not module.file or not module.is_application:
         return frozenset()
     graph = ImportGraph(module)
-    return graph.checksums([(graph.contents(module), module.package)])
+    return graph.parts([(graph.contents(module), module)])
 
 
 def _compute(cls: type) -> Fingerprint:
@@ -75,7 +75,7 @@ def _compute(cls: type) -> Fingerprint:
     identities, roots = [], []
     for base, home in homes.items():
         contents = graph.contents(home)
-        roots.append((contents, home.package))
+        roots.append((contents, home))
         if graph.third_party(home):
             line = 0
         elif base.__name__ in contents.classes:
@@ -83,9 +83,9 @@ def _compute(cls: type) -> Fingerprint:
             line = min((each.__code__.co_firstlineno for each in _own_methods(base)), default=0)
         else:
             contents, line = _without_source(base), 0
-            roots.append((contents, home.package))
+            roots.append((contents, home))
         identities.append(checksum(base.__qualname__, str(line), contents.checksum))
-    wiring, modules = Wiring(graph), graph.checksums(roots)
+    wiring, modules = Wiring(graph), graph.parts(roots)
     try:
         modules |= wiring.of_class(cls, {home: _globals(base) for base, home in homes.items() if home.file})
     except Exception as error:  # noqa: BLE001 - an unusual object must not hide the edits of the source

@@ -9,13 +9,30 @@ from dataclasses import dataclass, field
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import resolve_name
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from replog.node.fingerprint.contents import Contents, checksum, of_bytecode, of_source, source_checksum
-from replog.node.fingerprint.distributions import distribution_checksum, distribution_of
+from replog.node.fingerprint.distributions import (
+    dependencies_of,
+    distribution_checksum,
+    distribution_name,
+    distribution_of,
+)
 
 _NOT_FOLLOWED: Final = ("replog", "__main__")
 """What `import __main__` finds depends on the program that loads the application."""
+
+
+class Part(NamedTuple):
+    """What one module, distribution or class adds to a fingerprint."""
+
+    checksum: str
+    name: str = ""
+    """The file or distribution, for messages. It has no effect on the fingerprint."""
+    own_checksum: str = ""
+    """Unlike `checksum`, this stays the same when an imported module changes."""
+    is_since_14: bool = False
+    """The fingerprint of the releases before cluster version 14 leaves this part out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,22 +131,30 @@ class ImportGraph:
         self._found: dict[str, Module | None] = {}
         self._contents: dict[Module, Contents] = {}
 
-    def checksums(self, roots: Iterable[tuple[Contents, str]]) -> frozenset[str]:
-        """One checksum for each module that is reachable from `roots`, given with their packages.
+    def parts(self, roots: Iterable[tuple[Contents, Module]]) -> frozenset[Part]:
+        """One part for each module that `roots` reach, and for each dependency of a distribution.
 
         A module's name is left out, since it may be `__main__`. In its place the checksum covers
         what each import resolves to, so that exchanging two files is noticed.
         """
-        pending, checksums = list(roots), set[str]()
+        pending, parts, libraries = list(roots), set[Part](), set[Path]()
         seen: set[Module] = set()
         while pending:
-            contents, package = pending.pop()
+            contents, module = pending.pop()
+            package = module.package
             imported = dict.fromkeys(each for name in contents.imports for each in self._resolve(name, package))
             targets = dict.fromkeys(self.contents(each).checksum for each in imported)
-            checksums.add(checksum(contents.checksum, *targets))
-            pending += ((self.contents(each), each.package) for each in imported.keys() - seen)
+            name = Path(*package.split("."), Path(module.file).name).as_posix() if module.file else module.name
+            if library := self.third_party(module):
+                libraries.add(library)
+                name = distribution_name(library)
+            parts.add(Part(checksum(contents.checksum, *targets), name, contents.checksum))
+            pending += ((self.contents(each), each) for each in imported.keys() - seen)
             seen.update(imported)
-        return frozenset(checksums)
+        for each in dependencies_of(libraries) - {self._own}:
+            name, own_checksum = distribution_name(each), distribution_checksum(each)
+            parts.add(Part(checksum(name, own_checksum), name, own_checksum, is_since_14=True))
+        return frozenset(parts)
 
     def reachable(self, roots: Iterable[Module], *, eagerly: bool = False) -> set[Module]:
         """`roots` and the modules that they import. `eagerly` leaves out the lazy imports."""

@@ -17,7 +17,7 @@ from inspect import getattr_static
 from types import CellType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from replog.node.fingerprint.modules import ImportGraph, Module, globals_of
+from replog.node.fingerprint.modules import ImportGraph, Module, Part, globals_of
 
 _ITEMS_MAX: Final = 10_000
 """A larger collection is taken for data, and is not searched."""
@@ -32,7 +32,7 @@ _HOLDERS: Final = (
 
 
 class _Libraries(IntEnum):
-    """What counts of other distributions, whose dependencies the import graph does not cover."""
+    """What counts of other distributions, whose imports the import graph does not follow."""
 
     NOTHING = 0
     """For a place that exists only after a lazy import."""
@@ -47,10 +47,10 @@ class Wiring:
     def __init__(self, graph: ImportGraph) -> None:
         self._graph = graph
         self._covered: frozenset[Module] = frozenset()
-        self._injected: dict[frozenset[Module], frozenset[str]] = {}
+        self._injected: dict[frozenset[Module], frozenset[Part]] = {}
 
-    def of_class(self, cls: type, homes: Mapping[Module, Mapping[str, Any]]) -> frozenset[str]:
-        """The checksums of the modules that are wired into `cls`, its `homes` or their imports."""
+    def of_class(self, cls: type, homes: Mapping[Module, Mapping[str, Any]]) -> frozenset[Part]:
+        """The parts for the modules that are wired into `cls`, its `homes` or their imports."""
         search, graph = _Search(self._graph), self._graph
         search.found.update(homes)
         # Each value is visited once, so the places in which libraries count come first.
@@ -61,20 +61,20 @@ class Wiring:
                 search.scan(vars(base).values(), _Libraries.DEFINITIONS)
         imported = graph.reachable(homes)
         self._covered = frozenset(search.complete(imported))
-        return self._checksums(self._covered - imported)
+        return self._parts(self._covered - imported)
 
-    def of_attributes(self, values: Iterable[object]) -> frozenset[str]:
-        """The checksums of the further modules that an instance's attributes lead to."""
+    def of_attributes(self, values: Iterable[object]) -> frozenset[Part]:
+        """The parts for the further modules that an instance's attributes lead to."""
         search = _Search(self._graph)
         search.scan(values, _Libraries.INSTANCES)
         search.scan_definitions()
         key = frozenset(search.found.keys() - self._covered)
         if key not in self._injected:
-            self._injected[key] = self._checksums(search.complete(key, self._covered))
+            self._injected[key] = self._parts(search.complete(key, self._covered))
         return self._injected[key]
 
-    def _checksums(self, modules: Iterable[Module]) -> frozenset[str]:
-        return self._graph.checksums((self._graph.contents(each), each.package) for each in modules)
+    def _parts(self, modules: Iterable[Module]) -> frozenset[Part]:
+        return self._graph.parts((self._graph.contents(each), each) for each in modules)
 
 
 class _Search:

@@ -18,6 +18,7 @@ from replog.errors import (
     StateMachineFailed,
 )
 from replog.replica.application.checkpoint_record import FrozenCheckpoint, StoredCheckpoint, decode_record
+from replog.replica.application.code_identity import CodeIdentity
 from replog.replica.application.failures import Failures, wrong_type
 from replog.replica.application.snapshot_digest import (
     CONTINUING,
@@ -108,8 +109,8 @@ class Application:
             has_timers = type(state_machine).advance is not StateMachine.advance
         self.has_timers = self.may_change and has_timers
         """Whether that code also runs when time passes, so that any entry can act as a command."""
-        self.code_version = ""
-        """The version of that code (`replog.replica.rollout`); empty if it is fixed or unknown."""
+        self.code = CodeIdentity()
+        """Identifies that code (`replog.replica.rollout`)."""
         self.checks_code = True
         """False if the operator has turned comparisons off, and so accepts any outcome."""
         self.compares_results = self.hooks._replog_compares_results
@@ -135,10 +136,22 @@ class Application:
         return cls(state_machine, Failures("", lambda: 0.0, logs=False), lambda: 0.0)
 
     @property
+    def code_version(self) -> str:
+        """The version of this node's code; empty if the code is fixed or unknown."""
+        return self.code.name(self.sessions.code.version, self.cluster_version)
+
+    @property
+    def code_parts(self) -> dict[str, int]:
+        """See `CodeIdentity.parts`. It is empty if the setting `code_version` is used."""
+        return self.code.parts
+
+    @property
     def has_other_code(self) -> bool:
         """Whether the code in force at the applied index is known not to be this node's."""
         in_force = self.sessions.code.version
-        return in_force != self.code_version and bool(in_force and self.code_version) and self.checks_code
+        if in_force == self.code.version:
+            return False
+        return bool(in_force and self.code.version) and self.checks_code and not self.code.matches(in_force)
 
     # -- commands ---------------------------------------------------------------------------------
 

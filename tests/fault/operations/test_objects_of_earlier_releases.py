@@ -189,3 +189,20 @@ async def test_a_state_that_cannot_be_stored_is_rebuilt_by_accepting_the_correct
         for name in cluster.nodes:
             await restart(cluster, name, cluster.command)  # which takes a snapshot
         await cluster.disconnect()
+
+
+async def test_after_a_crash_an_upgrade_or_rollback_of_replog_is_no_change_of_code(shop, tmp_path):
+    shop.write_text("import pydantic  # which has dependencies\n" + SHOP.format(price="2"))
+    old, seen = (*old_program("270eda3a", tmp_path), "serve"), set()
+    settings = {"preallocate": False, "cluster_version_max": VERSION_14 - 1}
+    with LocalCluster.create(str(tmp_path / "cluster"), 1, node=settings) as cluster:
+        for count, program in enumerate((SERVE, old, SERVE), 1):
+            cluster.command = (*program, "shop:Shop")
+            cluster.start_all()
+            await cluster.wait_serving()
+            assert await buy(cluster) == repr([2] * count)
+            seen |= await versions(cluster, "code_version") | await versions(cluster, "code_version_in_force")
+            cluster.kill("n1")
+        await cluster.disconnect()
+
+    assert len(seen) == 1

@@ -17,13 +17,16 @@ from typing import Any
 
 import pytest
 
+from replog.cluster_version import VERSION_13, VERSION_14
 from replog.errors import ConfigError
+from replog.events import EventLogService
 from replog.kv.store import KeyValueStore
-from replog.node.code_version import code_version
+from replog.node.code_version import identify_code
 from replog.node.fingerprint.wiring import Wiring
 from replog.server import config_file
 from replog.sqlite import SQLService
 from replog.statemachine import NullMachine
+from tests import ROOT
 
 PYTHON = f"python-{sys.version_info[0]}.{sys.version_info[1]}"
 SHOP = """
@@ -57,8 +60,8 @@ class Cart(replog.Replicated):
     def migrate(self, old): pass
 
 if __name__ in ("__main__", "__mp_main__"):
-    from replog.node.code_version import code_version
-    print(code_version(Shop(), ""), flush=True)
+    from replog.node.code_version import identify_code
+    print(identify_code(Shop(), "").version, flush=True)
 if __name__ == "__main__":
     import multiprocessing, sys
     if "spawn" in sys.argv:
@@ -94,7 +97,11 @@ VENDOR = {
     "vendor-0.dist-info/RECORD": "vendor/__init__.py,,\nvendor/deep.py,,\n",
 }
 FILES = OWN | VENDOR
-Version = Callable[..., str]
+Version = Callable[..., Any]
+
+
+def code_version(machine: Any, label: str) -> str:
+    return identify_code(machine, label).version
 
 
 def write(root: Path, files: Mapping[str, str]) -> Path:
@@ -116,7 +123,9 @@ def version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Version:
     for name in top_level:
         monkeypatch.delitem(sys.modules, name, raising=False)
 
-    def load(files: Mapping[str, str], machine: str = "Shop()", *, compiled: bool = False) -> str:
+    def load(
+        files: Mapping[str, str], machine: str = "Shop()", *, compiled: bool = False, field: str = "version"
+    ) -> Any:
         root = write(tmp_path / str(next(numbers)) / "site-packages", files)
         if compiled:
             compileall.compile_dir(root, legacy=True, quiet=1)
@@ -126,7 +135,7 @@ def version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Version:
         try:
             made = eval(machine, vars(importlib.import_module("shop")) | vars(sys.modules["shop_base"]))
             before = set(sys.modules)
-            found = code_version(made, "")
+            found = getattr(identify_code(made, ""), field)
             assert set(sys.modules) == before
             return found
         finally:
@@ -205,13 +214,17 @@ def test_a_module_that_cannot_be_parsed_still_counts(version: Version) -> None:
     assert len({version(FILES | {"plugin.py": text}) for text in ("def (", "def ((", "\0", "from ... import x")}) == 4
 
 
-@pytest.mark.parametrize("arguments", ["app/shop.py spawn", "-OO app.pyz"])
-def test_a_program_has_the_version_of_its_module(version: Version, tmp_path: Path, arguments: str) -> None:
+@pytest.mark.parametrize("arguments", ["app/shop.py spawn", "app.pyz", "-O app/shop.py"])
+def test_a_program_has_the_version_of_its_module_unless_it_skips_assertions(
+    version: Version, tmp_path: Path, arguments: str
+) -> None:
     zipapp.create_archive(write(tmp_path / "app", OWN | {"__main__.py": SHOP}), tmp_path / "app.pyz")
-    environment = os.environ | {"PYTHONPATH": str(write(tmp_path / "lib", VENDOR)), "PYTHONHASHSEED": "random"}
+    path = f"{write(tmp_path / 'lib', VENDOR)}{os.pathsep}{ROOT}"
+    environment = os.environ | {"PYTHONPATH": path, "PYTHONHASHSEED": "random"}
     command = [sys.executable, *arguments.split()]
     output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True, timeout=120)
-    assert output.splitlines() == [version(FILES)] * (2 if "spawn" in arguments else 1)
+    matches = [line == version(FILES) for line in output.splitlines()]
+    assert matches == ["-O" not in arguments] * (2 if "spawn" in arguments else 1)
 
 
 def test_a_class_without_source_is_known_by_its_bytecode() -> None:
@@ -244,6 +257,82 @@ def test_machines_may_all_refer_to_each_other() -> None:
 def test_built_in_machines_do_not_depend_on_the_release() -> None:
     assert code_version(KeyValueStore(), "") == code_version(KeyValueStore(), "v2") == ""
     assert code_version(SQLService(), "") == f"2e38e77b22c3 {PYTHON} sqlite-{sqlite3.sqlite_version}"
+
+
+def test_the_event_log_ignores_python_but_a_subclass_does_not() -> None:
+    class Audited(EventLogService):
+        pass
+
+    code = identify_code(EventLogService(), "")
+
+    assert code.version == "2e38e77b22c3"
+    assert code.name("2e38e77b22c3 python-3.9") == "2e38e77b22c3 python-3.9"
+    assert not code.matches(code_version(Audited(), ""))
+    assert identify_code(EventLogService(), "v2").matches("v2 python-3.9")
+    assert not identify_code(Audited(), "v2").matches("v2 python-3.9")
+
+
+def requiring(requirement: str, release: int) -> dict[str, str]:
+    """The files, in which `vendor` has `requirement` and two libraries are at `release`."""
+    return edited("vendor-0.dist-info/METADATA", "1\n", f"1\nRequires-Dist: {requirement}\n") | {
+        "middle-1.dist-info/METADATA": "Requires-Dist: vendor\nRequires-Dist: tax-rates; extra == 'taxes'\n",
+        "debian-1.egg-info/requires.txt": "tax_rates>=1\n\n[test]\npytest\n",
+        f"tax_rates-{release}.dist-info/METADATA": f"Version: {release}\n",
+        f"replog-{release}.dist-info/METADATA": f"Version: {release}\n",
+    }
+
+
+@pytest.mark.parametrize(
+    ("requirement", "counts"),
+    [
+        ("Tax.Rates (>=1)", True),
+        ("tax-rates; python_version >= '3'", True),
+        ("middle[other, taxes]>=1", True),
+        ("debian", True),
+        ("middle", False),
+        ("tax-rates; sys_platform == 'win32'", False),
+        ("replog", False),
+        ("not-installed", False),
+    ],
+)
+def test_the_requirements_of_a_library_count(version: Version, requirement: str, counts: bool) -> None:
+    assert (version(requiring(requirement, 1)) != version(requiring(requirement, 2))) == counts
+
+
+def test_the_parts_name_only_what_differs(version: Version) -> None:
+    changes = dict.fromkeys(("pricing/digits.py", "spaces/inner/lazy.py", "vendor/deep.py"), "N = 2")
+    one = version(requiring("tax-rates", 1), field="parts")
+    other = version(requiring("tax-rates", 2) | changes, field="parts")
+
+    differing = {name for name, _ in one.items() ^ other.items()}
+    assert differing == {"pricing/digits.py", "spaces/inner/lazy.py", "vendor", "tax-rates"}
+
+
+def test_the_parts_are_bounded(version: Version, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.node.code_version._NAMES_MAX", 4)
+    one, other = (version(FILES | {"pricing/digits.py": text}, field="parts") for text in ("N = 1", "N = 2"))
+
+    assert len(one) == 4
+    assert [name for name in one if one[name] != other[name]] == ["other files"]
+
+
+def test_the_fingerprint_of_0_15_is_still_computed(version: Version) -> None:
+    files = requiring("tax-rates", 1) | {"shop.py": "import vendor, shop_base\nclass Shop(shop_base.Base): pass\n"}
+
+    assert version(files, field="version_before_14") == f"210a738ee935 {PYTHON}"
+
+
+def test_the_former_name_is_used_while_it_is_in_force_or_a_member_may_know_no_other() -> None:
+    class Machine(NullMachine):
+        pass
+
+    code = identify_code(Machine(), "")
+    former = code.version_before_14
+
+    assert code.name(former, VERSION_14) == code.name("other", VERSION_13) == former
+    assert identify_code(Machine(), "", cluster_version_max=VERSION_13).name("") == former
+    assert code.name("", VERSION_13) == code.name("other", VERSION_14) == code.version != former
+    assert identify_code(Machine(), "v2").parts == {}
 
 
 def test_a_label_replaces_the_fingerprint() -> None:
