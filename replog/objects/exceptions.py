@@ -16,13 +16,16 @@ import sys
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from itertools import islice
 from types import ModuleType
 from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_14
 from replog.errors import CommandFailed, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
+from replog.objects import validation_errors
 from replog.objects.encoding.records import cached_per_class, field_names
 from replog.objects.encoding.values import ValueCodec
 from replog.text.escaping import readable
@@ -71,12 +74,14 @@ _decode_details: Final = msgspec.msgpack.Decoder(_Exception).decode
 # -- on the node ----------------------------------------------------------------------------------
 
 
-def with_details(error: BaseException, scope: Scope) -> str:
+def with_details(error: BaseException, scope: Scope, cluster_version: int = NEWEST_VERSION) -> str:
     """The message of `error` for the caller of an exact call."""
     text = readable(error)
     details = _Exception(_class_of(type(error), scope), omitted=["arguments", "attributes"])
     with suppress(Exception):  # the application's exception may fail in many ways
         details = _pack_exception(error, scope, text)
+        if cluster_version >= VERSION_14 and validation_errors.is_validation_error(type(error)):
+            details = _pack_validation_error(error, scope)
     while len(data := _encode(details)) > _DETAILS_BYTES_MAX and (details.attributes or details.arguments):
         name = max(details.attributes, key=lambda each: len(_encode(details.attributes[each])), default=None)
         if name is None or len(_encode(details.arguments)) > len(_encode(details.attributes[name])):
@@ -121,6 +126,22 @@ def _pack_exception(error: BaseException, scope: Scope, text: str | None = None)
             packed.attributes[name] = _pack(value, scope)
         except (TypeError, ValueError, OverflowError):
             packed.omitted.append(name)
+    return packed
+
+
+def _pack_validation_error(error: Any, scope: Scope) -> _Exception:
+    """The arguments are the title and the errors. If space is short, locations go before values."""
+    cls, title = _class_of(type(error), scope), _pack(error.title, scope)
+    rows = list(islice(validation_errors.rows_of(error), _DETAILS_BYTES_MAX // 8))  # more could never fit
+    with suppress(TypeError, ValueError, OverflowError):
+        packed = _Exception(cls, [title, *(_pack(row, scope) for row in rows)])
+        if len(_encode(packed)) <= _DETAILS_BYTES_MAX:
+            return packed
+    arguments = [title, *(_pack(validation_errors.without_values(row), scope) for row in rows)]
+    packed = _Exception(cls, arguments, omitted=["inputs"])
+    while arguments and len(_encode(packed)) > _DETAILS_BYTES_MAX:
+        arguments.pop()
+        packed.omitted = ["inputs", "further errors"]
     return packed
 
 
@@ -171,9 +192,15 @@ def _unpack_exception(packed: _Exception, scope: Scope, text: str = "") -> Excep
         raise LookupError(packed.cls)  # noqa: TRY004 - a namesake, as if the class were missing
     omitted, base = list(packed.omitted), _builtin_base(cls)
     try:
-        arguments = [text] if packed.arguments is None else [_unpack(each, scope) for each in packed.arguments]
-        error: Exception = base.__new__(cls, *arguments)
-        base.__init__(error, *arguments)
+        arguments: list[Any] = (
+            [text] if packed.arguments is None else [_unpack(each, scope) for each in packed.arguments]
+        )
+        if validation_errors.is_validation_error(cls):
+            title, *rows = arguments
+            error = validation_errors.rebuilt(title, rows, text)
+        else:
+            error = base.__new__(cls, *arguments)
+            base.__init__(error, *arguments)
     except (LookupError, TypeError, ValueError):
         error = _with_message(cls, text)
         omitted.append("arguments")
@@ -235,6 +262,8 @@ def _by_name(name: str, text: str, scope: Scope) -> Exception:
 
 
 def _with_message(cls: type[Exception], text: str) -> Exception:
+    if validation_errors.is_validation_error(cls):
+        return validation_errors.rebuilt("the call", [], text)
     error = cls.__new__(cls)
     error.args = (text,)
     if text not in readable(error):

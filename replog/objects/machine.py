@@ -218,7 +218,11 @@ class ObjectMachine(VersionedStateMachine):
         if is_of_result(error):
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
         is_outcome = isinstance(error, Exception) and not isinstance(error, _BUGS)
-        message = with_details(error, method.scope) if type(call) is method.exact_arguments else readable(error)
+        message = (
+            with_details(error, method.scope, self.cluster_version)
+            if type(call) is method.exact_arguments
+            else readable(error)
+        )
         return (Declined if is_outcome else CommandError)(type(error).__name__, message, error)
 
     def _refusal(self, tag: str) -> CommandError:
@@ -508,7 +512,9 @@ class ObjectMachine(VersionedStateMachine):
             raised = error
             if is_of_result(error):
                 raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
-            raise QueryFailed(type(raised).__name__, with_details(raised, method.scope)) from raised
+            raise QueryFailed(
+                type(raised).__name__, with_details(raised, method.scope, self.cluster_version)
+            ) from raised
 
     def _described(self) -> Versions:
         """`versions`, with this node's own schema if the cluster has not recorded any."""

@@ -16,6 +16,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import msgspec
+import pydantic
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -270,6 +271,59 @@ def test_an_exception_keeps_its_class_arguments_and_attributes(error):
 
     assert (type(arrived), repr(arrived.args), str(arrived)) == (type(error), repr(error.args), str(error))
     assert vars(arrived) == vars(error)
+
+
+class Applicant(pydantic.BaseModel):
+    age: int = pydantic.Field(0, ge=0)
+    marks: list[int] = []
+    name: str = ""
+
+    @pydantic.field_validator("name")
+    @classmethod
+    def refuse(cls, _name):
+        raise ValueError("{taken}")
+
+
+def validation_error(**fields):
+    with pytest.raises(pydantic.ValidationError) as raised:
+        Applicant(**fields)
+    return raised.value
+
+
+def test_a_validation_error_of_pydantic_keeps_its_class_and_its_errors():
+    error = validation_error(age=-1, marks=[1, "x"], name="ann")
+
+    arrived = transferred(error)
+
+    assert (type(arrived), str(arrived), arrived.json()) == (type(error), str(error), error.json())
+
+
+@pytest.mark.parametrize("marks", [["x"] * 100, ["x" * 5000], [object()]], ids=["many", "large", "unencodable"])
+def test_a_validation_error_that_cannot_travel_whole_keeps_its_first_locations(marks):
+    arrived = transferred(validation_error(marks=marks))
+
+    assert arrived.errors()[0]["loc"] == ("marks", 0)
+    assert "could not transfer" in arrived.__notes__[0]
+
+
+def test_a_validation_error_from_an_earlier_cluster_version_keeps_its_class_and_text():
+    message = with_details(validation_error(age=-1), globals(), cluster_version=13)
+
+    arrived = exception_of(CommandFailed("ValidationError", message), globals(), is_exact=True)
+
+    assert type(arrived) is pydantic.ValidationError
+    assert "greater than or equal to 0" in arrived.errors()[0]["msg"]
+
+
+def test_the_details_of_a_validation_error_have_the_format_of_cluster_version_14():
+    message = (
+        "\x1flQKSvHB5ZGFudGljX2NvcmUuX3B5ZGFudGljX2NvcmWvVmFsaWRhdGlvbkVycm9ykpMAqUFwcGxpY2FudMCTAJWyZ3JlYXRlcl90"
+        "aGFuX2VxdWFskaNhZ2XZKklucHV0IHNob3VsZCBiZSBncmVhdGVyIHRoYW4gb3IgZXF1YWwgdG8gMP+SomdlAMCAkA=="
+    )
+
+    (found,) = exception_of(CommandFailed("ValidationError", message), globals(), is_exact=True).errors()
+
+    assert (found["type"], found["loc"], found["input"]) == ("greater_than_equal", ("age",), -1)
 
 
 def test_the_parts_of_an_exception_that_cannot_travel_are_named():
