@@ -164,6 +164,8 @@ def _reachable_code(member: object, scopes: list[dict[str, Any]]) -> Iterator[Co
     while pending:
         function = pending.pop()
         module = function.__globals__.get("__name__", "")
+        if function.__name__ == "__annotate__":
+            continue  # the compiler generates it from Python 3.14 on, but under the source file's name
         if function in seen or function.__code__.co_filename.startswith("<") or not is_application(module):
             continue  # such as the `__repr__` of a dataclass
         seen.add(function)
