@@ -30,7 +30,8 @@ from replog.filesystem import free_bytes
 from replog.restore import RestorePlan, restore_node
 from replog.restore.sources import RestoreSource
 from replog.server.config_file import Configuration, load
-from replog.server.state_machine import EVENTS, KEY_VALUE, SQL
+from replog.server.state_machine import EVENTS, KEY_VALUE, SQL, load_application
+from replog.statemachine import StateMachine
 from replog.storage import state_directory
 from replog.types import EntryFrames
 
@@ -52,17 +53,18 @@ class TrialInconclusive(Exception):
 def try_replay(plan: RestorePlan, target: Configuration, config: str | None, environment: Mapping[str, str]) -> bool:
     """Replay `plan` with the code of `target`, which was loaded from `config` and `environment`.
 
-    Returns False for a built-in service, which needs no trial. Raises `ApplicationOutdated` if the
-    code cannot serve the backup, or else `TrialInconclusive` if the trial cannot finish. The
-    target's data is not touched, so its node may be running.
+    Returns False for a built-in service with the backup's code version, which needs no trial.
+    Raises `ApplicationOutdated` if the code cannot serve the backup, or else `TrialInconclusive` if
+    the trial cannot finish. The target's data is not touched, so its node may be running.
     """
-    if target.process.app in _SERVICE_CLASSES:  # there is no code of an application to try
+    if target.process.app in _SERVICE_CLASSES:
         if plan.state_machine not in ("", _SERVICE_CLASSES[target.process.app]):
             raise TrialInconclusive(
                 f"the setting app does not name the backup's state machine, {plan.state_machine}; set REPLOG_APP to"
                 " what you pass to `replog serve`"
             )
-        return False
+        if _has_code_of(plan, target):
+            return False
     data = Path(target.node.directory).absolute()
     # The system's temporary directory is often in memory. The name is fixed, so that the next trial
     # removes the files of one that was killed.
@@ -89,6 +91,14 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
         "this code cannot serve that point of the backup; nothing was changed. Install the code of that time, and "
         f"repeat the command. A temporary node has reported: {problem}"
     )
+
+
+def _has_code_of(plan: RestorePlan, target: Configuration) -> bool:
+    """Whether the built-in service of `target` has the code version of every replayed command."""
+    from replog.node.code_version import identify_code
+
+    code = identify_code(cast("StateMachine", load_application(target.process.app)), target.node.code_version)
+    return all(map(code.matches, plan._code_versions))
 
 
 def _isolated(target: Configuration, directory: Path) -> Configuration:

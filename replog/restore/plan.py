@@ -53,6 +53,7 @@ class RestorePlan:
     _reader: RestoreSource = field(repr=False, compare=False)
     _last: LastEntry = field(repr=False)
     _outcomes: tuple[Mark, ...] = field(default=(), repr=False, compare=False)
+    _code_versions: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     def describe(self) -> str:
         """The plan as text, for the operator to review."""
@@ -136,6 +137,7 @@ def plan_restore(
         _reader=reader,
         _last=last,
         _outcomes=outcomes,
+        _code_versions=commands.code_versions,
     )
 
 
@@ -143,7 +145,7 @@ def _verify(reader: RestoreSource) -> tuple[LastEntry, ReplayedCommands, int]:
     """Read the whole source. Returns its last entry, its commands, and the largest one's size."""
     meta = reader.snapshot
     index, term, time, membership = meta.index, meta.term, reader.verify_snapshot(), meta.membership
-    largest, commands = 0, ReplayedCommands(meta.index, reader.code)
+    largest, commands = 0, ReplayedCommands(meta.index, reader.code, meta.cluster_version)
     for frames in reader.entries():
         cluster_version_in(frames, reader.path)  # refuses the entries of a newer release
         try:

@@ -4,11 +4,14 @@ import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from replog import BytesSnapshot, Node, StateMachine
 from replog.errors import ReplayDiverged
+from replog.events import EventLogService, protocol
+from replog.kv import KeyValueStore, commands
 from replog.restore import plan_restore
 from replog.server.config_file import load
 from tests.compat.test_backup_format import FIXTURE
@@ -86,17 +89,19 @@ async def test_a_replay_with_another_outcome_is_refused_and_the_former_code_star
 
     assert await totals(new, int) == {6}
     assert await totals(new, round) == {6}
-    assert "unverified" not in plan_restore(tmp_path / source).describe()
+    assert "needs:" not in plan_restore(tmp_path / source).describe()
 
 
-async def test_a_point_between_two_records_is_called_unverified_and_names_a_verified_one(tmp_path):
+async def test_a_point_between_two_records_names_its_code_and_a_point_for_other_code(tmp_path):
     last = await back_up(tmp_path)
 
     text = plan_restore(tmp_path / "continuous", to_index=last - 1).describe()
 
-    assert f"entries {last - 1} to {last - 1} is unverified" in text
+    assert "needs: code version int python" in text
+    assert f"entries {last - 1} to {last - 1}" in text
+    assert "!" not in text
     assert f"--to-index {last - 2}" in text
-    assert "unverified" not in plan_restore(tmp_path / "continuous", to_index=last - 2).describe()
+    assert "needs:" not in plan_restore(tmp_path / "continuous", to_index=last - 2).describe()
 
 
 async def test_an_unverified_point_is_served_only_by_the_code_that_wrote_it(tmp_path):
@@ -147,3 +152,50 @@ async def test_the_receipts_of_an_encrypted_backup_have_no_checksums_of_its_data
 
     assert receipts
     assert not any(each["manifest"].get("outcomes") for each in receipts)
+
+
+async def back_up_service(directory, machine, command, **settings):
+    """Write the backup `continuous`, and return an index that it has no checksums for."""
+    (config,) = configure(directory / "old", "n1", backup_to=str(directory / "continuous"), backup_interval_seconds=0.1)
+    async with node_of(config, machine, **settings) as node:
+        await shipped(node)
+        await node.propose_many([command] * 2)
+        await shipped(node)
+        return node.applied_index - 1
+
+
+async def test_no_point_of_the_key_value_store_needs_certain_code(tmp_path):
+    index = await back_up_service(tmp_path, KeyValueStore(), commands.encode_put(b"k", b"v"))
+
+    assert "code" not in " ".join(plan_restore(tmp_path / "continuous", to_index=index).notes)
+
+
+DELETION = protocol.pack(protocol.DeleteConsumer("mailer"))
+
+
+async def test_the_event_log_serves_any_point_that_was_recorded_with_another_python(tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("replog.node.code_version.sys", SimpleNamespace(version_info=(3, 9)))
+        index = await back_up_service(tmp_path, EventLogService(), DELETION, cluster_version_max=13)
+    assert plan_restore(tmp_path / "continuous").code_version.endswith("python-3.9")
+    new = configure(tmp_path / "new", "a")
+
+    await asyncio.to_thread(restore_all, tmp_path / "continuous", new, "--to-index", index)
+
+    async with node_of(new[0], EventLogService()) as node:
+        await node.propose(DELETION)
+
+
+@pytest.mark.long
+async def test_the_check_tries_a_built_in_service_that_has_another_code_version(tmp_path, monkeypatch):
+    index = await back_up_service(tmp_path, EventLogService(), DELETION, code_version="before")
+    (config,) = configure(tmp_path / "new", "a")
+    command = ("backup", "restore", tmp_path / "continuous", "--config", config, "--to-index", index, "--check")
+    monkeypatch.setenv("REPLOG_APP", "events")
+
+    refused = await asyncio.to_thread(replog, *command)
+    assert refused.code
+    assert "needs: code version before" in refused.err
+
+    monkeypatch.setenv("REPLOG_CODE_VERSION", "before")
+    assert (await asyncio.to_thread(replog, *command)).code == 0
