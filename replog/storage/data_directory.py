@@ -8,6 +8,7 @@
     extent                                  `replog.storage.extent`
     reserve                                 `replog.storage.space`
     outcomes                                `replog.storage.outcomes`
+    machine_kind                            `replog.storage.machine_kind`
     suspects                                `replog.storage.suspects`
     accepted                                `replog.storage.acceptance`
     joining                                 `replog.storage.join_record`; only until it is a member
@@ -70,6 +71,7 @@ from replog.storage.files import storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered, resumed
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
+from replog.storage.machine_kind import MachineKindFile
 from replog.storage.old_interface import as_write, changes_in
 from replog.storage.opening import Opened, adapt_log, lock_directory, wal_options
 from replog.storage.outcomes import OutcomesFile
@@ -171,6 +173,7 @@ class DiskStorage:
         self._replog_outcomes = OutcomesFile(fs, directory)
         self._replog_replaced = ReplacedStates(fs, directory)
         self._replog_acceptance = AcceptanceFile(fs, directory)
+        self._replog_machine_kind = MachineKindFile(fs, directory, stored.incarnation)
         self.suspects = SuspectsFile(fs, directory)
         self.join_record = JoinRecordFile(fs, directory)
         self._restored = (

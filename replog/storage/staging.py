@@ -23,6 +23,7 @@ from replog.storage import (
     extent,
     hard_state,
     join_record,
+    machine_kind,
     moved_addresses,
     outcomes,
     suspects,
@@ -43,6 +44,7 @@ STATE_FILES: Final = (
     suspects.FILE_NAME,
     acceptance.FILE_NAME,
     join_record.FILE_NAME,
+    machine_kind.FILE_NAME,
 )
 """Name prefixes. Other files in the data directory, such as the audit log, are kept."""
 

@@ -1,5 +1,8 @@
 """Compares the kind of a starting node's state machine with the kind of its data.
 
+The directory records its kind (`replog.storage.machine_kind`), and a start with that kind needs no
+check. Without a record, as after an earlier release or a restore, the formats of the data tell it.
+
 A difference is not always a mistake. An application's class may wrap or replace a built-in one,
 and a client of another kind may have put commands into the log, which then failed. So the start is
 refused only if the log has commands, none of them is of the running kind, that kind has left no
@@ -17,7 +20,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
-from itertools import count
+from itertools import count, islice
 from typing import Final
 
 from replog.config import NodeConfig
@@ -45,7 +48,7 @@ _HOW_TO_START_A_CLASS: Final = "`replog serve MODULE:CLASS`, or pass an instance
 
 
 class KindCheck:
-    """Create it before the state machine is opened. It reads the disk, and never writes to it."""
+    """Create it before the state machine is opened. It writes only the record of the kind."""
 
     def __init__(self, storage: Storage, application: Application, config: NodeConfig) -> None:
         self._storage, self._application, self._config = storage, application, config
@@ -56,7 +59,11 @@ class KindCheck:
         """False for a subclass, which may have commands and snapshots of its own."""
         self._own_commands = MachineKind.CUSTOM if self._running is MachineKind.SQLITE else self._running
         self._directory = directory = data_directory_of(storage)
-        self._files = kinds_of_files(directory.state_directory.path) if directory else set()
+        self._recorded = MachineKind.__members__.get(directory._replog_machine_kind.load()) if directory else None
+        self._is_unchanged = self._recorded is self._running
+        self._known = self._recorded if self._is_unchanged or self._recorded is not MachineKind.CUSTOM else None
+        """The recorded kind, unless that was a custom class, which may have wrapped any other."""
+        self._files = kinds_of_files(directory.state_directory.path) if directory and not self._known else set()
         self._has_full_snapshot = self._found.snapshot is not None and not self._found.snapshot.is_checkpoint
         self._has_announcement = False
         """Whether replicated objects have announced their commands. `_scan` sets it."""
@@ -65,7 +72,9 @@ class KindCheck:
 
     def before_restore(self) -> None:
         """Raise the error that a built-in state machine would meet later, before it writes."""
-        if not self._is_built_in or not self._commands or (stored := self._foreign_kind()) is None:
+        if self._is_unchanged or not self._is_built_in:
+            return
+        if not self._commands or (stored := self._foreign_kind()) is None:
             return
         # The key-value store in memory leaves no state before its first snapshot. So it may have
         # run here after all, and have been sent nothing but invalid commands.
@@ -73,6 +82,17 @@ class KindCheck:
             raise (SnapshotCorrupt if self._has_full_snapshot else ReplayDiverged)(self._message(stored))
 
     def after_restore(self) -> None:
+        """Finish the check, and record the running kind if the data is of that kind."""
+        if self._is_unchanged:
+            return
+        self._check_ignored_state()
+        has_own_state = not self._found.snapshot or not self._writers or self._running in self._writers
+        is_own = has_own_state and all(kind is self._own_commands for _, kind in islice(self._scan(), 1))
+        # Otherwise this class may now add its data to that of another, so neither kind is certain.
+        if self._directory is not None and (is_own or self._recorded):
+            self._directory._replog_machine_kind.store(self._running.name if is_own else "")
+
+    def _check_ignored_state(self) -> None:
         """Refuse or warn if the state machine has ignored the state of another kind."""
         if not self._may_ignore_data() or (stored := self._foreign_kind()) is None:
             return
@@ -144,8 +164,12 @@ class KindCheck:
 
     def _stored_kind(self) -> MachineKind | None:
         """The most likely kind. Without a snapshot, files may be left from a mistaken start."""
+        if self._is_unchanged:
+            return self._running
         if len(self._writers) == 1 and self._found.snapshot is not None:
             return next(iter(self._writers))
+        if self._known is not None and self._commands and not self._commands[self._own_commands]:
+            return self._known
         kinds = [self._own_commands, *(kind for kind, _ in self._commands.most_common(1))]
         kind = next((each for each in kinds if self._commands[each]), None)
         return MachineKind.SQLITE if kind is MachineKind.CUSTOM and MachineKind.SQLITE in self._writers else kind
@@ -153,6 +177,8 @@ class KindCheck:
     @cached_property
     def _writers(self) -> set[MachineKind]:
         """The kinds that may have written this node's state. Clients cannot influence that."""
+        if self._known is not None:
+            return {self._known}
         if self._found.snapshot is not None and self._has_full_snapshot:
             with suppress(ReplogError, OSError), self._storage.open_snapshot(self._found.snapshot) as body:
                 return kinds_of_snapshot(body)

@@ -1,7 +1,8 @@
 """Recognizes the kind of state machine from which a command, a snapshot or a file comes.
 
-A data directory does not record the kind, but the formats of the built-in ones are frozen. Their
-signatures are repeated here, so that a node need not import the kinds that it does not run.
+This is needed only if a data directory records no kind, or another than the running one. The
+formats of the built-in kinds are frozen. Their signatures are repeated here, so that a node need
+not import the kinds that it does not run.
 """
 
 from __future__ import annotations

@@ -126,8 +126,11 @@ def is_refused(right, wrong, ending):
     "ending", ["stop", *(pytest.param(each, marks=pytest.mark.long) for each in ("kill", "snapshot", "checkpoint"))]
 )
 @pytest.mark.parametrize("right", NAMES)
-def test_each_wrong_kind_is_named_and_the_right_one_then_has_all_data(right, ending, tmp_path):
+@pytest.mark.parametrize("is_recorded", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_each_wrong_kind_is_named_and_the_right_one_then_has_all_data(is_recorded, right, ending, tmp_path):
     fill(right, tmp_path, ending)
+    if not is_recorded:
+        (tmp_path / "machine_kind").unlink()
 
     for wrong in (each for each in NAMES if is_refused(right, each, ending)):
         before = data_in(tmp_path)
@@ -203,6 +206,33 @@ def test_without_recorded_outcomes_a_class_gets_a_warning_and_there_is_a_way_bac
         (directory / name).rename(tmp_path / name)
     with node_of(KeyValueStore, directory) as node:
         assert write(node, KeyValueStore) == 2
+
+
+def test_a_recorded_kind_is_not_guessed_from_data_that_looks_like_another(tmp_path):
+    class Lookalike(Sum):
+        def snapshot(self):
+            return BytesSnapshot(b"RKV, which `restore` cannot read")
+
+    with node_of(Lookalike, tmp_path) as node:
+        node.propose(b"1")
+        node.take_snapshot()
+
+    with pytest.raises(ReplogError, match="invalid literal") as raised:
+        node_of(Lookalike, tmp_path).start()
+    assert "wrong kind" not in str(raised.value)
+
+
+def test_a_directory_without_a_valid_record_gets_one_only_from_the_right_kind(tmp_path):
+    fill(KeyValueStore, tmp_path, "stop")
+    record = (path := tmp_path / "machine_kind").read_bytes()
+    path.write_bytes(b"corrupt")
+
+    with pytest.raises(ReplogError, match="wrong kind"):
+        node_of(Sum, tmp_path).start()
+    assert path.read_bytes() == b"corrupt"
+
+    with node_of(KeyValueStore, tmp_path):
+        assert path.read_bytes() == record
 
 
 def test_a_directory_without_commands_may_change_its_kind(tmp_path, caplog):
