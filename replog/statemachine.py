@@ -100,6 +100,12 @@ class Digest(NamedTuple):
     """If a digest of this state may be only a sample: lists the names of all parts."""
     is_corrupt: bool = False
     """The state machine has found that its own memory has changed."""
+    strict_parts: Parts | None = None
+    """Checksums that also cover what `parts` ignore, such as the order of a dict.
+
+    Only they show that no command could tell two states apart. They may differ between healthy
+    nodes, so a mismatch proves nothing. None means that `parts` ignore nothing.
+    """
 
 
 def finish(steps: Generator[None, None, _T]) -> _T:

@@ -3,6 +3,7 @@
 It ignores the same differences as `replog.objects.digest`. But writes wait for it, so it is built
 for speed: a large container is encoded in slices, and the values at one path, such as one field of
 all records, are normalized together, which keeps the loops in C. Neither affects the result.
+The same pass computes the strict checksums, which cover the ignored differences too.
 
 The log holds these checksums, so they change only with the cluster version.
 """
@@ -29,6 +30,7 @@ from replog.objects.encoding.shapes import Shape
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
+from replog.objects.strict_checksum import StrictChecksum
 from replog.statemachine import Digest, Parts
 
 _MAPS: Final = frozenset({dict, tags.Pairs})
@@ -58,7 +60,7 @@ class _OrderedLayout(Layout):
 
 def whole_digest(code: Code, versions: Versions) -> Generator[None, None, Digest]:
     """Covers the attributes that both this code and the cluster's schema have."""
-    parts: Parts = {}
+    parts, strict_parts = Parts(), Parts()
     for lineage in code.lineages.values():
         stored, active = versions.stored(lineage.names), lineage.active
         if stored is None:
@@ -72,11 +74,13 @@ def whole_digest(code: Code, versions: Versions) -> Generator[None, None, Digest
         for name, _, shape in stored.state[2:]:
             if (own_name := current_name(active.schema.state, name)) in values:
                 as_stored = partial(_as_stored, active, stored.state, name)
+                path, strict = f"{stored.name}.{name}", StrictChecksum(shape, values[own_name])
                 try:
-                    parts[f"{stored.name}.{name}"] = yield from _checksum(values[own_name], shape, as_stored)
+                    parts[path] = yield from _checksum(values[own_name], shape, as_stored, strict)
                 except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
                     return Digest({})
-    return Digest(parts)
+                strict_parts[path] = strict.value
+    return Digest(parts, strict_parts=strict_parts)
 
 
 def _as_stored(active: Generation, state: Shape, name: str, value: Any) -> msgspec.Raw:
@@ -85,13 +89,18 @@ def _as_stored(active: Generation, state: Shape, name: str, value: Any) -> msgsp
     return active.downgraded({own_name: encode_leniently(active.hosted.state.codecs[own_name], value)}, state)[name]
 
 
-def _checksum(value: Any, shape: Shape, as_stored: Callable[[Any], msgspec.Raw]) -> Generator[None, None, int]:
+def _checksum(
+    value: Any, shape: Shape, as_stored: Callable[[Any], msgspec.Raw], strict: StrictChecksum
+) -> Generator[None, None, int]:
     has_sets = any(each[0] in ("Set", "FrozenSet", "Custom") for each in within(shape))
     outer = (Layout if has_sets else _OrderedLayout)([shape])
     words = [each[0] for each in members(shape) if each[0] != "None"]
     is_sliced = len(words) == 1 and words[0] in _SLICED_SHAPES and type(value) in _SLICED_TYPES
     total = 0
+    if is_sliced and not value:
+        strict.add(as_stored(value))  # it has no slices, but it has a type
     for raw in _slices(value, as_stored) if is_sliced else [as_stored(value)]:
+        strict.add(raw)
         tree, layout = untagged(tags.parse(raw), outer)
         if not is_sliced:
             return crc32(_encode(_normal(tree, layout)))

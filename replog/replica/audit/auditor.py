@@ -22,12 +22,13 @@ from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure,
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester, boundary
-from replog.replica.audit.provisional import CodeStanding, Match
+from replog.replica.audit.provisional import CodeStanding
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import Replay, code_remedy, recorded
 from replog.replica.audit.rules import Phase, may_replace
 from replog.replica.audit.trust import StateTrust
+from replog.replica.audit.whole_digest import Match
 from replog.replica.clock import idle_ticks
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Observe, Send, StateDiverged

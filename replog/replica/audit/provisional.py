@@ -17,13 +17,12 @@ membership and the announcements, compacts its log, and has a state that an oper
 
 from __future__ import annotations
 
-from enum import Enum, auto
 from typing import Final
 
 from replog.replica.apply import Applier
 from replog.replica.audit.comparison import Comparison
 from replog.replica.audit.records import AuditRecords
-from replog.replica.audit.whole_digest import EMPTY_SNAPSHOT, SNAPSHOT_PART, WholeDigest
+from replog.replica.audit.whole_digest import EMPTY_SNAPSHOT, Match, WholeDigest, match_parts
 from replog.replica.context import ReplicaContext
 from replog.replica.messages import Point
 from replog.replica.sessions.code import CodeRecord, CodeSwitch
@@ -37,16 +36,10 @@ _READING_TICKS: Final = 10
 """How long a snapshot that was fetched for local reads is left unchanged."""
 
 
-class Match(Enum):
-    SAME = auto()
-    DIFFERENT = auto()
-    UNKNOWN = auto()
-    """There is no digest to compare, or only the bytes of the snapshots differ."""
-
-
 class CodeStanding:
     def __init__(self, context: ReplicaContext, applier: Applier, records: AuditRecords) -> None:
-        self.whole_digest = WholeDigest(context.agenda, applier)
+        is_periodic = bool(context.config.snapshot_entries or context.config.snapshot_bytes)
+        self.whole_digest = WholeDigest(context.agenda, applier, has_periodic_snapshots=is_periodic)
         self.now_ticks = 0
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
@@ -168,10 +161,7 @@ class CodeStanding:
             text = "%s: commands before index %d had other results. Unless the state is empty, implement `snapshot`"
             logger.warning(text, self._node_id, index)
             sessions.tally = theirs
-        shared = parts.keys() & switch.parts.keys()
-        if shared and all(parts[name] == switch.parts[name] for name in shared):
-            return Match.SAME
-        return Match.DIFFERENT if shared - {SNAPSHOT_PART} else Match.UNKNOWN
+        return match_parts(parts, switch.parts, self._application.cluster_version)
 
     def mismatched(self, index: Index, match: Match) -> None:
         """The switch at `index` has not confirmed the state, so only a snapshot can replace it."""

@@ -1,18 +1,20 @@
 """Digests the whole state for a change of code, as fast as possible, since writes wait for it.
 
 The periodic digests may be samples, and a custom state machine need not have one. Neither can show
-that two versions of the code have built the same state. Without a `state_digest`, the bytes of a
-snapshot stand in. Those can differ between equal states, which only costs a transfer.
+that two versions of the code have built the same state, which takes evidence that covers all that a
+command can observe. The *strict* parts supply it. For a custom state machine in memory they are the
+bytes of a snapshot. Strict parts can differ between equal states, which only costs a transfer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from contextlib import suppress
+from enum import Enum, auto
 from io import BufferedWriter, RawIOBase
 from typing import Any, BinaryIO, Final, cast
 from zlib import crc32
 
+from replog.cluster_version import VERSION_14
 from replog.errors import StateMachineFailed
 from replog.replica.agenda import Agenda
 from replog.replica.apply import Applier
@@ -22,18 +24,46 @@ from replog.statemachine import Digest, Parts
 from replog.types import Index, Time
 
 SNAPSHOT_PART: Final = "the snapshot"
+_STRICT: Final = "strictly: "
+RESULTS_PART: Final = f"{_STRICT}the cached results"
+"""A retried call gets one of them, so they count as state where the tally does not cover them."""
 EMPTY_SNAPSHOT: Final = {SNAPSHOT_PART: 0}
 _NO_SNAPSHOT: Final = {"no snapshot": 0}
-"""A program that relies on the replay of its whole log can compare only its results."""
+"""This is no evidence, so a leader logs it only if no snapshot could do better.
+
+That is so if the program relies on the replay of its whole log, or if no node has the exact state.
+"""
 _STEP_SECONDS: Final = 0.02
 _PARTS_MAX: Final = 64
 """More parts are folded into one, so that the log entry stays small."""
 
 
+class Match(Enum):
+    SAME = auto()
+    DIFFERENT = auto()
+    UNKNOWN = auto()
+    """A part is missing, or only strict parts differ."""
+
+
+def match_parts(own: Parts, logged: Parts, cluster_version: int) -> Match:
+    """Compare this node's whole digest with the one that a leader has logged."""
+    shared = own.keys() & logged.keys()
+    differing = {name for name in shared if own[name] != logged[name]}
+    if any(name != SNAPSHOT_PART and not name.startswith(_STRICT) for name in differing):
+        return Match.DIFFERENT
+    is_covered = cluster_version < VERSION_14 or own.keys() - shared <= {RESULTS_PART}
+    return Match.SAME if shared and is_covered and not differing else Match.UNKNOWN
+
+
 class WholeDigest:
     """The digest of the current state. It is discarded when an entry is applied."""
 
-    def __init__(self, agenda: Agenda, applier: Applier) -> None:
+    def __init__(self, agenda: Agenda, applier: Applier, *, has_periodic_snapshots: bool) -> None:
+        self.snapshot_error: StateMachineFailed | None = None
+        """Why the last digested state cannot be stored, unless the program relies on its log."""
+        self._has_periodic_snapshots = has_periodic_snapshots
+        self._without_snapshot = Parts()
+        """The parts that were computed before that of the snapshot."""
         self.is_writing = False
         """A thread reads a snapshot of the state machine, so no other may be taken."""
         self.may_snapshot: Callable[[], bool] = lambda: True
@@ -57,7 +87,7 @@ class WholeDigest:
     def get(self) -> Parts | None:
         """Return the parts, which are empty if the state has no digest; or None until then."""
         if self._begun_at != self._position:
-            self._begun_at, self._parts = self._position, None
+            self._begun_at, self._parts, self.snapshot_error = self._position, None, None
             self._steps = self._application.digest(self._applier.applied_index, None)
             self._agenda.after_writes.add(self._step)
         return self._parts
@@ -76,15 +106,22 @@ class WholeDigest:
             while application.now() < ends:
                 next(steps)
         except StopIteration as end:
-            self._steps, parts = None, end.value.parts
+            self._steps, digest = None, end.value
         else:
             self._agenda.after_writes.add(self._step)
             return
-        if len(parts) > _PARTS_MAX:
-            parts = {"all parts": sum(crc32(name.encode(errors="replace"), each) for name, each in parts.items())}
-        if parts or application.disk_machine is not None:  # its snapshot would need a checkpoint
+        parts, is_strict = _folded(digest.parts), application.cluster_version >= VERSION_14
+        if parts and is_strict:
+            parts |= {_STRICT + name: each for name, each in _folded(digest.strict_parts or {}).items()}
+            if not application.compares_results:
+                parts[RESULTS_PART] = application.sessions.results_checksum()
+        # Nothing tells what a custom `state_digest` leaves out. A state on disk must rely on it all
+        # the same, since its snapshot would need a checkpoint.
+        is_enough = bool(parts) and (application.is_built_in or application.is_durable or not is_strict)
+        if is_enough or application.disk_machine is not None:
             self._parts, self.is_opaque = parts, not parts
         else:
+            self._without_snapshot = parts
             yield from self._digest_snapshot(inputs)
 
     def _digest_snapshot(self, _inputs: Inputs) -> Iterator[Effect]:
@@ -95,25 +132,39 @@ class WholeDigest:
             return
         try:
             write = self._application.state_writer(self._applier.applied_index)
-        except StateMachineFailed:
-            self._parts, self.is_opaque = _NO_SNAPSHOT, False
+        except StateMachineFailed as error:
+            self._snapshot_failed(error)
             return
-        begun_at, parts = self._begun_at, Parts()
+        begun_at, sink, errors = self._begun_at, _ChecksumSink(), list[StateMachineFailed]()
 
         def work() -> None:
-            sink = _ChecksumSink()
-            with suppress(StateMachineFailed):
+            try:
                 with BufferedWriter(sink) as buffered:
                     write(cast("BinaryIO", buffered))
-                parts[SNAPSHOT_PART] = sink.checksum
+            except StateMachineFailed as error:
+                errors.append(error)
 
         def done() -> None:
-            self.is_writing, self.is_opaque = False, bool(parts.get(SNAPSHOT_PART))
-            if self._begun_at is begun_at:
-                self._parts = parts
+            self.is_writing, self.is_opaque = False, bool(sink.checksum) and not errors
+            if self._begun_at is begun_at and errors:
+                self._snapshot_failed(errors[0])
+            elif self._begun_at is begun_at:
+                self._parts = {**self._without_snapshot, SNAPSHOT_PART: sink.checksum}
 
         self.is_writing = True
         yield Compute(work, done)
+
+    def _snapshot_failed(self, error: StateMachineFailed) -> None:
+        is_stub = error.__cause__ is None or isinstance(error.__cause__, NotImplementedError)
+        if self._application.is_built_in or (self._has_periodic_snapshots and not is_stub):
+            self.snapshot_error = error
+        self._parts, self.is_opaque = self._without_snapshot | _NO_SNAPSHOT, False
+
+
+def _folded(parts: Parts) -> Parts:
+    if len(parts) <= _PARTS_MAX:
+        return dict(parts)
+    return {"all parts": sum(crc32(name.encode(errors="replace"), each) for name, each in parts.items())}
 
 
 class _ChecksumSink(RawIOBase):

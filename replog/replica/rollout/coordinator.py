@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_9
 from replog.errors import ReplayDiverged, ReplogError
 from replog.replica.audit.replay import acceptance_remedy, code_remedy
+from replog.replica.audit.whole_digest import RESULTS_PART
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.messages import CodeReport
@@ -39,6 +40,15 @@ _RETRY_WAITS: Final = 15
 """After such a failure, the old code stays in force for this many times as long."""
 _TURN_MS: Final = _SUCCESSOR_MS // 2
 """How long a node that needs a snapshot waits for each node before it, which may be stuck."""
+
+
+class _Postponed(NamedTuple):
+    """A code version that this leader could not put in force."""
+
+    version: str = ""
+    reason: str = ""
+    retry_tick: int = 0
+    was_stopping: bool = False
 
 
 class Rollout:
@@ -74,8 +84,7 @@ class Rollout:
         self._logged: Index = 0
         """The last switch entry of this term."""
         self._successor_ticks = _SUCCESSOR_MS // context.cluster.tick_ms
-        self._failed: tuple[str, int] = ("", 0)
-        """The code version that did not take over, and the tick at which it is tried again."""
+        self._postponed = _Postponed()
         self._fetching_since = self._next_fetch_tick = 0
         self._queued_since: int | None = None
         """The tick since which this node has needed a snapshot in order to take part."""
@@ -145,6 +154,8 @@ class Rollout:
             for node, each in reports
             if own.in_force and each.version and (each.version != own.in_force or each.provisional_from)
         ]
+        if self._is_postponed and any(each.version == self._postponed.version != own.in_force for _, each in reports):
+            others.append(self._postponed.reason)
         return "; ".join([f"code version {own.in_force} is in force", *others]) if others else ""
 
     def unfinished(self) -> str:
@@ -325,11 +336,10 @@ class Rollout:
         membership = self._core.membership
         version = wanted_version(self._node_id, voters, len(membership.all_voters) // 2 + 1, self._recent_index)
         if self._now_ticks - max(self._waiting_since, self.progress_tick) > self._successor_ticks:
-            text = "%s: no node with code version %s has taken over; see their logs. Continuing with %s"
-            logger.error(text, self._node_id, own.in_force, own.version)
-            self._failed = own.in_force, self._now_ticks + _RETRY_WAITS * self._successor_ticks
+            cause = self._state.snapshots.last_error or "see the logs of its nodes"
+            self._postpone(own.in_force, f"it has not taken over: {cause}")
             self._successor_ticks *= 2
-        if version == self._failed[0] and self._now_ticks < self._failed[1] and not self.is_stopping:
+        if version == self._postponed.version and self._is_postponed:
             version = own.version
         # A node that has restarted with the code in force may have stored a provisional state.
         is_digest_wanted = any(
@@ -342,6 +352,17 @@ class Rollout:
             )
         elif not own.decides:
             self._hand_over(self.successors())
+
+    def _postpone(self, version: str, reason: str) -> None:
+        text = f"code version {version} is postponed, because {reason}"
+        logger.error("%s: %s. Continuing with %s", self._node_id, text, self._application.code_version)
+        retry_tick = self._now_ticks + _RETRY_WAITS * self._successor_ticks
+        self._postponed = _Postponed(version, text, retry_tick, self.is_stopping)
+
+    @property
+    def _is_postponed(self) -> bool:
+        """A leader that begins to stop tries once more, since it may have the only exact state."""
+        return self._now_ticks < self._postponed.retry_tick and self._postponed.was_stopping == self.is_stopping
 
     def _needs_digest(self, version: str, peers: _Reports) -> bool:
         """No digest can confirm states that are known to differ, so writes need not wait for one.
@@ -435,6 +456,12 @@ class Rollout:
         if with_digest:
             if (parts := standing.whole_digest.get()) is None:
                 return
+            error = standing.whole_digest.snapshot_error
+            if error is not None and standing.decides and switch.version != standing.record.version:
+                self._postpone(switch.version, f"the state cannot be stored, so no other code can be given it: {error}")
+                return
+            if switch.is_adopted:  # other results alone must not make an exact state look overruled
+                parts = {name: each for name, each in parts.items() if name != RESULTS_PART}
             switch = replace(switch, tally=self._application.sessions.tally.pack(), parts=parts)
         self._state.quarantine.blocked = ""
         with suppress(ReplogError):  # a transfer of leadership is in progress

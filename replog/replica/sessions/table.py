@@ -26,6 +26,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from operator import itemgetter
 from typing import BinaryIO, Final, NamedTuple
+from zlib import crc32
 
 from replog.errors import Busy, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 from replog.replica.sessions.code import CodeRecord
@@ -346,6 +347,14 @@ class Sessions:
         dropped, dropped_bytes = held.acknowledge(number)
         if dropped:
             self._count(held, -dropped, -dropped_bytes)
+
+    def results_checksum(self) -> int:
+        """Return a checksum of the cached results, without the messages of errors."""
+        total = 0
+        for session in sorted(self._sessions):
+            for _, results in self._sessions[session].results:
+                total = crc32(b"".join([each if isinstance(each, bytes) else b"!" for each in results]), total)
+        return total
 
     def forget_results(self) -> None:
         """Drop all cached results, but keep the record of what was applied."""

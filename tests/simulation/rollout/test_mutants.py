@@ -7,6 +7,7 @@ import pytest
 from replog.testing.mutants.planting import Edit, edited
 from tests.simulation.disks.support import run_with_seeds
 from tests.simulation.rollout.shop import as_object, as_opaque
+from tests.simulation.rollout.test_evidence import a_digest_misses_the_change, a_state_cannot_be_stored
 from tests.simulation.rollout.test_large_states import (
     a_canary_starts_with_a_backlog,
     a_supervisor_waits_for_readiness_and_kills_a_slow_stop,
@@ -23,6 +24,7 @@ from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_
 
 _STANDING, _RULES = "replog.replica.audit.provisional", "replog.replica.rollout.rules"
 _COORDINATOR = "replog.replica.rollout.coordinator"
+_DIGEST = "replog.replica.audit.whole_digest"
 LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
     "no code version is recorded": (
@@ -31,7 +33,15 @@ MUTANTS = {
     ),
     "any state matches a switch": (
         partial(rolling, LEADER_LAST._replace(kind=as_opaque)),
-        Edit(_STANDING, "CodeStanding.match", "parts[name] == switch.parts[name]", "True"),
+        Edit(_DIGEST, "match_parts", "own[name] != logged[name]", "False"),
+    ),
+    "a custom digest is enough evidence": (
+        a_digest_misses_the_change,
+        Edit(_DIGEST, "WholeDigest._step", "or not is_strict", "or True"),
+    ),
+    "two states without a snapshot are equal": (
+        a_state_cannot_be_stored,
+        Edit(_DIGEST, "WholeDigest._snapshot_failed", "self.snapshot_error = error", "pass"),
     ),
     "a snapshot forgets that it is provisional": (
         partial(rolling, LEADER_LAST._replace(kind=as_opaque)),
@@ -49,9 +59,9 @@ MUTANTS = {
     "results alone verify a read": (
         direct_reads_without_a_digest,
         Edit(
-            "replog.replica.audit.whole_digest",
+            _DIGEST,
             "WholeDigest._digest_snapshot",
-            "bool(parts.get(SNAPSHOT_PART))",
+            "bool(sink.checksum)",
             "False",
         ),
     ),

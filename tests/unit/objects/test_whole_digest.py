@@ -1,6 +1,6 @@
 """What only the whole digest promises. `test_digest` has the equal and the different states."""
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -80,3 +80,32 @@ def test_a_state_that_is_not_covered_has_no_parts():
     new = replog.removed("color")(make_dataclass("New", [("size", int)]))
     assert whole_parts(list[new], [new(1)], list[old]) == {}
     assert whole_parts(list[int], [*MANY, object()]) == {}
+
+
+def strict_parts(hint, value):
+    machine = hosting(hint)
+    machine.own_objects[0].value = value
+    return finish(machine._replog_whole_digest()).strict_parts
+
+
+@pytest.mark.parametrize(
+    ("hint", "one", "other"),
+    [
+        (dict[str, int], {"a": 1, "b": 2}, {"b": 2, "a": 1}),
+        (list[dict[str, set[int]]], [{"a": {1}, "b": {2}}], [{"b": {2}, "a": {1}}]),
+        (tuple[set[int], Any], ({1}, [1, 2]), ({1}, [2, 1])),
+        (Any, [1], [1.0]),
+        (Any, [], ()),
+        (set[Any], {1}, {1.0}),
+        (defaultdict[str, int], defaultdict(int, a=0), defaultdict(int)),
+        (deque[int], deque([1], maxlen=2), deque([1], maxlen=3)),
+    ],
+)
+def test_the_strict_parts_differ_if_a_command_could_tell_two_values_apart(hint, one, other):
+    assert strict_parts(hint, one) != strict_parts(hint, other)
+
+
+@pytest.mark.parametrize(("hint", "make"), [(set[int], set), (dict[str, set[int]], lambda each: {"a": set(each)})])
+def test_the_strict_parts_ignore_the_order_of_sets(hint, make):
+    assert repr(make(ONE)) != repr(make(OTHER))
+    assert strict_parts(hint, make(ONE)) == strict_parts(hint, make(OTHER)) is not None

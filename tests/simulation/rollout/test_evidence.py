@@ -1,0 +1,56 @@
+"""A state counts as the deciding node's only if no command could tell the two apart."""
+
+from __future__ import annotations
+
+import asyncio
+
+from replog.testing.shell import run
+from tests.simulation.rollout.shop import Shops, as_opaque
+
+
+async def a_digest_misses_the_change():
+    def counting_digest(price):
+        machine = as_opaque(price)
+        machine.state_digest = lambda: b"%d" % len(machine.orders)
+        return machine
+
+    async with Shops(counting_digest) as cluster:
+        leader, *followers = await cluster.by_role()
+        await cluster.roll("fixed", followers[0])
+        cluster.seen[await cluster.order(cluster.nodes[leader])] = 179
+        await cluster.roll("fixed", followers[1], leader)
+        await cluster.check("fixed")
+
+
+def test_a_custom_digest_that_misses_a_change_does_not_confirm_a_state():
+    run(a_digest_misses_the_change(), seed=1)
+
+
+async def a_state_cannot_be_stored():
+    divisor = 0
+
+    def failing_for_now(price):
+        machine = as_opaque(price)
+        snapshot = machine.snapshot
+        machine.snapshot = lambda: 1 / divisor and snapshot()
+        return machine
+
+    async with Shops(failing_for_now) as cluster:
+        leader, *followers = await cluster.by_role()
+        await cluster.roll("fixed", followers[0])
+        await cluster.stop(followers[1])
+        await cluster.deploy("fixed", followers[1])
+        await asyncio.sleep(2)
+        await asyncio.wait_for(cluster.order(cluster.nodes[leader]), 0.5)
+        cluster.seen = await cluster.orders(cluster.nodes[leader])
+        assert cluster.seen == {1: 179, 2: 179}
+        assert "cannot be stored" in cluster.nodes[leader].status().rollout
+        assert cluster.nodes[followers[1]].not_ready_reason()
+
+        divisor = 1
+        await cluster.roll("fixed", leader)
+        await cluster.check("fixed", is_routine=False)
+
+
+def test_the_old_code_keeps_serving_while_its_state_cannot_be_stored():
+    run(a_state_cannot_be_stored(), seed=1)
