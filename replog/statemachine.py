@@ -646,6 +646,9 @@ def forwarded_hook(machine: object, name: Literal["_apply_format_1", "_start_que
 class VersionedStateMachine(BuiltInStateMachine):
     """A state machine that supports rolling application upgrades (`evolution.versions`)."""
 
+    _replog_results_before_refusal: Sequence[bytes | CommandError] = ()
+    """After `apply_batch` has raised `IncompatibleSchema`: the results of the commands before."""
+
     @property
     @abstractmethod
     def description(self) -> str:
@@ -657,12 +660,34 @@ class VersionedStateMachine(BuiltInStateMachine):
 
     @abstractmethod
     def announcement(
-        self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int
+        self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int, *, follows_code: bool
     ) -> bytes | None:
         """On the leader: the payload to log for `announce`, or None if the state is up to date.
 
         `known` holds the `known_commands` of the members that have connected. `cluster_version` is
-        logged, but may not be applied yet.
+        logged, but may not be applied yet. With `follows_code`, changes of the recorded state are
+        left to `_replog_schema_switch`.
+        """
+
+    @abstractmethod
+    def _replog_is_switch_due(self) -> bool:
+        """Whether the recorded schema must change before this code decides a command."""
+
+    @abstractmethod
+    def _replog_schema_switch(self, node: NodeId, members: Sequence[NodeId], last_command: Index) -> bytes:
+        """On the leader `node`: rehearse the due switch, and return the payload for `announce`.
+
+        Raises `IncompatibleSchema` if the rehearsal fails. A smaller switch may then be due.
+        """
+
+    @abstractmethod
+    def _replog_may_suspend(
+        self, node: NodeId, announcements: Sequence[tuple[Index, bytes]], *, has_other_code: bool
+    ) -> bool:
+        """After `preview` has raised: whether `node` should start all the same, and keep its vote.
+
+        That is so if it still awaits its upgrade, or if it only lacks a command of the code in
+        force. Code that would discard stored data must be refused before it replaces a majority.
         """
 
     def _replog_mistyped_attributes(self) -> tuple[str, ...]:
@@ -674,8 +699,11 @@ class VersionedStateMachine(BuiltInStateMachine):
         return ()
 
     @abstractmethod
-    def announce(self, news: bytes, time: Time) -> None:
-        """Apply the leader's announcement of the members' versions. Called in log order."""
+    def announce(self, news: bytes, time: Time) -> bool:
+        """Apply the leader's announcement, and return whether a switch has converted the state.
+
+        It is called in log order. If it raises `IncompatibleSchema`, it has changed nothing.
+        """
 
     @abstractmethod
     def preview(

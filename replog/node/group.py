@@ -203,7 +203,7 @@ class Group:
     def _restore_state(self, storage: Storage, application: Application) -> None:
         self._kind = KindCheck(storage, application, self.config)
         self._kind.before_restore()
-        restore_state(storage, application)
+        restore_state(storage, application, self.config.node_id)
         self._kind.after_restore()
 
     def _new_application(self) -> Application:
@@ -283,8 +283,9 @@ class Group:
         if is_bulk:
             application.hooks._begin_replay()
             replica.state.snapshots.is_replaying = True
-        # A node that refuses reads may never apply the rest.
-        while replica.applied_index < committed_index and self.is_running and replica.refusal() is None:  # noqa: ASYNC110
+        while replica.applied_index < committed_index and self.is_running:
+            if replica.refusal() is not None or replica.state.auditor.standing.suspension:
+                break  # it may never apply the rest
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if is_bulk:
             for _ in application.hooks._end_replay():

@@ -96,7 +96,8 @@ class NodeObjects:
 
     def _check_announced(self) -> None:
         self.is_announced = self.is_announced or self.machine.is_announced(self._node_id)
-        is_blocked = bool(self._owner.replica.state.quarantine.blocked)
+        state = self._owner.replica.state
+        is_blocked = bool(state.quarantine.blocked or state.auditor.standing.suspension)
         if self.is_announced or is_blocked or isinstance(self._owner.gate.refusal(), NodeStopped):
             self.may_call.set()
         else:

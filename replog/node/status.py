@@ -341,6 +341,8 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
     forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
     if not forwards_reads and (refusal := owner.gate.refusal()) is not None:
         return str(refusal)
+    if replica.state.auditor.standing.suspension:  # its lag does not matter, since it forwards every read
+        return replica.rollout.unfinished()
     return _lag(owner) or replica.rollout.unfinished()
 
 

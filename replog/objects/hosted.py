@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import chain
@@ -416,11 +416,13 @@ class Hosted:
         if self.shadow is not None:
             self._note_for(self.shadow, _ADVANCE)(time)
 
-    def replace(self, state: Attributes, moment: Moment | None = None, *, is_older: bool = False) -> Callable[[], None]:
+    def replace(
+        self, state: Attributes, moment: Moment | None = None, *, is_older: bool = False, kept: Collection[str] = ()
+    ) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `SnapshotCorrupt`.
 
         With `is_older`, `state` may lack added fields. `moment` is for their defaults, unless they
-        are provisional.
+        are provisional. The attributes in `kept` stay as they are.
         """
         decode = self.state.restored if is_older else self.state.decode
         with at(moment or Moment.local()):
@@ -430,11 +432,18 @@ class Hosted:
             with muted_logging:
                 copy = decode(state) if is_decoded else None
 
+        def kept_in(instance: Replicated) -> dict[str, Any]:
+            return {name: value for name, value in vars(instance).items() if name in kept}
+
         def put() -> None:
-            set_state(self.instance, attributes)
-            self.attributes_count = len(attributes)
-            if self.shadow is not None:
-                self.shadow.reset(copy)
+            shadow = self.shadow
+            copied = None if kept else copy
+            if kept and shadow is not None and shadow.catch_up() and not shadow.may_differ:
+                copied = (Copier().one(attributes) if copy is None else copy) | kept_in(shadow.instance)
+            set_state(self.instance, attributes | kept_in(self.instance))
+            self.attributes_count = len(vars(self.instance))
+            if shadow is not None:
+                shadow.reset(copied)
 
         return put
 

@@ -34,9 +34,11 @@ from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
 from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.switches import SchemaSwitches
 from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
     Announcement,
+    SchemaSwitch,
     Versions,
     name_of,
     object_of,
@@ -112,6 +114,8 @@ class ObjectMachine(VersionedStateMachine):
         """The commands of this application version, by tag."""
         self._decode_newest, self._newest_methods = self._decode, self._methods
         self._announcements = Announcements(self.code)
+        self.__switches = SchemaSwitches(self.code)
+        self.__rehearsed: tuple[SchemaSwitch, Index] | None = None
         self._runners: dict[type[msgspec.Struct], Runner] = {}
         """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
@@ -163,6 +167,9 @@ class ObjectMachine(VersionedStateMachine):
         self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
         try:
             self._apply(payloads, results)
+        except IncompatibleSchema:
+            self._replog_results_before_refusal = results
+            raise
         finally:
             self.thread, current.source = 0, outer
         # Slow commands count as large ones, or replaying them all at once would block the node.
@@ -345,35 +352,57 @@ class ObjectMachine(VersionedStateMachine):
         return self.commands.items() <= self.versions.announced.get(node, {}).items()
 
     def announcement(
-        self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int = VERSION_2
+        self,
+        members: Sequence[NodeId],
+        known: Mapping[NodeId, bytes],
+        cluster_version: int = VERSION_2,
+        *,
+        follows_code: bool = False,
     ) -> bytes | None:
-        news = self._announcements.next(self.versions, members, known, max(cluster_version, self.cluster_version))
+        version = max(cluster_version, self.cluster_version)
+        news = self._announcements.next(self.versions, members, known, version, follows_code=follows_code)
         return encode(news) if news is not None else None
+
+    def _replog_is_switch_due(self) -> bool:
+        return self.__switches.due(self.versions) is not None
+
+    def _replog_schema_switch(self, node: NodeId, members: Sequence[NodeId], last_command: Index) -> bytes:
+        switch = self.__switches.due(self.versions) or SchemaSwitch()
+        if self.__rehearsed != (switch, last_command):  # a slow rehearsal may have cost the leadership
+            self.__switches.rehearse(self.versions, switch)
+            self.__rehearsed = switch, last_command
+        return encode(Announcement(list(members), {node: self.commands}, {node: self.code.schema}, switch=switch))
 
     def _replog_failed_migrations(self) -> Sequence[str]:
         return self._announcements.failures
 
-    def announce(self, news: bytes, time: Time = 0) -> None:
+    def announce(self, news: bytes, time: Time = 0) -> bool:
         """Raises `IncompatibleSchema` if this code cannot hold the state from here on."""
-        self._announce(msgspec.msgpack.decode(news, type=Announcement), time)
+        announcement = msgspec.msgpack.decode(news, type=Announcement)
+        self._announce(announcement, time)
+        return announcement.switch is not None and bool(announcement.switch.states)
 
     def _announce(self, news: Announcement, time: Time) -> None:
-        before = self.versions.copy()
-        self.versions.announce(news)
-        if problems := self.code.refusals(self.versions, before):
+        before, after = self.versions, self.versions.copy()
+        after.announce(news)
+        if problems := self.code.refusals(after, before):
             raise IncompatibleSchema(problems)
         # Unlike a command, the default of a new field cannot be refused for want of a clock.
         clock = self.__position.clock or LoggedClock(0, b"")
         self.thread = get_ident()
         try:
+            prepared = []
             for each in self.code.lineages.values():
-                old, new = before.stored(each.names), self.versions.stored(each.names)
-                # If the ints were not kept until now, some nodes have rounded them, so all must.
+                old, new = before.stored(each.names), after.stored(each.names)
                 moment = clock.moment(time, f"migration {new.version} {new.name}" if new else "")
-                is_due = each.follow(old, new, moment, is_first=not before.admitted, keeps_ints=before.keeps_ints)
-                if self.versions.keeps_ints and (old != new or not before.keeps_ints):
+                prepared.append((each, old, new, each.prepare(old, new, moment, before)))
+            self.versions = after  # nothing has changed until here, and nothing fails from here on
+            for each, old, new, install in prepared:
+                if install is not None:
+                    install()
+                if after.keeps_ints and (old != new or not before.keeps_ints):
                     each.restore_ints(new)
-                if is_due and time and each.active.hosted.advances:
+                if install is not None and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
                         self.__advance(each.active.hosted, time, "first advance")
         finally:
@@ -381,6 +410,22 @@ class ObjectMachine(VersionedStateMachine):
         self._admit()
         self.announced()
         self.changed()
+
+    def _replog_may_suspend(
+        self, node: NodeId, announcements: Sequence[tuple[Index, bytes]], *, has_other_code: bool
+    ) -> bool:
+        last = self.versions.copy()
+        for _, news in announcements:
+            last.announce(msgspec.msgpack.decode(news, type=Announcement))
+        if last.cluster_version < VERSION_14 or len(last.members) < 2:
+            return False
+        if self.code.refusals(last):
+            return last.schemas.get(node) == self.code.schema
+        try:
+            self.code.preview(self.versions, announcements, lambda _first, _end: ())
+        except IncompatibleSchema:
+            return False
+        return has_other_code
 
     def preview(
         self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
@@ -433,6 +478,7 @@ class ObjectMachine(VersionedStateMachine):
 
     def _replog_code_changed(self) -> None:
         """The refused commands may have been fixed, so their checks begin again."""
+        self.__switches.retry_failed()
         if _REFUSED in self._checked.values():
             self._checked = {name: count for name, count in self._checked.items() if count != _REFUSED}
             self._admit()

@@ -70,6 +70,9 @@ class Audit:
     def after_switch(self) -> None:
         """An entry has put a code version in force."""
 
+    def after_conversion(self, index: Index) -> None:
+        """The application's code has converted the state to the schema in the entry `index`."""
+
 
 _COMMAND: Final = int(EntryKind.COMMAND)
 _FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
@@ -298,7 +301,9 @@ class Applier:
             elif payload.startswith(CLOCK_RECORD):
                 self.application.set_wall_clock(*decode_clock_record(payload), index)
             elif payload.startswith(VERSIONS):
-                self.application.announce(payload[len(VERSIONS) :])
+                if self.application.announce(payload[len(VERSIONS) :]):
+                    self.last_command = index
+                    self.audit.after_conversion(index)
             else:
                 self.sessions.change(decode_changes(payload))
         elif kind == EntryKind.NO_OP:
@@ -311,6 +316,9 @@ class Applier:
         code = self.sessions.code
         if code.version != switch.version:
             self.application.hooks._replog_code_changed()
+            self.application.review_schema()
+        if switch.drops_results:
+            self.sessions.forget_results()
         code.version, code.since = switch.version, index
         code.unverified_from = switch.unverified_from or code.unverified_from
         self.audit.after_switch()

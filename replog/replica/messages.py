@@ -105,6 +105,15 @@ class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The sender leads, and is about to log a digest of the state at this index."""
     blocked: str = ""
     """The sender leads, and this is why an operator must act."""
+    is_suspended: bool = False
+    """The sender's code cannot apply the entry after `applied_index`.
+
+    This field and the following ones are set from cluster version 14 on.
+    """
+    is_switch_due: bool = False
+    """The recorded schema is not that of the sender's code."""
+    failed_rehearsal: str = ""
+    """Why the sender's code could not convert the state when it was last in force."""
 
     @property
     def has_other_code(self) -> bool:
@@ -112,7 +121,7 @@ class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_exact(self) -> bool:
-        return self.has_state and not (self.provisional_from or self.is_unverified)
+        return self.has_state and not (self.provisional_from or self.is_unverified or self.is_suspended)
 
     @property
     def decides(self) -> bool:
@@ -121,7 +130,7 @@ class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_changing(self) -> bool:
         """Whether the sender's checksums have no vote, and it needs frequent reports."""
-        return bool(self.provisional_from) or self.has_other_code or self.is_accepted
+        return bool(self.provisional_from) or self.has_other_code or self.is_accepted or self.is_suspended
 
     @property
     def needs_whole_digest(self) -> bool:

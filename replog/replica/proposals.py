@@ -39,6 +39,7 @@ class Proposals:
         self._core = context.core
         self._entries = context.log
         self._applier = state.applier
+        self._application = state.application
         self._quarantine = state.quarantine
         self._clock = context.log.clock
         self._space = space
@@ -49,7 +50,7 @@ class Proposals:
         """The batches that wait for the end of that pause, or for a leader that decides."""
         self._held_bytes = 0
         # No timer may fire between a digest and its entry, or under code that is not in force.
-        context.log.holds_time = lambda: self.is_paused or not self._auditor.standing.decides
+        context.log.holds_time = lambda: self._is_waiting
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
         self.address_of: Callable[[NodeId], str | None] = lambda _node: None
@@ -71,7 +72,8 @@ class Proposals:
 
     def propose(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         """Append groups whose numbers follow each other, as one batch."""
-        if (self.is_paused or self.held or not self._auditor.barrier) and (self.held or self.must_hold):
+        may_wait = self.is_paused or not self._auditor.barrier or self._application.is_switch_due
+        if self.held or (may_wait and self.must_hold):
             return self._hold(groups)
         payloads, _, numbers = groups[0]
         if len(groups) > 1:
@@ -89,9 +91,12 @@ class Proposals:
         return _failures(groups, taken)
 
     @property
+    def _is_waiting(self) -> bool:
+        return self.is_paused or self._application.is_switch_due or not self._auditor.standing.decides
+
+    @property
     def must_hold(self) -> bool:
-        is_waiting = self.is_paused or not self._auditor.standing.decides
-        return is_waiting and self._core.is_leader and self._quarantine.reason() is None
+        return self._is_waiting and self._core.is_leader and self._quarantine.reason() is None
 
     def _hold(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         if self._held_bytes > self._group_bytes_max:

@@ -454,6 +454,7 @@ class Replica:
             and self.core.membership.is_voter(self.config.node.node_id)
             and self.read_refusal() is None
             and self.state.auditor.standing.decides
+            and not self.application.is_switch_due
             and not self.space.is_low
             and self.state.applier.unapplied_entries <= self.config.node.unapplied_entries_max // 10
         )

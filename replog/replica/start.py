@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from shutil import copyfileobj
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import CommittedEntriesLost, StorageError
@@ -14,15 +14,13 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog, load_disk_state
 from replog.replica.log.entries import EntrySource
-from replog.replica.sessions.format import VERSIONS
+from replog.replica.preview import check_start
 from replog.replica.sessions.tally import Tally
-from replog.statemachine import NullMachine, VersionedStateMachine
+from replog.statemachine import NullMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.replaced import Reason
-from replog.types import INDEX_MAX, EntryKind, Index, Member, Membership
-
-_PREVIEW_BYTES: Final = 1 << 20
+from replog.types import INDEX_MAX, Index, Member, Membership, NodeId
 
 
 def initial_applied_index(storage: Storage, application: Application) -> Index:
@@ -42,14 +40,14 @@ def initial_applied_index(storage: Storage, application: Application) -> Index:
     return max(found.snapshot.index if found.snapshot is not None else 0, held)
 
 
-def restore_state(storage: Storage, application: Application) -> None:
+def restore_state(storage: Storage, application: Application, node: NodeId = "") -> None:
     """Restore the latest snapshot, unless a durable state machine already holds it.
 
     Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
     `CommittedEntriesLost`.
     """
     application.backup_index = _unserved_backup_index(storage)
-    _load_state(storage, application)
+    _load_state(storage, application, node)
     if application.snapshot_mismatch and not application.backup_index:
         application.snapshot_mismatch += _keep_snapshot(storage)
 
@@ -90,7 +88,7 @@ class _CopiedBody(NamedTuple):
         copyfileobj(self.body, sink)
 
 
-def _load_state(storage: Storage, application: Application) -> None:
+def _load_state(storage: Storage, application: Application, node: NodeId) -> None:
     found = storage.recovered
     if application.disk_machine is not None or (found.snapshot is not None and found.snapshot.is_checkpoint):
         load_disk_state(storage, application)
@@ -108,26 +106,7 @@ def _load_state(storage: Storage, application: Application) -> None:
     if applied > index:
         recall_sessions(StoredLog(storage), application, index, applied)
     if application.versioned is not None:
-        preview_log(application.versioned, StoredLog(storage), index + 1, found.last_index)
-
-
-def preview_log(machine: VersionedStateMachine, log: EntrySource, first: Index, last: Index) -> None:
-    """Raise `ApplicationOutdated` if `machine` could not replay these entries.
-
-    This comes before the node joins its cluster, so that the previous version can still start.
-    """
-
-    def entries(kind: int, low: Index, high: Index) -> Iterator[tuple[Index, bytes]]:
-        for frames in log.fetch(low, high, _PREVIEW_BYTES):
-            for at, each in enumerate(frames.kinds) if kind in frames.kinds else ():
-                if each == kind and low <= frames.first_index + at <= high:
-                    yield frames.first_index + at, frames.payloads[at]
-
-    def commands(low: Index, high: Index | None) -> Iterator[bytes]:
-        return (payload for _, payload in entries(EntryKind.COMMAND, max(first, low), high or last))
-
-    system = entries(EntryKind.SYSTEM, first, last)
-    machine.preview([(index, each[len(VERSIONS) :]) for index, each in system if each.startswith(VERSIONS)], commands)
+        check_start(application, node, StoredLog(storage), index + 1, found.last_index)
 
 
 def recall_sessions(log: EntrySource, application: Application, index: Index, applied: Index) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.errors import ApplicationOutdated, ReplayDiverged
+from replog.errors import ApplicationOutdated, ReplayDiverged, Unavailable
 from replog.replica.application import Application
 from replog.replica.applied_commands import AppliedCommands
 from replog.replica.apply import Applier
@@ -85,7 +85,7 @@ class ReplicatedState:
             yield from replies
             if not (isinstance(error, ApplicationOutdated) and self.auditor.can_skip(error)):
                 raise
-            return
+            applier.is_stalled, replies = True, []
         if self.application.may_change and (replies or self.application.is_durable):  # otherwise a tick records them
             self.auditor.after_turn()
         yield from replies
@@ -128,6 +128,8 @@ class ReplicatedState:
         has_state = quarantine.restore_error is None and not quarantine.state_ahead
         yield from self.auditor.tick(now_ticks, snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
         yield from quarantine.stop_reads()
+        if suspension := self.auditor.standing.suspension:
+            yield from self.reads.fail_reads(Unavailable(f"{self._config.node_id} {suspension}"))
         quarantine.hand_over(now_ticks)
         yield from self.requester.tick(now_ticks, snapshots.index)
         if quarantine.is_restore_due(now_ticks) and (meta := snapshots.meta) and not meta.is_checkpoint:
@@ -207,6 +209,8 @@ class ReplicatedState:
         floor, applied_index = self.floor, self.applier.applied_index
         if self.snapshots.restoring is not None:
             return "is restoring a snapshot"
+        if self.auditor.standing.suspension:
+            return self.auditor.standing.suspension
         if floor.index is None:
             floor.confirm(applied_index, self.fresh_tick)
         if floor.index is None:

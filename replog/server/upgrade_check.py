@@ -43,7 +43,7 @@ from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.replay import Replay
 from replog.replica.log.entries import EntrySource
-from replog.replica.start import preview_log
+from replog.replica.preview import preview_log
 from replog.security.discovery import Tls
 from replog.server.running import is_running
 from replog.statemachine import StateMachine

@@ -8,7 +8,7 @@ from functools import lru_cache
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import encode
 from replog.objects.encoding.schema import Schema, names_in
@@ -17,6 +17,7 @@ from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.versions import (
     Announcement,
     Commands,
+    SchemaSwitch,
     Tag,
     Versions,
     agreed_objects,
@@ -59,7 +60,13 @@ class Announcements:
         """Describes the migrations that failed on a copy in the latest call of `next`."""
 
     def next(
-        self, versions: Versions, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int
+        self,
+        versions: Versions,
+        members: Sequence[NodeId],
+        known: Mapping[NodeId, bytes],
+        cluster_version: int,
+        *,
+        follows_code: bool,
     ) -> Announcement | None:
         """The announcement to log, or None if `versions` is up to date."""
         self.failures = []
@@ -72,7 +79,10 @@ class Announcements:
                     schemas[node] = schema
         if cluster_version >= VERSION_4:
             news = Announcement(list(members), {node: commands[node] for node in schemas}, schemas)
-            news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas}, cluster_version)
+            if follows_code and cluster_version >= VERSION_14:
+                news.switch = SchemaSwitch()
+            else:
+                news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas}, cluster_version)
             if cluster_version >= VERSION_5 and cluster_version > versions.cluster_version:
                 news.cluster_version = cluster_version
             if not versions.schemas:

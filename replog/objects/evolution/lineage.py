@@ -15,7 +15,7 @@ application it has. So a version takes effect at one index (`replog.objects.evol
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import cached_property
 from itertools import count
@@ -24,7 +24,8 @@ from typing import Any, NoReturn, TypeVar
 import msgspec
 from msgspec import Raw
 
-from replog.errors import IncompatibleSchema, SnapshotCorrupt, UpgradePending, WrongClass
+from replog.cluster_version import VERSION_14
+from replog.errors import IncompatibleSchema, ReplogError, SnapshotCorrupt, UpgradePending, WrongClass
 from replog.objects import moments
 from replog.objects.binding import check_object
 from replog.objects.calls import ObjectMethod, encode
@@ -47,7 +48,7 @@ from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, 
 from replog.objects.encoding.shapes import Shape, default_limits
 from replog.objects.evolution import remedies
 from replog.objects.evolution.initial_values import InitialValue
-from replog.objects.evolution.versions import Stored
+from replog.objects.evolution.versions import Stored, Versions
 from replog.objects.hosted import Hosted
 from replog.objects.moments import Moment
 from replog.objects.replicated import Applying, Replicated, set_state
@@ -179,10 +180,18 @@ class Generation:
 
     def detached(self, attributes: Attributes) -> Replicated:
         """Return an instance with these attributes that belongs to no node, for a migration."""
+        return self.instance_with(self.hosted.state.restored(attributes))
+
+    def instance_with(self, values: dict[str, Any]) -> Replicated:
         cls = type(self.hosted.instance)
         instance = cls.__new__(cls)
-        set_state(instance, self.hosted.state.restored(attributes))
+        set_state(instance, values)
         return instance
+
+    def unchanged(self, stored: Shape | None) -> set[str]:
+        """Return the attributes that have the same type in this class as in `stored`."""
+        shapes = {current_name(self.schema.state, name): shape for name, _, shape in (stored or [])[2:]}
+        return {name for name, _, shape in self.state[2:] if shapes.get(name) == shape}
 
 
 class ObjectLineage:
@@ -223,13 +232,24 @@ class ObjectLineage:
         return found
 
     def replace(
-        self, generation: Generation, attributes: Attributes, moment: Moment | None = None, *, is_older: bool = False
+        self,
+        generation: Generation,
+        attributes: Attributes,
+        moment: Moment | None = None,
+        *,
+        is_older: bool = False,
+        kept: Collection[str] = (),
     ) -> Callable[[], None]:
         """Decode a state and return the function that installs it. Raises `IncompatibleSchema`."""
         try:
-            put = generation.hosted.replace(attributes, moment, is_older=is_older)
+            put = generation.hosted.replace(attributes, moment, is_older=is_older, kept=kept)
         except SnapshotCorrupt as error:
             raise IncompatibleSchema([remedies.unreadable(str(error), generation.schema.version)]) from error
+        except (ReplogError, MemoryError):
+            raise
+        except Exception as error:  # decoding runs default factories and `__post_init__`
+            problem = f"loading {self.names[0]} failed: {type(error).__name__}: {readable(error)}"
+            raise IncompatibleSchema([problem]) from error
 
         def install() -> None:
             put()
@@ -239,30 +259,32 @@ class ObjectLineage:
 
         return install
 
-    def follow(
-        self, before: Stored | None, after: Stored | None, moment: Moment, *, is_first: bool, keeps_ints: bool
-    ) -> bool:
-        """Bring the state in line with an announcement, and return whether `advance` is due.
+    def prepare(
+        self, before: Stored | None, after: Stored | None, moment: Moment, versions: Versions
+    ) -> Callable[[], None] | None:
+        """Convert a copy of the state for an announcement, and return a function to install it.
 
-        `is_first` is true for the cluster's first announcement. Raises `IncompatibleSchema`.
+        Returns None if the state stays as it is. `versions` is the value before the announcement.
+        Raises `IncompatibleSchema`.
         """
         if after is None:
-            return False
+            return None
         if before is None:
             generation = self.holding(after)
-            if generation is self.active and (is_first or after.state is None):
-                return False
+            if generation is self.active and (not versions.admitted or after.state is None):
+                return None
             # The object is new to the cluster. Until now, its `advance` ran only on upgraded nodes,
             # so every node resets it to its initial state at this index.
-            self.replace(generation, {})()
-            return True
-        if before.version == after.version and before.state in (None, after.state):
-            return False
+            return self.replace(generation, {})
+        has_migration = before.version != after.version
+        if not has_migration and before.state in (None, after.state):
+            return None
+        kept = () if has_migration or versions.cluster_version < VERSION_14 else self.active.unchanged(before.state)
         with moments.at(moment):
-            generation, attributes = self.migrated(before, after.version, keeps_ints=keeps_ints)
+            # If the ints were not kept until now, some nodes have rounded them, so all must.
+            generation, attributes = self.migrated(before, after.version, keeps_ints=versions.keeps_ints, kept=kept)
         # After a migration, no field is missing.
-        self.replace(generation, attributes, moment, is_older=before.version == after.version)()
-        return True
+        return self.replace(generation, attributes, moment, is_older=not has_migration, kept=kept)
 
     def restore_ints(self, stored: Stored | None) -> None:
         """Turn floats back into ints wherever the recorded schema still has an `int`.
@@ -276,16 +298,20 @@ class ObjectLineage:
                 attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state, always)
                 self.replace(active, active.upgraded(attributes, stored.state), is_older=True)()
 
-    def migrated(self, stored: Stored, target: int, *, keeps_ints: bool) -> tuple[Generation, Attributes]:
+    def migrated(
+        self, stored: Stored, target: int, *, keeps_ints: bool, kept: Collection[str] = ()
+    ) -> tuple[Generation, Attributes]:
         """Return the state after the migrations to version `target`, and the generation for it.
 
         Provisional values are dropped first. This works on a copy, so a leader can try a migration
-        before it announces it. Raises `IncompatibleSchema` if a migration fails.
+        before it announces it. The attributes in `kept` are left out. Raises `IncompatibleSchema`
+        if a migration fails.
         """
         generation, doing = self.active, f"encoding the state of {self.names[0]}"
         keeps = if_rounded if keeps_ints else None
         try:
-            attributes: Attributes = generation.hosted.state.encode(generation.hosted.instance)
+            values = {name: each for name, each in vars(generation.hosted.instance).items() if name not in kept}
+            attributes: Attributes = generation.hosted.state.encode(generation.instance_with(values))
             if stored.state is not None:
                 attributes = generation.upgraded(generation.downgraded(attributes, stored.state, keeps), stored.state)
             for version in range(stored.version + 1, target + 1):

@@ -13,8 +13,8 @@ log. All nodes apply the same announcements and reach the same decision at the s
 Clients cannot forge an announcement, because it is an `EntryKind.SYSTEM` entry.
 
 A command stays admitted until no member can read it any more. A node can still meet an unknown
-command, if its application was downgraded or it joined late with an old version. It then stops with
-`ApplicationOutdated` rather than diverge.
+command, if its application was downgraded or it joined late with an old version. Its state machine
+then raises `ApplicationOutdated` rather than diverge.
 
 A command is identified by its tag: its name and a fingerprint of its parameter types
 (`replog.objects.calls`).
@@ -28,6 +28,9 @@ From cluster version 4 on, announcements also contain each member's schema:
 - An object's state schema and version are recorded when all members agree on them. That is the
   index at which migrations run (`replog.objects.evolution.lineage`). Until then the object gets no
   new commands.
+
+From cluster version 14 on, a recorded state changes only through a `SchemaSwitch`, which follows
+the code in force and waits for no member (`replog.objects.evolution.switches`).
 """
 
 from __future__ import annotations
@@ -54,6 +57,15 @@ class Target(msgspec.Struct):
     former: list[str]
 
 
+class SchemaSwitch(msgspec.Struct, omit_defaults=True):
+    """What the code in force changes. The leader has rehearsed it."""
+
+    states: dict[str, ObjectSchema] = {}
+    """The state to record for each object that changes."""
+    withdrawn: list[Tag] = []
+    """The admitted commands that this code cannot apply."""
+
+
 class Announcement(msgspec.Struct, omit_defaults=True):
     """The log entry in which a leader lists the members and the commands that they know."""
 
@@ -77,6 +89,11 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     """
     cluster_version: int = 0
     """The cluster version, which the first announcement under each version from 5 on states."""
+    switch: SchemaSwitch | None = None
+    """It is None where nodes exchange no code versions, and before cluster version 14.
+
+    A recorded state then changes when all members agree on another one.
+    """
 
 
 class RecordedState(msgspec.Struct):
@@ -135,7 +152,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
         self.announced = {node: known[node] for node in news.members if node in known}
         self.schemas = {node: schemas[node] for node in news.members if node in schemas}
         if self.schemas:
-            self._announce_schemas(news.migrate)
+            self._announce_schemas(news.migrate, news.switch)
         else:
             self._announce_commands(news.targets)
 
@@ -175,11 +192,17 @@ class Versions(msgspec.Struct, omit_defaults=True):
 
     # -- cluster version 4 ------------------------------------------------------------------------
 
-    def _announce_schemas(self, migrate: Sequence[str]) -> None:
+    def _announce_schemas(self, migrate: Sequence[str], switch: SchemaSwitch | None) -> None:
         schemas = list(self.schemas.values())
         is_complete = len(schemas) == len(self.members)
         self._record_parameters()
         agreed = agreed_objects(schemas) if is_complete else {}
+        if switch is not None:
+            for name, state in switch.states.items():
+                self._record(name, state, may_migrate=True)
+            for tag in switch.withdrawn:
+                self.admitted.get(name_of(tag), {}).pop(tag, None)
+            agreed = {name: each for name, each in agreed.items() if not self._would_convert(name, each)}
         settled = {name for name, each in agreed.items() if self._record(name, each, may_migrate=name in migrate)}
         if is_complete:
             self._record_oldest()
@@ -204,6 +227,10 @@ class Versions(msgspec.Struct, omit_defaults=True):
             if not any(each.object_name(name) for each in schemas):
                 self.recorded.pop(name, None)
                 self.state_versions.pop(name, None)
+
+    def _would_convert(self, name: str, agreed: ObjectSchema) -> bool:
+        stored = self.stored([name, *agreed.former])
+        return stored is not None and stored.state not in (None, agreed.state)
 
     def _record_parameters(self) -> None:
         offered = {method.key for schema in self.schemas.values() for method in schema.methods()}

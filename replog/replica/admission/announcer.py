@@ -121,7 +121,9 @@ class Announcer:
         if (machine := self._application.versioned) is not None:
             members = core.membership.nodes
             known = {node: self._commands[node] for node in members if node in self._commands}
-            news = machine.announcement(members, known, min(version, self.required_version()))
+            news = machine.announcement(
+                members, known, min(version, self.required_version()), follows_code=self._application.checks_code
+            )
             for failure in machine._replog_failed_migrations():
                 self._application.failures.record("migration", failure)
             if news is not None:

@@ -11,6 +11,7 @@ from zlib import crc32
 from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9
 from replog.errors import (
     ApplicationOutdated,
+    IncompatibleSchema,
     LocalFailure,
     MalformedMessage,
     ReplogError,
@@ -113,6 +114,8 @@ class Application:
         """Identifies that code (`replog.replica.rollout`)."""
         self.checks_code = True
         """False if the operator has turned comparisons off, and so accepts any outcome."""
+        self.is_switch_due = False
+        """The recorded schema is not this code's, so a command's values could be reset later."""
         self.compares_results = self.hooks._replog_compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
@@ -191,6 +194,10 @@ class Application:
                         return [], True
                 else:
                     results = machine.apply_batch(first, term, time, payloads[:])  # it may modify its list
+            except IncompatibleSchema:
+                results = list(self.versioned._replog_results_before_refusal) if self.versioned is not None else []
+                if not (count := len(results)):  # otherwise the next batch begins with the refused command
+                    raise
             except (ApplicationOutdated, LocalFailure):
                 raise  # the errors that stop the node
             except BaseException as error:  # noqa: BLE001 - any exception is the command's result
@@ -274,10 +281,14 @@ class Application:
             fitting = int(count * _CALL_SECONDS / seconds) if seconds > 0 else APPLY_BATCH_MAX
             self.batch_size = max(1, min(fitting, 2 * self.batch_size, APPLY_BATCH_MAX))
 
-    def announce(self, versions: bytes) -> None:
-        """Apply the leader's announcement of the members' application versions."""
-        if self.versioned is not None:
-            self.versioned.announce(versions, self.sessions.time)
+    def announce(self, versions: bytes) -> bool:
+        """See `VersionedStateMachine.announce`."""
+        has_converted = self.versioned is not None and self.versioned.announce(versions, self.sessions.time)
+        self.review_schema()
+        return has_converted
+
+    def review_schema(self) -> None:
+        self.is_switch_due = self.checks_code and self.versioned is not None and self.versioned._replog_is_switch_due()
 
     def set_cluster_version(self, version: int, index: Index) -> None:
         """The entries after `index` are applied under `version`."""
@@ -490,6 +501,7 @@ class Application:
         self.set_cluster_version(cluster_version, index)
         state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))
         self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
+        self.review_schema()
         self.snapshot_mismatch = ""
         if self.sessions.snapshot_digest and self.checks_code:
             self._compare_restored(index, SnapshotDigest.unpack(self.sessions.snapshot_digest))

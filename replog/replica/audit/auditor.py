@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from msgspec import structs
 
+from replog.cluster_version import VERSION_14
 from replog.errors import ApplicationOutdated, IncompatibleSchema, LocalFailure, ReplayDiverged
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
@@ -210,7 +211,9 @@ class Auditor(Audit):
         have applied the commands that will turn out to be late.
         """
         is_known = self.trust.is_live or not self._found.last_index
-        return not self.trust.may_change or (is_known and not (self.is_unverified or self.standing.is_provisional))
+        return not self.trust.may_change or (
+            is_known and not (self.is_unverified or self.standing.is_provisional or self.is_blocked)
+        )
 
     def caught_up(self) -> None:
         """Note that the node has caught up, so the commands that it applies next are not late."""
@@ -303,6 +306,10 @@ class Auditor(Audit):
     def after_switch(self) -> None:
         self._plan()
 
+    def after_conversion(self, index: Index) -> None:
+        if not self.standing.decides:
+            self.standing.runs_other_code(index, index)
+
     def before_period(self, before: Time, after: Time) -> None:
         level, sweep = boundary(before, after)
         peers = self._comparison.at(self._applier.applied_index).values() if self.trust.is_held else ()
@@ -337,16 +344,30 @@ class Auditor(Audit):
             self._records.add_mark(mark)
 
     def can_skip(self, error: ApplicationOutdated) -> bool:
-        """Whether a peer's snapshot may replace the entry that has raised `error`.
+        """Whether the node keeps running, and waits for a snapshot that covers the refused entry.
 
-        A node that started empty does not need the old entries, whose code may be gone.
+        A node that started empty does not need the old entries, whose code may be gone. Any other
+        is suspended, unless it has just started with the code in force, which must fit its log.
         """
-        if self._found.last_index or self.trust.is_live or not isinstance(error, IncompatibleSchema):
+        if not isinstance(error, IncompatibleSchema):
             return False
-        self.is_blocked = True
-        if self._repair.wrong_since is None:
-            self.trust.refute(error, self._applier.applied_index + 1)
-        return True
+        index, has_peers = self._applier.applied_index + 1, len(self._core.membership.members) > 1
+        if not (self._found.last_index or self.trust.is_live):
+            self.is_blocked = True
+            if self._repair.wrong_since is None:
+                self.trust.refute(error, index)
+        elif (
+            self.is_enabled
+            and has_peers
+            and self._application.versioned is not None
+            and self._application.cluster_version >= VERSION_14
+            and (self.trust.is_live or not self.standing.decides)
+        ):
+            self.is_blocked, self.standing.suspension = True, f"cannot apply the log entry {index}: {error}"
+            text = "%s: keeps voting and forwards its reads, but %s"
+            logger.warning(text, self._node_id, self.standing.suspension)
+            self._plan()
+        return self.is_blocked
 
     def _on_refuted(self, error: ApplicationOutdated, index: Index) -> None:
         self.replay.skip_to(INDEX_MAX)
@@ -539,7 +560,9 @@ class Auditor(Audit):
         self.trust.receive(source, report)
         if report.needs_digest:
             self._urgent_until = self.trust.now_ticks + 3 * self._cluster.heartbeat_ticks
-        if report.verified_index == 0 or (report.code is not None and report.code.is_changing):
+        if report.verified_index == 0 or (
+            report.code is not None and (report.code.is_changing or report.code.is_switch_due)
+        ):
             self._asking.add(source)
         for point in report.points:
             self._compare(source, point)
@@ -647,12 +670,15 @@ class Auditor(Audit):
 
     def _send(self, now_ticks: int, snapshot_index: Index, *, has_state: bool) -> Iterator[Effect]:
         wrong_since, applied_index = self._repair.wrong_since, self._applier.applied_index
-        is_waiting = self.is_unverified or wrong_since is not None or self.standing.is_provisional
+        is_waiting = self.is_unverified or wrong_since is not None or self.standing.is_provisional or self.is_blocked
         is_due = now_ticks - self._sent_tick >= self._cluster.heartbeat_ticks
         code, before = self.code_report(), self._sent_code
         self._sent_code = structs.replace(code, applied_index=0)
         is_news = bool(self._unsent) or (self._sent_code != before and bool(code.since))
-        if not (is_news or (is_due and (self._asking or is_waiting or code.is_changing or not code.has_state))):
+        if not (
+            is_news
+            or (is_due and (self._asking or is_waiting or code.is_changing or code.is_switch_due or not code.has_state))
+        ):
             return
         members = self._core.membership.nodes
         self._comparison.keep_only(members)

@@ -43,6 +43,8 @@ class CodeStanding:
         self.now_ticks = 0
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
+        self.suspension = ""
+        """Why this node's code cannot apply the next entry; empty if it can."""
         self.is_awaited = False
         """Whether a local read is waiting for the next comparison with a peer."""
         self.compared_index: Index = 0
@@ -65,7 +67,7 @@ class CodeStanding:
         self._frozen_until = 0
         stored_from = records.provisional_from
         if not context.cluster.state_digest_entries:
-            application.checks_code = False
+            application.checks_code = application.is_switch_due = False
             self.confirmed()
         elif application.backup_problem():  # a state machine with its own storage restores only once
             self._set_provisional_from(self.record.provisional_from)
@@ -83,7 +85,7 @@ class CodeStanding:
     @property
     def decides(self) -> bool:
         """Whether the outcome of the next command here is the one that callers get."""
-        return not (self.record.provisional_from or self._application.has_other_code)
+        return not (self.record.provisional_from or self._application.has_other_code or self.suspension)
 
     @property
     def differs(self) -> bool:
@@ -94,7 +96,8 @@ class CodeStanding:
         """
         record = self.record
         return bool(
-            record.differs_at
+            self.suspension
+            or record.differs_at
             or record.is_incomparable
             or (record.provisional_from and record.version == self._differs_from != "")
         )
@@ -102,7 +105,7 @@ class CodeStanding:
     @property
     def readable_index(self) -> Index:
         """The highest read index that the local state may answer, or -1 if it may answer none."""
-        if not self.is_provisional:
+        if not (self.is_provisional or self.suspension):
             return INDEX_MAX
         return -1 if self.differs or self.compared_index < self.record.provisional_from else self.compared_index
 
@@ -124,10 +127,13 @@ class CodeStanding:
         """
         if self._applier.pending.runs or self.now_ticks < self._frozen_until:
             return False  # the callers must first be sent to a node that decides
-        self.last_command = last
-        self._set_provisional_from(self.record.provisional_from or first)
+        self.runs_other_code(first, last)
         # A state machine that stores each command itself must wait for the record of that.
         return not (self._application.is_durable and self._records.queued)
+
+    def runs_other_code(self, first: Index, last: Index) -> None:
+        self.last_command = last
+        self._set_provisional_from(self.record.provisional_from or first)
 
     def _set_provisional_from(self, index: Index) -> None:
         self.record.set_provisional_from(index)
@@ -184,7 +190,7 @@ class CodeStanding:
         self._set_provisional_from(self.record.provisional_from)
         self.whole_digest.discard()
         self._points = Comparison()
-        self.compared_index, self.is_overruled, self.authored = 0, False, None
+        self.compared_index, self.is_overruled, self.authored, self.suspension = 0, False, None, ""
         if self._application.has_other_code:
             self._frozen_until = self.now_ticks + _READING_TICKS
 

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_9
-from replog.errors import ReplayDiverged, ReplogError
+from replog.errors import IncompatibleSchema, ReplayDiverged, ReplogError
 from replog.replica.audit.replay import acceptance_remedy, code_remedy
 from replog.replica.audit.whole_digest import RESULTS_PART
 from replog.replica.context import ReplicaContext
@@ -25,6 +25,7 @@ from replog.replica.rollout.rules import (
     wanted_version,
 )
 from replog.replica.sessions.code import CodeSwitch
+from replog.replica.sessions.format import VERSIONS
 from replog.replica.state import ReplicatedState
 from replog.storage.repairs import RepairKind, name_entries
 from replog.text.loggers import named_logger
@@ -85,6 +86,7 @@ class Rollout:
         """The last switch entry of this term."""
         self._successor_ticks = _SUCCESSOR_MS // context.cluster.tick_ms
         self._postponed = _Postponed()
+        self._failed_rehearsal = ""
         self._fetching_since = self._next_fetch_tick = 0
         self._queued_since: int | None = None
         """The tick since which this node has needed a snapshot in order to take part."""
@@ -120,6 +122,9 @@ class Rollout:
             is_accepted=auditor.is_accepted,
             switching_at=self._switching_at,
             blocked=state.quarantine.blocked if self._core.is_leader else "",
+            is_suspended=bool(self._standing.suspension),
+            is_switch_due=self._application.is_switch_due,
+            failed_rehearsal=self._failed_rehearsal,
         )
 
     def receive(self, node: NodeId, report: CodeReport | None) -> None:
@@ -148,11 +153,15 @@ class Rollout:
             return f"blocked: {self._state.quarantine.blocked}"
         reports = sorted({**peers, self._node_id: own}.items())
         others = [
-            f"{node} runs {each.version}{', with other outcomes' if each.differs_at else ''}"
+            f"{node} runs {each.version}, which cannot apply the log, and only votes"
+            if each.is_suspended
+            else f"{node} runs {each.version}{', with other outcomes' if each.differs_at else ''}"
             if each.version != own.in_force
             else f"{node} waits for {'a snapshot' if each.needs_snapshot else 'a comparison'}"
             for node, each in reports
-            if own.in_force and each.version and (each.version != own.in_force or each.provisional_from)
+            if own.in_force
+            and each.version
+            and (each.version != own.in_force or each.provisional_from or each.is_suspended)
         ]
         if self._is_postponed and any(each.version == self._postponed.version != own.in_force for _, each in reports):
             others.append(self._postponed.reason)
@@ -204,7 +213,7 @@ class Rollout:
         self._proposals.is_paused = False
         if core.is_leader:
             blocked = self._lead(peers)
-        elif (leader := peers.get(core.leader or "")) is not None and standing.is_provisional:
+        elif (leader := peers.get(core.leader or "")) is not None and (standing.is_provisional or standing.suspension):
             blocked = leader.blocked
             is_comparable = state.quarantine.has_usable_state and not standing.differs
             if is_comparable and leader.switching_at == self._applier.applied_index:
@@ -243,7 +252,7 @@ class Rollout:
         snapshots, since = self._state.snapshots, self._standing.record.since
         has_advanced = self._standing.whole_digest.is_busy
         for each in snapshots.progress():
-            if each.peer is None or each.peer not in peers or peers[each.peer].has_other_code:
+            if each.peer is None or each.peer not in peers or peers[each.peer].version != self._standing.record.version:
                 continue
             if each.phase == "writing":
                 has_advanced |= snapshots.last_error is None
@@ -279,7 +288,11 @@ class Rollout:
         if self._fetching_since and repair.wrong_since is None:  # local reads must not keep a peer busy
             self._next_fetch_tick, self._fetching_since = 2 * self._now_ticks - self._fetching_since, 0
         since, index = standing.record.since, 0
-        if standing.differs and (standing.is_overruled or not self._application.has_other_code):
+        if standing.suspension:  # it cannot reach the entry that puts its code in force, so it asks the peers
+            newest = max(exact.values(), key=lambda each: each.since, default=CodeReport())
+            if newest.in_force == self._application.code_version and self._now_ticks >= self._next_fetch_tick:
+                since, index = newest.since, self._applier.applied_index + 1
+        elif standing.differs and (standing.is_overruled or not self._application.has_other_code):
             index = since if self._is_next_to_fetch(peers) else 0
         else:
             self._queued_since = None
@@ -304,13 +317,15 @@ class Rollout:
         core, standing, applied_index = self._core, self._standing, self._applier.applied_index
         if self._term != core.term:
             self._term, self._logged, self._waiting_since = core.term, 0, self._now_ticks
-        if standing.decides:
+        if standing.decides and not self._application.is_switch_due:
             self._waiting_since = self._now_ticks
             if self._application.may_change:
                 self._state.records.store_led_term(core.term)
         own = self.report()
         voters = {node: each for node, each in peers.items() if core.membership.is_voter(node)} | {self._node_id: own}
         accepted = min((node for node, each in voters.items() if each.is_accepted and each.has_state), default=None)
+        if standing.suspension:
+            return self._lead_suspended(voters)
         if applied_index < self._logged:
             self._proposals.is_paused = True
         elif accepted is not None and accepted != self._node_id:
@@ -321,7 +336,7 @@ class Rollout:
             first = own.provisional_from or 1
             self._switch(CodeSwitch(version=own.version, is_adopted=True, is_accepted=True, unverified_from=first))
         elif own.provisional_from:
-            return self._lead_provisionally(own, peers, voters)
+            return self._lead_provisionally(own, _not_suspended(peers), _not_suspended(voters))
         elif own.version:
             self._lead_exactly(own, peers, voters)
         return ""
@@ -331,11 +346,11 @@ class Rollout:
             if own.in_force != own.version:
                 self._switch(CodeSwitch(version=own.version), with_digest=False)
             return
-        if not own.decides and self._unheard_voters(peers) and not self._has_waited(1):
+        if (own.is_switch_due or not own.decides) and self._unheard_voters(peers) and not self._has_waited(1):
             return
         membership = self._core.membership
         version = wanted_version(self._node_id, voters, len(membership.all_voters) // 2 + 1, self._recent_index)
-        if self._now_ticks - max(self._waiting_since, self.progress_tick) > self._successor_ticks:
+        if not own.decides and self._now_ticks - max(self._waiting_since, self.progress_tick) > self._successor_ticks:
             cause = self._state.snapshots.last_error or "see the logs of its nodes"
             self._postpone(own.in_force, f"it has not taken over: {cause}")
             self._successor_ticks *= 2
@@ -352,6 +367,44 @@ class Rollout:
             )
         elif not own.decides:
             self._hand_over(self.successors())
+        elif own.is_switch_due:
+            self._switch_schema(peers)
+
+    def _switch_schema(self, peers: _Reports) -> None:
+        """Hold commands back, and log this code's schema once it is rehearsed at the log's end."""
+        application, core = self._application, self._core
+        assert application.versioned is not None
+        # If `code_version` is unchanged, the nodes with the recorded schema decide to the last.
+        fitting = [
+            node for node in self.successors() if not (peers[node].is_switch_due or peers[node].failed_rehearsal)
+        ]
+        self._proposals.is_paused = True
+        if current := [node for node in fitting if peers[node].applied_index >= self._applier.applied_index]:
+            self._hand_over(current)
+        if self._applier.applied_index < core.last_index or current or (fitting and not self._has_waited(1)):
+            return
+        try:
+            members, last_command = core.membership.nodes, self._applier.last_command
+            payload = application.versioned._replog_schema_switch(self._node_id, members, last_command)
+        except IncompatibleSchema as error:
+            self._failed_rehearsal = " ".join(str(error).split())
+            logger.exception("%s: %s", self._node_id, self._failed_rehearsal)
+            application.failures.record("migration", self._failed_rehearsal)
+            application.review_schema()
+            return
+        with suppress(ReplogError):  # a transfer of leadership is in progress
+            self._logged = self._proposals.announce(VERSIONS + payload).index
+            logger.info("%s: puts the schema of its code in force at index %d", self._node_id, self._logged)
+
+    def _lead_suspended(self, voters: _Reports) -> str:
+        able = {node: each for node, each in _not_suspended(voters).items() if each.has_state}
+        self._hand_over([node for node, each in able.items() if each.decides] or able)
+        if able or not self._has_waited(1):
+            return ""
+        return (
+            f"no running node can continue. Start one with code version {self._standing.record.version}."
+            f" {self._node_id} {self._standing.suspension}"
+        )
 
     def _postpone(self, version: str, reason: str) -> None:
         text = f"code version {version} is postponed, because {reason}"
@@ -462,6 +515,7 @@ class Rollout:
                 return
             if switch.is_adopted:  # other results alone must not make an exact state look overruled
                 parts = {name: each for name, each in parts.items() if name != RESULTS_PART}
+                switch = replace(switch, drops_results=self._application.is_switch_due)
             switch = replace(switch, tally=self._application.sessions.tally.pack(), parts=parts)
         self._state.quarantine.blocked = ""
         with suppress(ReplogError):  # a transfer of leadership is in progress
@@ -524,3 +578,7 @@ class Rollout:
             and len(staying) + len(self._unheard_voters(peers)) > len(voters) // 2
             and not self.successors()
         )
+
+
+def _not_suspended(reports: _Reports) -> _Reports:
+    return {node: each for node, each in reports.items() if not each.is_suspended}

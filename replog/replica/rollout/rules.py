@@ -16,14 +16,27 @@ def wanted_version(leader: NodeId, voters: Mapping[NodeId, CodeReport], quorum: 
 
     The majority's code takes over as soon as possible, since until then one failure could take the
     only exact state. A node counts once it has applied `recent_index`, or writes would wait for it.
+    A suspended node counts at once, since only a snapshot can move it on.
     """
     own = voters[leader]
     staying = [each for each in voters.values() if each.has_state and each.version and not each.is_stopping]
-    for version, count in Counter(each.version for each in staying if each.applied_index >= recent_index).items():
+    can_continue = len(staying) >= quorum
+    # A version that cannot convert the state stays out for as long as another one fits it as it is.
+    failed = {each.version for each in voters.values() if each.failed_rehearsal}
+    others = [each for each in staying if each.version not in failed]
+    fitting = [
+        each for each in others if each.applied_index >= recent_index and not (each.is_switch_due or each.is_suspended)
+    ]
+    if failed and fitting:
+        if own.in_force in failed:
+            return fitting[0].version
+        staying = others
+    current = (each for each in staying if each.applied_index >= recent_index or each.is_suspended)
+    for version, count in Counter(each.version for each in current).items():
         if count >= quorum:
             return version
-    versions = Counter(each.version for each in staying)
-    if own.in_force in versions or (own.is_stopping and len(staying) < quorum):
+    versions = Counter(each.version for each in [each for each in staying if not each.is_suspended] or staying)
+    if own.in_force in {each.version for each in staying} or (own.is_stopping and not can_continue):
         return own.in_force
     return versions.most_common(1)[0][0] if own.is_stopping else own.version
 
@@ -33,6 +46,8 @@ def unfinished_switch(own: CodeReport, voters: Mapping[NodeId, CodeReport], quor
     same = {node: each for node, each in voters.items() if each.version == own.version and each.has_state}
     if own.has_other_code:
         return f"code version {own.version} has a majority, and is not in force yet" if len(same) >= quorum else ""
+    if own.decides and all(each.is_switch_due for each in same.values()):
+        return f"code version {own.version} is in force, and its schema is not yet"
     if own.decides and sum(each.decides for each in same.values()) >= quorum:
         return ""  # a node that cannot get the state must not keep a healthy majority unready
     waiting = ", ".join(node for node, each in sorted(same.items()) if each.provisional_from or each.has_other_code)

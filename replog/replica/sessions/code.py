@@ -65,6 +65,11 @@ class CodeSwitch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An operator has chosen that state."""
     unverified_from: Index = 0
     """The first command that may have been acknowledged with another outcome; 0 for none."""
+    drops_results: bool = False
+    """The adopted results may show fields that the next schema switch resets, so no retry gets one.
+
+    It is set from cluster version 14 on.
+    """
 
     def encode(self) -> bytes:
         return CODE_SWITCH + msgspec.msgpack.encode(self)

@@ -358,7 +358,8 @@ class Sessions:
 
     def forget_results(self) -> None:
         """Drop all cached results, but keep the record of what was applied."""
-        for held in self._sessions.values():
+        for session, frozen in self._sessions.items():
+            held = self._sessions[session] = frozen.copy(self._freezes)  # a snapshot may be writing it
             held.results = []
             self._count(held, -held.result_count, -held.result_bytes)
 

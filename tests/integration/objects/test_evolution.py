@@ -68,9 +68,9 @@ async def test_renames_and_a_migration_give_one_state_from_snapshots_and_from_lo
 
         state = await fleet.state()
         assert state["Shop"] == {
-            "catalog": {"tea": 3.0, "milk": 4.0, "rice": 5.0},
-            "sales": [NewSale("tea", "green"), NewSale("milk", "white"), NewSale("rice", "brown", 3)],
-            "changes": 1,
+            "catalog": {"tea": 3.0, "milk": 2.0, "rice": 5.0},
+            "sales": [NewSale("tea", "green"), NewSale("milk", "white", 2), NewSale("rice", "brown", 3)],
+            "changes": 2,
         }
         assert await client.read(release_2()[1].qsize) == 1
         await client.call(new.withdraw, "tea")
@@ -150,7 +150,7 @@ def test_any_order_of_upgrades_restarts_snapshots_and_calls_ends_in_one_state(se
 
 @pytest.mark.long
 @virtual
-async def test_a_node_can_be_rolled_back_until_the_last_one_is_upgraded_and_not_afterwards():
+async def test_a_node_can_be_rolled_back_until_a_majority_is_upgraded_and_not_afterwards():
     @replog.renamed_from("Store", catalog="prices")
     class Renamed(replog.Replicated):
         def __init__(self) -> None:

@@ -1,0 +1,84 @@
+"""Brings the recorded schema in line with the code in force, from cluster version 14 on.
+
+Suppose that a release adds the field `tax`. Until the field is recorded, its values depend on where
+each node began to replay, so recording it resets them. A leader therefore takes no command while a
+switch is due for its code (`replog.replica.rollout`), and nothing that it acknowledges is reset.
+
+What puts no acknowledged value at risk still waits until all members have it, so that the remaining
+old nodes can follow the log: new objects, new commands, and a migration from a previous class.
+"""
+
+from __future__ import annotations
+
+from replog.cluster_version import VERSION_14
+from replog.errors import IncompatibleSchema
+from replog.objects.encoding.schema import ObjectSchema, accepts, bare
+from replog.objects.evolution.compatibility import Code
+from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.versions import SchemaSwitch, Stored, Tag, Versions, agreed_objects, object_of
+from replog.objects.moments import Moment
+from replog.objects.rollback.muting import muted_logging
+
+
+class SchemaSwitches:
+    def __init__(self, code: Code) -> None:
+        self._code = code
+        self._failed: set[tuple[str, int]] = set()
+        """The objects and versions whose rehearsal has failed since the last change of code."""
+
+    def due(self, versions: Versions) -> SchemaSwitch | None:
+        """Return what must be logged before this code decides a command, if anything."""
+        if versions.cluster_version < VERSION_14:
+            return None
+        states = {}
+        for name, lineage in self._code.lineages.items():
+            stored = versions.stored(lineage.names)
+            if stored is not None and (target := self._target(versions, lineage, stored)) is not None:
+                states[name] = target
+        withdrawn = [tag for tag, _ in versions.commands() if not self._can_apply(versions, tag)]
+        return SchemaSwitch(states, withdrawn) if states or withdrawn else None
+
+    def _target(self, versions: Versions, lineage: ObjectLineage, stored: Stored) -> ObjectSchema | None:
+        """Return the newest state that the object can reach now, unless that is the recorded one.
+
+        If a migration has failed, the added attributes and fields are recorded without it.
+        """
+        name, schemas = lineage.names[0], [self._code.schema, *versions.schemas.values()]
+        is_agreed = len(versions.schemas) == len(versions.members) and name in agreed_objects(schemas)
+        highest = (lineage.newest if is_agreed else lineage.active).schema.version
+        version = next((each for each in (highest, stored.version) if (name, each) not in self._failed), None)
+        if version is None:
+            return None
+        generation = lineage.holding(stored._replace(version=version))
+        if (version, generation.state) == (stored.version, stored.state):
+            return None
+        alike = [it for each in schemas if (it := each.objects.get(name)) and bare(it.state) == generation.state]
+        initial = generation.schema.initial
+        shared = {key: value for key, value in initial.items() if all(it.initial.get(key) == value for it in alike)}
+        return ObjectSchema(version, generation.state, shared, {}, generation.schema.former)
+
+    def _can_apply(self, versions: Versions, tag: Tag) -> bool:
+        lineage = self._code.by_any_name.get(object_of(tag))
+        if lineage is None or (reader := lineage.active.reader(tag)) is None:
+            return False
+        parameters = versions.parameters.get(tag)
+        return reader.method.tag == tag or parameters is None or accepts(reader.schema.parameters, parameters)
+
+    def rehearse(self, versions: Versions, switch: SchemaSwitch) -> None:
+        """Convert copies of the objects, since a failure in the log would reach every node.
+
+        Raises `IncompatibleSchema`, after which `due` leaves the failed conversion out.
+        """
+        for name, target in switch.states.items():
+            lineage = self._code.lineages[name]
+            before, after = versions.stored(lineage.names), Stored(name, target.version, target.state)
+            assert before is not None
+            try:
+                with muted_logging:
+                    lineage.prepare(before, after, Moment.local(), versions)
+            except IncompatibleSchema as error:
+                self._failed.add((name, target.version))
+                raise IncompatibleSchema([f"{name} stays at version {before.version}: {error}"]) from error
+
+    def retry_failed(self) -> None:
+        self._failed.clear()
