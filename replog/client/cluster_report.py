@@ -100,6 +100,7 @@ class ClusterReport:
     cluster_version: int | None = None
     """The highest one that a node has applied."""
     code_version_in_force: str = ""
+    per_host_files: tuple[str, ...] = ()
     membership_index: int | None = None
     joint: bool = False
     voters: tuple[str, ...] = ()
@@ -150,6 +151,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         epoch=membership["epoch"],
         cluster_version=max(status["cluster_version"] for status in by_node.values()),
         code_version_in_force=best["code_version_in_force"],
+        per_host_files=tuple(best.get("per_host_files", ())),
         membership_index=best["membership_index"],
         joint=bool(membership["voters_outgoing"]),
         voters=tuple(membership["voters"]),

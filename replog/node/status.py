@@ -190,6 +190,8 @@ class NodeStatus:
     """The version of the application's code on this node; empty for the key-value store."""
     code_version_in_force: str = ""
     """The code version that decides the outcome of commands, as far as this node has applied."""
+    per_host_files: tuple[str, ...] = ()
+    """The files in which the hosts differ although they count as one code version."""
     rollout: str = ""
     """Describes a change of code in progress. It begins with `blocked:` if an operator must act."""
 
@@ -243,6 +245,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         sqlite_version=disk._replog_sqlite_version if (disk := replica.application.disk_machine) is not None else "",
         code_version=replica.application.code_version,
         code_version_in_force=replica.application.sessions.code.version,
+        per_host_files=replica.application.sessions.code.hosts.files,
         rollout=replica.rollout.describe(),
         cluster_version=replica.application.cluster_version,
         cluster_version_max=replica.peers.announcer.supported_version(),

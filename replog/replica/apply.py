@@ -319,7 +319,7 @@ class Applier:
             self.application.review_schema()
         if switch.drops_results:
             self.sessions.forget_results()
-        code.version, code.since = switch.version, index
+        code.version, code.hosts, code.since = switch.version, switch.hosts, index
         code.unverified_from = switch.unverified_from or code.unverified_from
         self.audit.after_switch()
 

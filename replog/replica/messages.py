@@ -114,6 +114,11 @@ class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The recorded schema is not that of the sender's code."""
     failed_rehearsal: str = ""
     """Why the sender's code could not convert the state when it was last in force."""
+    fingerprint: str = ""
+    """The sender's own name for its code. It is empty if the setting `code_version` is used."""
+    files: dict[str, int] = {}
+    """The checksum of each file in the fingerprint, while any member runs other code."""
+    fingerprints_in_force: tuple[str, ...] = ()
 
     @property
     def has_other_code(self) -> bool:

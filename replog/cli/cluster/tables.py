@@ -105,6 +105,8 @@ def _print_code_versions(console: Console, report: ClusterReport) -> None:
     for version, names in nodes.items() if any(nodes) else ():
         in_force = " (in force)" if version and version == report.code_version_in_force else ""
         console.print(styled(f"code {version or 'unknown'} on {', '.join(names)}{in_force}"))
+    if report.per_host_files:
+        console.print(styled(f"each host has its own {', '.join(report.per_host_files)}"))
 
 
 def _print_notes(console: Console, report: ClusterReport) -> None:

@@ -28,7 +28,7 @@ class CodeIdentity:
     cluster_version_max: int = NEWEST_VERSION
     """The node's setting, which keeps a new cluster open to earlier releases."""
     parts: dict[str, int] = field(default_factory=dict)
-    """A 32-bit checksum of each file and distribution in the fingerprint, for diagnosis only."""
+    """A 32-bit checksum of each file and distribution in the fingerprint; empty for a label."""
 
     def matches(self, recorded: str) -> bool:
         """Whether the code version `recorded`, which is not empty, stands for this code."""

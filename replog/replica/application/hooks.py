@@ -141,18 +141,16 @@ class Application:
     @property
     def code_version(self) -> str:
         """The version of this node's code; empty if the code is fixed or unknown."""
-        return self.code.name(self.sessions.code.version, self.cluster_version)
-
-    @property
-    def code_parts(self) -> dict[str, int]:
-        """See `CodeIdentity.parts`. It is empty if the setting `code_version` is used."""
-        return self.code.parts
+        record = self.sessions.code
+        if self.code.version in record.hosts.fingerprints.values():
+            return record.version
+        return self.code.name(record.version, self.cluster_version)
 
     @property
     def has_other_code(self) -> bool:
         """Whether the code in force at the applied index is known not to be this node's."""
         in_force = self.sessions.code.version
-        if in_force == self.code.version:
+        if in_force == self.code.version or self.code.version in self.sessions.code.hosts.fingerprints.values():
             return False
         return bool(in_force and self.code.version) and self.checks_code and not self.code.matches(in_force)
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replog.cluster_version import VERSION_9
+from replog.cluster_version import VERSION_9, VERSION_14
 from replog.errors import IncompatibleSchema, ReplayDiverged, ReplogError
 from replog.replica.audit.replay import acceptance_remedy, code_remedy
 from replog.replica.audit.whole_digest import RESULTS_PART
@@ -16,6 +16,7 @@ from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.messages import CodeReport
 from replog.replica.proposals import Proposals
+from replog.replica.rollout import hosts
 from replog.replica.rollout.rules import (
     Adoption,
     ProvisionalRange,
@@ -24,7 +25,7 @@ from replog.replica.rollout.rules import (
     unfinished_switch,
     wanted_version,
 )
-from replog.replica.sessions.code import CodeSwitch
+from replog.replica.sessions.code import CodeSwitch, Hosts
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.state import ReplicatedState
 from replog.storage.repairs import RepairKind, name_entries
@@ -34,6 +35,7 @@ from replog.types import Index, NodeId, Term
 logger = named_logger("replog")
 
 _Reports = Mapping[NodeId, CodeReport]
+_FILES_NAMED: Final = 5
 _POLL_MS: Final = 500
 _SUCCESSOR_MS: Final = 20_000
 """How long writes wait for the new code while no snapshot is on its way. It doubles each time."""
@@ -103,6 +105,8 @@ class Rollout:
 
     def report(self) -> CodeReport:
         state, auditor, record = self._state, self._auditor, self._standing.record
+        code = self._application.code
+        has_fingerprint = bool(code.parts) and self._application.cluster_version >= VERSION_14
         return CodeReport(
             version=self._application.code_version,
             in_force=record.version,
@@ -125,21 +129,33 @@ class Rollout:
             is_suspended=bool(self._standing.suspension),
             is_switch_due=self._application.is_switch_due,
             failed_rehearsal=self._failed_rehearsal,
+            fingerprint=code.version if has_fingerprint else "",
+            files=code.parts if has_fingerprint and self._is_mixed else {},
+            fingerprints_in_force=tuple(record.hosts.fingerprints.values()),
         )
+
+    @property
+    def _is_mixed(self) -> bool:
+        return self._application.has_other_code or any(each.has_other_code for each, _ in self._received.values())
 
     def receive(self, node: NodeId, report: CodeReport | None) -> None:
         if report is not None and node in self._core.membership.members:
             self._received[node] = report, self._now_ticks
 
     def _peers(self) -> dict[NodeId, CodeReport]:
-        """The recent reports of the connected members."""
+        return self._reports()[1]
+
+    def _reports(self) -> tuple[CodeReport, dict[NodeId, CodeReport]]:
+        """Return this node's report, and the recent ones of the connected members."""
         trust, members = self._auditor.trust, self._core.membership.members
         for node, (report, tick) in list(self._received.items()):
             # A node sends nothing while it restores the snapshot that it needs.
             ticks_max = self._successor_ticks if report.needs_snapshot else trust.patience_ticks
             if self._now_ticks - tick > ticks_max or node not in members or not trust.takes_part(node):
                 del self._received[node]
-        return {node: report for node, (report, _) in sorted(self._received.items())}
+        reports = {node: report for node, (report, _) in sorted(self._received.items())}
+        reports = hosts.with_common_versions(reports | {self._node_id: self.report()}, self._standing.record)
+        return reports.pop(self._node_id), reports
 
     def _unheard_voters(self, peers: _Reports) -> list[NodeId]:
         """The voters that are connected, and whose first report has yet to arrive."""
@@ -148,7 +164,7 @@ class Rollout:
 
     def describe(self) -> str:
         """A sentence on the rollout for the status; empty if all known members run one version."""
-        own, peers = self.report(), self._peers()
+        own, peers = self._reports()
         if self._state.quarantine.blocked:
             return f"blocked: {self._state.quarantine.blocked}"
         reports = sorted({**peers, self._node_id: own}.items())
@@ -163,6 +179,10 @@ class Rollout:
             and each.version
             and (each.version != own.in_force or each.provisional_from or each.is_suspended)
         ]
+        files = {name for each in peers.values() for name in hosts.differing_files(own, each)}
+        if others and (names := sorted(files - set(self._standing.record.hosts.files) or files)):
+            more = f" and {len(names) - _FILES_NAMED} more" * (len(names) > _FILES_NAMED)
+            others.append(f"they differ in {', '.join(names[:_FILES_NAMED])}{more}")
         if self._is_postponed and any(each.version == self._postponed.version != own.in_force for _, each in reports):
             others.append(self._postponed.reason)
         return "; ".join([f"code version {own.in_force} is in force", *others]) if others else ""
@@ -176,7 +196,7 @@ class Rollout:
         """
         if self._has_rejoined or self._application.cluster_version < VERSION_9:
             return ""
-        own, peers, membership = self.report(), self._peers(), self._core.membership
+        (own, peers), membership = self._reports(), self._core.membership
         is_patient = self._now_ticks - self._stale_tick < self._auditor.trust.patience_ticks
         if own.has_other_code and is_patient and (unheard := self._unheard_voters(peers)):
             return f"waiting for the code version of {', '.join(sorted(unheard))}"
@@ -290,7 +310,9 @@ class Rollout:
         since, index = standing.record.since, 0
         if standing.suspension:  # it cannot reach the entry that puts its code in force, so it asks the peers
             newest = max(exact.values(), key=lambda each: each.since, default=CodeReport())
-            if newest.in_force == self._application.code_version and self._now_ticks >= self._next_fetch_tick:
+            code = self._application.code
+            is_in_force = code.matches(newest.in_force) or code.version in newest.fingerprints_in_force
+            if is_in_force and self._now_ticks >= self._next_fetch_tick:
                 since, index = newest.since, self._applier.applied_index + 1
         elif standing.differs and (standing.is_overruled or not self._application.has_other_code):
             index = since if self._is_next_to_fetch(peers) else 0
@@ -321,7 +343,7 @@ class Rollout:
             self._waiting_since = self._now_ticks
             if self._application.may_change:
                 self._state.records.store_led_term(core.term)
-        own = self.report()
+        own, _ = self._reports()
         voters = {node: each for node, each in peers.items() if core.membership.is_voter(node)} | {self._node_id: own}
         accepted = min((node for node, each in voters.items() if each.is_accepted and each.has_state), default=None)
         if standing.suspension:
@@ -348,7 +370,14 @@ class Rollout:
             return
         if (own.is_switch_due or not own.decides) and self._unheard_voters(peers) and not self._has_waited(1):
             return
-        membership = self._core.membership
+        membership, record = self._core.membership, self._standing.record
+        if own.decides:
+            reports = {**peers, self._node_id: own}
+            known = hosts.updated(self._node_id, reports, record, membership)
+            if known != record.hosts:
+                has_joined = known.fingerprints != record.hosts.fingerprints
+                self._switch(CodeSwitch(version=record.version, hosts=known), with_digest=has_joined)
+                return
         version = wanted_version(self._node_id, voters, len(membership.all_voters) // 2 + 1, self._recent_index)
         if not own.decides and self._now_ticks - max(self._waiting_since, self.progress_tick) > self._successor_ticks:
             cause = self._state.snapshots.last_error or "see the logs of its nodes"
@@ -506,6 +535,10 @@ class Rollout:
         self._proposals.is_paused, self._switching_at = True, core.last_index
         if self._applier.applied_index < core.last_index:
             return
+        if self._application.cluster_version >= VERSION_14 and switch.hosts == Hosts():
+            own, peers = self._reports()
+            known = hosts.after_switch(switch.version, {**peers, self._node_id: own}, standing.record)
+            switch = replace(switch, hosts=known)
         if with_digest:
             if (parts := standing.whole_digest.get()) is None:
                 return

@@ -44,6 +44,9 @@ def wanted_version(leader: NodeId, voters: Mapping[NodeId, CodeReport], quorum: 
 def unfinished_switch(own: CodeReport, voters: Mapping[NodeId, CodeReport], quorum: int) -> str:
     """Say what a switch to the version of `own` still needs; empty if none is due or in flight."""
     same = {node: each for node, each in voters.items() if each.version == own.version and each.has_state}
+    failure = max((each.failed_rehearsal for each in same.values()), default="")
+    if own.has_other_code and failure:
+        return f"code version {own.version} has failed its rehearsal: {failure}"
     if own.has_other_code:
         return f"code version {own.version} has a majority, and is not in force yet" if len(same) >= quorum else ""
     if own.decides and all(each.is_switch_due for each in same.values()):

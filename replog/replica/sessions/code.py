@@ -18,6 +18,26 @@ CODE_SWITCH: Final = bytes((SystemEntry.CODE_SWITCH,))
 """The prefix of a SYSTEM entry whose remainder is a `CodeSwitch`."""
 
 
+class Hosts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The fingerprints that count as the version in force (`replog.replica.rollout.hosts`)."""
+
+    files: tuple[str, ...] = ()
+    """The files of which each host has its own."""
+    fingerprints: dict[str, str] = {}
+    """The fingerprint of each member that runs this version. It is empty if `files` is."""
+    previous: tuple[str, ...] = ()
+    """The fingerprints of the version before."""
+    shared_files: tuple[str, ...] = ()
+    """The files that a majority has shared while another voter differed.
+
+    They are deployed like code, so three different ones are three releases, and not three hosts.
+    """
+
+
+_NO_HOSTS: Final = Hosts()
+"""Fields with this very object are not encoded, as is required before cluster version 14."""
+
+
 class CodeRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
     """Which code is in force at a state's index, and whether other code has built that state.
 
@@ -38,6 +58,7 @@ class CodeRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
     """An index at which the provisional state is known to be wrong; 0 for none."""
     is_incomparable: bool = False
     """A switch could neither confirm nor contradict the provisional state."""
+    hosts: Hosts = _NO_HOSTS
 
     def set_provisional_from(self, index: Index) -> None:
         if index != self.provisional_from:
@@ -70,6 +91,7 @@ class CodeSwitch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     It is set from cluster version 14 on.
     """
+    hosts: Hosts = _NO_HOSTS
 
     def encode(self) -> bytes:
         return CODE_SWITCH + msgspec.msgpack.encode(self)
