@@ -8,6 +8,7 @@ from replog.testing.mutants.planting import Edit, edited
 from tests.simulation.disks.support import run_with_seeds
 from tests.simulation.rollout.shop import as_object, as_opaque
 from tests.simulation.rollout.test_evidence import a_digest_misses_the_change, a_state_cannot_be_stored
+from tests.simulation.rollout.test_hosts import a_command_reads_the_settings, three_releases_run_at_once
 from tests.simulation.rollout.test_large_states import (
     a_canary_starts_with_a_backlog,
     a_supervisor_waits_for_readiness_and_kills_a_slow_stop,
@@ -15,16 +16,19 @@ from tests.simulation.rollout.test_large_states import (
     restores_outlast_an_election_timeout,
     the_last_exact_node_is_stopped_at_once,
 )
+from tests.simulation.rollout.test_programs import deployment
 from tests.simulation.rollout.test_reads import direct_reads, direct_reads_without_a_digest
 from tests.simulation.rollout.test_remedies import (
     the_acknowledging_node_is_awaited,
     the_previous_code_on_one_node_unblocks,
 )
 from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_stop_directly_after_a_command
+from tests.simulation.rollout.test_schemas import a_migration_fails_its_rehearsal
 
 _STANDING, _RULES = "replog.replica.audit.provisional", "replog.replica.rollout.rules"
 _COORDINATOR = "replog.replica.rollout.coordinator"
 _DIGEST = "replog.replica.audit.whole_digest"
+_HOSTS = "replog.replica.rollout.hosts"
 LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
     "no code version is recorded": (
@@ -97,6 +101,31 @@ MUTANTS = {
     "the acknowledging node is not awaited": (
         the_acknowledging_node_is_awaited,
         Edit(_RULES, "judge", "not witnesses and not is_complete", "False"),
+    ),
+    "the order of a dict is no difference": (
+        partial(deployment, "order of a dict"),
+        Edit(_DIGEST, "WholeDigest._step", "if parts and is_strict:", "if False:"),
+    ),
+    "commands do not wait for the schema": (
+        partial(deployment, "added field"),
+        Edit(
+            "replog.replica.proposals",
+            "Proposals.propose",
+            "may_wait and",
+            "not self._application.is_switch_due and may_wait and",
+        ),
+    ),
+    "a migration is not rehearsed": (
+        a_migration_fails_its_rehearsal,
+        Edit("replog.objects.evolution.switches", "SchemaSwitches.rehearse", "switch.states.items()", "()"),
+    ),
+    "an edit of a per-host file is ignored": (
+        a_command_reads_the_settings,
+        Edit(_HOSTS, "updated", "node not in hosts.fingerprints and", ""),
+    ),
+    "any file can be per host": (
+        three_releases_run_at_once,
+        Edit(_HOSTS, "updated", "differing.difference(hosts.shared_files)", "differing - shared"),
     ),
     "a peer's record is ignored": (
         the_previous_code_on_one_node_unblocks,

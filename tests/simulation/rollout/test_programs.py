@@ -1,0 +1,100 @@
+"""Whatever a release changes, every acknowledged value stays, and the cluster keeps serving."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from replog.testing.shell import run
+from tests.simulation.rollout.programs import CHANGES, Release, changed
+from tests.simulation.rollout.service import Service
+
+
+async def one_by_one(service, _old, new, names):
+    await service.roll(new, *names)
+    return new
+
+
+async def all_together(service, _old, new, names):
+    await service.deploy(new, *names)
+    return new
+
+
+async def while_a_member_is_down(service, _old, new, names):
+    await service.roll(new, *names[:-1])
+    service.kill(names[-1])
+    await asyncio.sleep(2)
+    await service.roll(new, names[-1])
+    return new
+
+
+async def a_member_returns_with_the_old_code(service, old, new, names):
+    await service.stop(names[-1])
+    await service.deploy(new, *names[:-1])
+    await service.ready()
+    for release in (old, old, new):
+        await service.roll(release, names[-1])
+    return new
+
+
+async def a_canary_is_rolled_back(service, old, new, names):
+    await service.roll(new, names[0])
+    await service.roll(old, names[0])
+    return old
+
+
+async def a_majority_is_rolled_back(service, old, new, names):
+    await service.roll(new, *names[:-1])
+    await asyncio.sleep(0.5)  # the caller sees the new release, and so forgets what that has removed
+    await service.roll(back := new.rolled_back_to(old), *names)
+    return back
+
+
+WAYS = (
+    one_by_one,
+    all_together,
+    while_a_member_is_down,
+    a_member_returns_with_the_old_code,
+    a_canary_is_rolled_back,
+    a_majority_is_rolled_back,
+)
+
+
+async def deployment(change, way=one_by_one):
+    old = Release(can_cancel=True)
+    async with Service(old) as service:
+        service.begin_traffic()
+        await asyncio.sleep(1)
+        await way(service, old, changed(old, [change]), service.names)
+        await service.check()
+
+
+async def generated_deployments(seed):
+    random = Random(seed)
+    release, count = Release(can_cancel=random.random() < 0.5), random.choice((1, 3, 3, 3, 3, 5))
+    is_per_host, is_mistyped = random.random() < 0.25, random.random() < 0.25
+    print(f"{count} nodes, {is_per_host=}, {is_mistyped=}")
+    async with Service(release, count, is_per_host=is_per_host) as service:
+        if is_mistyped:
+            await service.store_a_mistyped_value()
+        for number in (1, 2, 3):
+            changes = random.sample(sorted(CHANGES), random.choice((1, 1, 2, 3)))
+            way, names = random.choice(WAYS if count > 1 else WAYS[:1]), random.sample(service.names, count)
+            print(changes, way.__name__, names)
+            service.begin_traffic()
+            await asyncio.sleep(0.5)
+            release = await way(service, release, changed(release, changes, number), names)
+            await service.check()
+
+
+@pytest.mark.parametrize("change", ["added field", "order of a dict", "command", "migration"])
+def test_a_single_change(change):
+    run(deployment(change), seed=1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [*range(10), *(pytest.param(n, marks=pytest.mark.exhaustive) for n in range(10, 80))])
+def test_generated_releases(seed):
+    run(generated_deployments(seed), seed=seed)

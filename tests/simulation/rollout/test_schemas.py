@@ -1,0 +1,109 @@
+"""The schema switches with the code, and a node that cannot follow it keeps its vote."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from replog.errors import IncompatibleSchema, Unavailable, UpgradePending
+from replog.testing.shell import run
+from tests.simulation.disks.support import until, virtual
+from tests.simulation.rollout.programs import Release, changed
+from tests.simulation.rollout.service import Service
+
+OLD = Release()
+NEW = changed(OLD, ["added field", "added attribute"])
+
+
+@virtual
+async def test_the_last_old_node_votes_forwards_and_hands_leadership_on():
+    async with Service() as service:
+        await service.roll(NEW, "n1", "n2")
+        await service.order()
+        await asyncio.sleep(0.5)
+        with pytest.raises(Unavailable, match=r"n3 cannot apply the log entry.*count1"):
+            await service.nodes["n3"].read_barrier()
+        await service.stop("n1")
+        await service.order()
+        service.kill("n2")
+        await service.start("n1")  # only n3 has the whole log
+        await service.order()
+        await service.read("n3")
+        assert "cannot apply the log, and only votes" in service.nodes["n1"].status().rollout
+        await service.roll(NEW, "n2", "n3")
+        await service.check()
+
+
+@virtual
+async def test_a_rollback_first_says_what_it_would_discard():
+    async with Service() as service:
+        await service.roll(NEW, "n1", "n2")
+        await service.order()
+        with pytest.raises(IncompatibleSchema, match=r"Shop\.count1 is stored.*Shop\.orders\[\]\.tax1 is stored"):
+            await service.deploy(OLD, "n1")
+        await service.order()
+        await service.roll(NEW.rolled_back_to(OLD), *service.names)
+        await service.check()
+
+
+async def a_migration_fails_its_rehearsal():
+    fixed = changed(OLD, ["migration", "body"])
+    broken = fixed.source.replace("1000 *", "1 // 0 *")
+    async with Service() as service:
+        service.begin_traffic()
+        await service.roll(broken, "n1")
+        await service.deploy(broken, "n2")
+        await asyncio.sleep(3)
+        assert "total1" not in service.acknowledged
+        assert "ZeroDivisionError" in service.nodes["n2"].not_ready_reason()
+        await service.roll(OLD, "n2")
+        await service.roll(fixed, *service.names)
+        await service.check()
+        assert int(service.acknowledged["total1"]) > 1000
+
+
+def test_the_old_code_continues_if_a_migration_fails_its_rehearsal():
+    run(a_migration_fails_its_rehearsal(), seed=1)
+
+
+@pytest.mark.long
+@virtual
+async def test_a_forgotten_code_version_resets_no_acknowledged_value():
+    async with Service(code_version="unchanged") as service:
+        for name in service.names:
+            await service.roll(NEW, name)
+            if (leader := await service.leader()) != name:
+                await service.nodes[leader].transfer_leadership(name)
+            await service.order()
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_if_no_node_has_a_logged_command_the_previous_code_on_one_unblocks_them():
+    async with Service(cancelling := Release(can_cancel=True)) as service:
+        await service.call(service.shop.cancel, 1)
+        await asyncio.sleep(1)
+        for name in service.names:
+            service.kill(name)
+        await service.deploy(OLD, *service.names)
+        await until(lambda: "Start one with code version" in service.nodes["n1"].status().rollout)
+        await service.roll(cancelling, "n1")
+        await service.roll(OLD, "n1")
+        with pytest.raises(UpgradePending):
+            await service.call(service.shop.cancel, 1)
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_an_added_attribute_leaves_the_others_in_place():
+    async with Service() as service:
+        new = changed(OLD, ["added attribute"])
+        await service.roll(new, "n1")
+        shop = service.nodes["n1"].state_machine.own_objects[0]
+        orders = shop.orders
+        await service.roll(new, "n2", "n3")
+        await service.check()
+        assert shop.orders is orders
