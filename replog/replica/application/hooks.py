@@ -114,6 +114,8 @@ class Application:
         """Identifies that code (`replog.replica.rollout`)."""
         self.checks_code = True
         """False if the operator has turned comparisons off, and so accepts any outcome."""
+        self.is_read_directly = False
+        """The program holds the objects, and may read them without asking the node."""
         self.is_switch_due = False
         """The recorded schema is not this code's, so a command's values could be reset later."""
         self.compares_results = self.hooks._replog_compares_results

@@ -35,6 +35,9 @@ from replog.types import Index, NodeId, Term
 logger = named_logger("replog")
 
 _Reports = Mapping[NodeId, CodeReport]
+_REFRESH_MS: Final = 5_000
+_REFRESH_DURATIONS: Final = 20
+"""A state that differs and is read directly is replaced after the longer of these two waits."""
 _FILES_NAMED: Final = 5
 _POLL_MS: Final = 500
 _SUCCESSOR_MS: Final = 20_000
@@ -89,7 +92,7 @@ class Rollout:
         self._successor_ticks = _SUCCESSOR_MS // context.cluster.tick_ms
         self._postponed = _Postponed()
         self._failed_rehearsal = ""
-        self._fetching_since = self._next_fetch_tick = 0
+        self._fetching_since = self._next_fetch_tick = self._fetch_ticks = self._differs_since = 0
         self._queued_since: int | None = None
         """The tick since which this node has needed a snapshot in order to take part."""
         self._sent_bytes: dict[tuple[Index, NodeId | None], int] = {}
@@ -306,7 +309,10 @@ class Rollout:
         if repair.wrong_since is not None and not repair.is_for_rollout:
             return
         if self._fetching_since and repair.wrong_since is None:  # local reads must not keep a peer busy
-            self._next_fetch_tick, self._fetching_since = 2 * self._now_ticks - self._fetching_since, 0
+            self._fetch_ticks, self._fetching_since = self._now_ticks - self._fetching_since, 0
+            self._next_fetch_tick, self._differs_since = self._now_ticks + self._fetch_ticks, self._now_ticks
+        if not standing.differs:
+            self._differs_since = self._now_ticks
         since, index = standing.record.since, 0
         if standing.suspension:  # it cannot reach the entry that puts its code in force, so it asks the peers
             newest = max(exact.values(), key=lambda each: each.since, default=CodeReport())
@@ -320,6 +326,9 @@ class Rollout:
             self._queued_since = None
             if self._auditor.reads_need_snapshot and self._now_ticks >= self._next_fetch_tick:
                 index = state.reads.highest_index
+            refresh_ticks = max(_REFRESH_MS // self._cluster.tick_ms, _REFRESH_DURATIONS * self._fetch_ticks)
+            if self._application.is_read_directly and self._now_ticks - self._differs_since > refresh_ticks:
+                index = max(index, self._applier.applied_index)
         if self._core.is_leader and standing.is_provisional and self._core.membership.all_voters.isdisjoint(exact):
             index = self._applier.applied_index  # a learner cannot take over
         # A peer that is past a later switch may yet confirm this state, with that entry's digest.

@@ -62,6 +62,16 @@ def test_a_direct_read_after_a_barrier_has_the_acknowledged_outcomes(version):
     run(direct_reads(version), seed=1)
 
 
+@virtual
+async def test_an_embedded_canary_replaces_values_that_the_cluster_never_had():
+    async with Shops(as_object) as cluster:
+        leader, canary, _ = await with_canary(cluster, "fixed")
+        await cluster.order(leader)
+        await asyncio.sleep(15)
+        assert canary.state_machine.own_objects[0].orders == cluster.seen
+        assert cluster.transfers.total() == 1
+
+
 async def direct_reads_without_a_digest():
     async with Shops(as_opaque) as cluster:
         leader, canary, _ = await with_canary(cluster, "fixed")
