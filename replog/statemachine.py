@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Any, BinaryIO, Literal, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, NamedTuple, Protocol, TypeVar
 
 from replog.deprecated import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
@@ -90,6 +90,9 @@ def apply_each(
 Parts = dict[str, int]
 
 
+STRICT_PREFIX: Final = "strictly: "
+
+
 class Digest(NamedTuple):
     """32-bit checksums of a state, by name. Nodes compare those that both have. Internal."""
 
@@ -106,6 +109,10 @@ class Digest(NamedTuple):
     Only they show that no command could tell two states apart. They may differ between healthy
     nodes, so a mismatch proves nothing. None means that `parts` ignore nothing.
     """
+
+    @property
+    def with_strict_parts(self) -> Parts:
+        return self.parts | {STRICT_PREFIX + name: each for name, each in (self.strict_parts or {}).items()}
 
 
 def finish(steps: Generator[None, None, _T]) -> _T:

@@ -22,8 +22,9 @@ from zlib import crc32
 
 import msgspec
 
-from replog.cluster_version import VERSION_7
+from replog.cluster_version import VERSION_7, VERSION_14
 from replog.objects.encoding import tags
+from replog.objects.encoding.conversion import within
 from replog.objects.encoding.mistyped import AttributeCodec, has_mistyped_object
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import current_name, differences, members
@@ -37,6 +38,7 @@ from replog.statemachine import Digest, Parts
 
 _PLAIN: Final = frozenset({str, int, bytes, bool, type(None)})
 _SEQUENCES: Final = ("List", "VarTuple", "Tuple", "Fields")
+_DEFAULTDICT: Final = " (defaultdict)"
 _SET_TAGS: Final = ("set", "frozenset")
 _CONTAINERS: Final = (dict, list, tuple, tags.Pairs)
 _EMPTY: Final = (0, "", b"", None, (0,))
@@ -65,6 +67,11 @@ class Layout:
 
     def _inside(self, shapes: Iterable[Shape]) -> Layout:
         return type(self)(shapes if self._is_known else ())
+
+    @cached_property
+    def declares_sets(self) -> bool:
+        """If so, the encoding of a value may differ between processes."""
+        return any(each[0] in ("Set", "FrozenSet") for shape in self._shapes for each in within(shape))
 
     def under(self, tag: tags.Tagged) -> Layout:
         """Of the content of `tag`. Reads add nothing to a `defaultdict` without a factory."""
@@ -248,7 +255,7 @@ def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[s
             has_defaultdict = current_name(state, name) in defaulting
             layout = (_Version6Layout if is_version_6 else Layout)([shape])
             layout.skips_empty = is_version_6 and has_defaultdict
-            layouts[name] = name + " (defaultdict)" * has_defaultdict, layout
+            layouts[name] = name + _DEFAULTDICT * has_defaultdict, layout
     return _DigestPlan(layouts, record, generation, defaulting, is_version_6)
 
 
@@ -284,16 +291,18 @@ class Digests:
     def steps(self, versions: Versions) -> Generator[None, None, Digest]:
         """The first step captures the state."""
         captured = [each for lineage in self._code.lineages.values() for each in self._capture(lineage, versions)]
-        found: Parts = {}
+        found, strict = Parts(), Parts()
         while captured:
             name, raw, layout = captured.pop(0)
+            if versions.cluster_version >= VERSION_14 and not layout.declares_sets and not name.endswith(_DEFAULTDICT):
+                strict[name] = crc32(raw)
             steps = _normal_in_steps(raw, layout)
             del raw
             try:
                 found[name] = crc32(_encode((yield from steps)))
             except (RecursionError, TypeError, ValueError, OverflowError):
                 continue  # the attribute is not compared
-        return Digest(found)
+        return Digest(found, strict_parts=strict)
 
     def _capture(self, lineage: ObjectLineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, Layout]]:
         stored, active = versions.stored(lineage.names), lineage.active

@@ -15,7 +15,6 @@ import msgspec
 
 from replog.objects.digest import Layout, untagged
 from replog.objects.encoding import tags
-from replog.objects.encoding.conversion import within
 from replog.objects.encoding.shapes import Shape
 
 _SETS: Final = frozenset({"Set", "FrozenSet"})
@@ -41,13 +40,13 @@ class StrictChecksum:
     """
 
     def __init__(self, shape: Shape, value: object) -> None:
-        self._layout = _StrictLayout([shape]) if any(each[0] in _SETS for each in within(shape)) else None
+        self._layout = _StrictLayout([shape])
         self._is_set = type(value) in (set, frozenset)
         # The slices of a deque do not have its limit.
         self._total = crc32(_encode([type(value) is frozenset, value.maxlen if type(value) is deque else None]))
 
     def add(self, raw: msgspec.Raw) -> None:
-        if self._layout is None:
+        if not self._layout.declares_sets:
             self._total = crc32(raw, self._total)
         elif self._is_set:  # which slice holds a member varies too
             members, layout = untagged(tags.parse(raw), self._layout)

@@ -490,7 +490,9 @@ class Auditor(Audit):
     def _mark(self, mark: Mark, digest: Digest | None = None, *, sweep: int = 0) -> None:
         if digest is not None and digest.parts and not digest.is_corrupt and mark.index > self._marked_digest:
             self._marked_digest = mark.index
-            self._records.add_mark(Mark(mark.index, mark.term, mark.time, mark.tally, sweep, recorded(digest.parts)))
+            self._records.add_mark(
+                Mark(mark.index, mark.term, mark.time, mark.tally, sweep, recorded(digest.with_strict_parts))
+            )
         elif mark.index > self._marked:
             self._records.add_mark(mark)
         self._marked = max(self._marked, mark.index)

@@ -126,5 +126,6 @@ class Replay(Audit):
                 raise refusal(self._same_state + 1, mark.index, f"{name!r:.200} differs afterwards", remedy=self.remedy)
         self._same_state = mark.index
         names = digest.all_parts() if digest.all_parts is not None else parts
-        if parts and all(name in parts and _key(name) in mark.parts for name in names):
+        is_strict = all(mark.parts.get(_key(name), each) == each for name, each in digest.with_strict_parts.items())
+        if parts and is_strict and all(name in parts and _key(name) in mark.parts for name in names):
             self.same_digest_index = mark.index

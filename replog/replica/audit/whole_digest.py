@@ -20,12 +20,11 @@ from replog.replica.agenda import Agenda
 from replog.replica.apply import Applier
 from replog.replica.effects import Compute, Effect
 from replog.replica.inputs import Inputs
-from replog.statemachine import Digest, Parts
+from replog.statemachine import STRICT_PREFIX, Digest, Parts
 from replog.types import Index, Time
 
 SNAPSHOT_PART: Final = "the snapshot"
-_STRICT: Final = "strictly: "
-RESULTS_PART: Final = f"{_STRICT}the cached results"
+RESULTS_PART: Final = f"{STRICT_PREFIX}the cached results"
 """A retried call gets one of them, so they count as state where the tally does not cover them."""
 EMPTY_SNAPSHOT: Final = {SNAPSHOT_PART: 0}
 _NO_SNAPSHOT: Final = {"no snapshot": 0}
@@ -49,7 +48,7 @@ def match_parts(own: Parts, logged: Parts, cluster_version: int) -> Match:
     """Compare this node's whole digest with the one that a leader has logged."""
     shared = own.keys() & logged.keys()
     differing = {name for name in shared if own[name] != logged[name]}
-    if any(name != SNAPSHOT_PART and not name.startswith(_STRICT) for name in differing):
+    if any(name != SNAPSHOT_PART and not name.startswith(STRICT_PREFIX) for name in differing):
         return Match.DIFFERENT
     is_covered = cluster_version < VERSION_14 or own.keys() - shared <= {RESULTS_PART}
     return Match.SAME if shared and is_covered and not differing else Match.UNKNOWN
@@ -112,7 +111,7 @@ class WholeDigest:
             return
         parts, is_strict = _folded(digest.parts), application.cluster_version >= VERSION_14
         if parts and is_strict:
-            parts |= {_STRICT + name: each for name, each in _folded(digest.strict_parts or {}).items()}
+            parts |= {STRICT_PREFIX + name: each for name, each in _folded(digest.strict_parts or {}).items()}
             if not application.compares_results:
                 parts[RESULTS_PART] = application.sessions.results_checksum()
         # Nothing tells what a custom `state_digest` leaves out. A state on disk must rely on it all

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from replog.testing.shell import run
+from tests.simulation.disks.support import virtual
+from tests.simulation.rollout.programs import Release
+from tests.simulation.rollout.service import Service
 from tests.simulation.rollout.shop import Shops, as_opaque
 
 
@@ -54,3 +57,14 @@ async def a_state_cannot_be_stored():
 
 def test_the_old_code_keeps_serving_while_its_state_cannot_be_stored():
     run(a_state_cannot_be_stored(), seed=1)
+
+
+@virtual
+async def test_a_replay_that_reorders_a_dict_does_not_count_as_verified():
+    async with Service(count=1) as service:
+        for number in (1, 2, 1):
+            await service.call(service.shop.order, number, {"city": "A"})
+        service.kill("n1")
+        await service.roll(Release(requeues=True), "n1")
+        (report,) = service.nodes["n1"].status().repairs
+        assert "could not all be verified" in report.text
