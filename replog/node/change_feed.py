@@ -89,8 +89,8 @@ class ChangeFeed:
         while True:
             await self._share.wait()
             replica = self._group.running().replica
-            standing = replica.state.auditor.standing
-            if standing.is_provisional or standing.suspension:  # other commands may have failed here
+            trust = replica.state.trust
+            if trust.provisional.is_provisional or trust.suspension:  # other commands may have failed here
                 page = await self._group.forwarded_reads.read(lambda peer: peer.follow(since))
                 if page is not None:
                     return page

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from replog.client.client import ReplogClient
 from replog.errors import ClientClosed, NodeStopped, QueryFailed, TryLater, Unavailable, UnknownCall
+from replog.replica.audit.trust import Use
 from replog.replica.replica import Replica
 
 _T = TypeVar("_T")
@@ -40,10 +41,10 @@ class ForwardedReads:
         replica = self.replica
         if replica is None or replica.state.auditor.barrier:  # it is 0 unless the node decides
             return False
-        standing, rollout = replica.state.auditor.standing, replica.rollout
-        if standing.decides or rollout.is_stopping or replica.refusal() is not None:
+        trust, rollout = replica.state.trust, replica.rollout
+        if trust.decides or rollout.is_stopping or replica.refusal() is not None:
             return False
-        return not may_be_stale or (rollout.reader is not None and standing.readable_index < 0)
+        return not may_be_stale or (rollout.reader is not None and not trust.allows(Use.READ_LOCALLY))
 
     async def read_or_confirm(self, ask: _Ask[_T], confirm: Callable[[], Awaitable[object]]) -> _T | None:
         """As `read`, but before it returns None, `confirm` brings the local state up to date."""
@@ -71,7 +72,7 @@ class ForwardedReads:
                         return asking.result()
                 except QueryFailed as failure:
                     # The peer may lack this query, and a local one raises the original error.
-                    if failure.kind in _LOCAL_ONLY or not replica.state.auditor.standing.differs:
+                    if failure.kind in _LOCAL_ONLY or not replica.state.trust.needs_snapshot:
                         return None
                     raise
                 except (TryLater, NodeStopped, ClientClosed):

@@ -191,7 +191,7 @@ class Gate:
     def _ask_leader(self) -> None:
         """A read index confirms the state in one round trip; heartbeats take three intervals."""
         is_unconfirmed = self._replica.core.leader is not None and self._replica.state.fresh_tick is None
-        decides = self._replica.state.auditor.standing.decides  # otherwise a read could cost a snapshot
+        decides = self._replica.state.trust.decides  # otherwise a read could cost a snapshot
         if self._asking is None and is_unconfirmed and self._is_behind() and decides:
             self._asking = asyncio.get_running_loop().create_future()
             self._asking.add_done_callback(self._answered)

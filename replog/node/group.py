@@ -285,7 +285,7 @@ class Group:
             application.hooks._begin_replay()
             replica.state.snapshots.is_replaying = True
         while replica.applied_index < committed_index and self.is_running:
-            if replica.refusal() is not None or replica.state.auditor.standing.suspension:
+            if replica.refusal() is not None or replica.state.trust.suspension:
                 break  # it may never apply the rest
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if is_bulk:
@@ -775,7 +775,7 @@ def _objects_of(node_id: str, machine: StateMachine) -> NodeObjects | None:
 def _may_refuse_replay(replica: Replica) -> bool:
     """Whether the node may be about to stop with `ReplayDiverged`, which `start` must raise."""
     is_judging = replica.rollout.is_judging_backup and replica.refusal() is None
-    return is_judging or replica.state.auditor.trust.error is not None
+    return is_judging or replica.state.trust.verification.error is not None
 
 
 def _random_timeouts(cluster: ClusterConfig) -> Callable[[], int]:

@@ -22,6 +22,7 @@ from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.objects.replicated import Replicated
 from replog.replica.application.queries import as_exception
+from replog.replica.audit.trust import Use
 from replog.statemachine import StateMachine
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
@@ -97,7 +98,7 @@ class NodeObjects:
     def _check_announced(self) -> None:
         self.is_announced = self.is_announced or self.machine.is_announced(self._node_id)
         state = self._owner.replica.state
-        is_blocked = bool(state.quarantine.blocked or state.auditor.standing.suspension)
+        is_blocked = bool(state.quarantine.blocked or state.trust.suspension)
         if self.is_announced or is_blocked or isinstance(self._owner.gate.refusal(), NodeStopped):
             self.may_call.set()
         else:
@@ -194,7 +195,7 @@ class NodeObjects:
         clock = asyncio.get_running_loop().time
         began = clock()
         replica = self._owner.replica
-        if not may_read and replica.rollout.reader is not None and replica.state.auditor.standing.readable_index < 0:
+        if not may_read and replica.rollout.reader is not None and not replica.state.trust.allows(Use.READ_LOCALLY):
             for future in self._waiting:  # their callers ask that peer
                 if not future.done():
                     future.set_result(None)

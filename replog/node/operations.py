@@ -82,7 +82,7 @@ async def _settle(group: Group) -> None:
         return rollout.is_needed and rollout.progress_tick == tick
 
     rollout.is_stopping = True
-    if not replica.application.may_change or replica.state.auditor.standing.suspension:
+    if not replica.application.may_change or replica.state.trust.suspension:
         return
     progress_tick = -1
     while rollout.is_needed and rollout.progress_tick != progress_tick:

@@ -267,7 +267,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         ),
         bootstrap_pending=admission.bootstrap_pending(),
         diverged_since=replica.state.repair.diverged_since,
-        disputed_since=replica.state.auditor.disputes.since,
+        disputed_since=replica.state.auditor.verdicts.disputes.since,
         divergences=replica.state.repair.divergences,
         incarnations_seen=dict(sorted(admission.directories.seen.items())),
         peer_errors=errors,
@@ -344,7 +344,7 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
     forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
     if not forwards_reads and (refusal := owner.gate.refusal()) is not None:
         return str(refusal)
-    if replica.state.auditor.standing.suspension:  # its lag does not matter, since it forwards every read
+    if replica.state.trust.suspension:  # its lag does not matter, since it forwards every read
         return replica.rollout.unfinished()
     return _lag(owner) or replica.rollout.unfinished()
 

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import Final
 
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
+from replog.replica.audit.trust import Use
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Fail
@@ -44,6 +45,7 @@ class Proposals:
         self._clock = context.log.clock
         self._space = space
         self._auditor = state.auditor
+        self._trust = state.trust
         self.is_paused = False
         """The log must stand still for a change of code (`replog.replica.rollout`)."""
         self.held: list[Sequence[CommandGroup]] = []
@@ -92,7 +94,7 @@ class Proposals:
 
     @property
     def _is_waiting(self) -> bool:
-        return self.is_paused or self._application.is_switch_due or not self._auditor.standing.decides
+        return self.is_paused or not self._trust.allows(Use.PROPOSE)
 
     @property
     def must_hold(self) -> bool:

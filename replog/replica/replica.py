@@ -28,6 +28,7 @@ from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge
 from replog.raft.events import Event
 from replog.raft.messages import AppendEntries, AppendEntriesReply, CoreMessage, Heartbeat
 from replog.replica.application import Application
+from replog.replica.audit.trust import Use
 from replog.replica.clock import grace_ms
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
@@ -453,8 +454,7 @@ class Replica:
             self.peers.knows_version_4(leader)
             and self.core.membership.is_voter(self.config.node.node_id)
             and self.read_refusal() is None
-            and self.state.auditor.standing.decides
-            and not self.application.is_switch_due
+            and self.state.trust.allows(Use.PROPOSE)
             and not self.space.is_low
             and self.state.applier.unapplied_entries <= self.config.node.unapplied_entries_max // 10
         )

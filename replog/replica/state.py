@@ -12,6 +12,7 @@ from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine, StateRepair
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import acceptance_command
+from replog.replica.audit.trust import StateTrust, Use
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Persist, RestoreState, WriteRecords
 from replog.replica.log.entries import EntriesUnreadable
@@ -46,19 +47,20 @@ class ReplicatedState:
         self.records = records = AuditRecords(data_directory_of(storage), is_enabled=bool(cluster.state_digest_entries))
         self.repair = StateRepair(node_id, core, records, applied_index)
         self.requester = SnapshotRequester(node_id, core, self.repair)
-        self.auditor = applier.audit = Auditor(context, records, applier, self.repair)
+        self.trust = StateTrust(context, records, applier, self.repair)
+        self.auditor = applier.audit = Auditor(context, records, applier, self.trust)
         log.timeline.committed_index = core.committed_index
         self.quarantine = Quarantine(node_id, core, self.repair, self.reads)
         if (held := application.durable_index()) > found.last_index:
             self.quarantine.state_ahead = held
         if application.is_state_missing:
             self.quarantine.await_snapshot(application.start_problem)
-        self.snapshots = Snapshots(context, applier, self.quarantine, self.auditor)
+        self.snapshots = Snapshots(context, applier, self.quarantine, self.trust)
         self.replacements = 0
         """How many snapshots `replace_diverged` has installed. The core reports the others."""
         self._journal = context.journal
         # A node with peers starts, so that accepting one node's state is enough for the cluster.
-        if (refusal := self.backup_refusal()) and len(core.membership.members) == 1 and not self.auditor.is_accepted:
+        if (refusal := self.backup_refusal()) and len(core.membership.members) == 1 and not self.trust.is_accepted:
             raise ReplayDiverged(refusal, applied_index, applied_index)
         self._report_mismatch()
 
@@ -69,7 +71,7 @@ class ReplicatedState:
         applier, quarantine = self.applier, self.quarantine
         if quarantine.restore_error is not None:
             return
-        if (quarantine.state_ahead and not self._resume()) or self.auditor.is_blocked:
+        if (quarantine.state_ahead and not self._resume()) or self.trust.is_blocked:
             applier.is_stalled = True
             return
         replies = applier.replies = []
@@ -81,15 +83,15 @@ class ReplicatedState:
                 if self.records.queued:  # this turn writes them, so the next need not wait for an input
                     applier.is_stalled = False
         except Exception as error:
-            self.auditor.after_turn()
+            self.auditor.points.record_outcomes()
             yield from replies
             if not (isinstance(error, ApplicationOutdated) and self.auditor.can_skip(error)):
                 raise
             applier.is_stalled, replies = True, []
         if self.application.may_change and (replies or self.application.is_durable):  # otherwise a tick records them
-            self.auditor.after_turn()
+            self.auditor.points.record_outcomes()
         yield from replies
-        if applier.is_stalled and applier.pending.runs and not self.auditor.standing.decides:
+        if applier.is_stalled and applier.pending.runs and not self.trust.decides:
             yield from applier.pending.interrupt("the code in force is not this node's")
         self._core.applied(applier.applied_index)
         if self.repair.wrong_since is not None:
@@ -128,7 +130,7 @@ class ReplicatedState:
         has_state = quarantine.restore_error is None and not quarantine.state_ahead
         yield from self.auditor.tick(now_ticks, snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
         yield from quarantine.stop_reads()
-        if suspension := self.auditor.standing.suspension:
+        if suspension := self.trust.suspension:
             yield from self.reads.fail_reads(Unavailable(f"{self._config.node_id} {suspension}"))
         quarantine.hand_over(now_ticks)
         yield from self.requester.tick(now_ticks, snapshots.index)
@@ -209,8 +211,8 @@ class ReplicatedState:
         floor, applied_index = self.floor, self.applier.applied_index
         if self.snapshots.restoring is not None:
             return "is restoring a snapshot"
-        if self.auditor.standing.suspension:
-            return self.auditor.standing.suspension
+        if self.trust.suspension:
+            return self.trust.suspension
         if floor.index is None:
             floor.confirm(applied_index, self.fresh_tick)
         if floor.index is None:
@@ -219,14 +221,14 @@ class ReplicatedState:
             return f"is replaying its log (at index {applied_index} of {floor.index})"
         if self.auditor.barrier != INDEX_MAX and self._is_unverified():
             return "is verifying the state that it has built since its start"
-        if self.auditor.barrier != INDEX_MAX and self.auditor.standing.readable_index < 0:
+        if self.auditor.barrier != INDEX_MAX and not self.trust.allows(Use.READ_LOCALLY):
             return "has applied commands with other code than the cluster's, and its state is not verified"
         return ""
 
     def _is_unverified(self) -> bool:
-        if not self.auditor.trust.is_live and self.fresh_tick is not None:
+        if not self.trust.verification.is_live and self.fresh_tick is not None:
             self.auditor.caught_up()
-        return self.auditor.is_unverified
+        return self.trust.is_unverified
 
     def release_reads(self) -> Iterator[Effect]:
         if self.auditor.barrier != INDEX_MAX and self.reads.has_reached(self.applier.applied_index):

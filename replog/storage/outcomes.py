@@ -58,7 +58,7 @@ class Standing(NamedTuple):
     """How far the node's state and its marks can be relied on."""
 
     late_from: Index = 0
-    """See `replog.replica.audit.trust`."""
+    """See `replog.replica.audit.verification`."""
     is_copy: bool = False
     led_term: Term = 0
     """The last term in which the node may have returned results."""

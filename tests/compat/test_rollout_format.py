@@ -8,7 +8,7 @@ from replog.backup import Catalog
 from replog.objects.machine import ObjectMachine
 from replog.replica.application import Application
 from replog.replica.application.snapshot_digest import SnapshotDigest
-from replog.replica.audit.provisional import CodeStanding, Match
+from replog.replica.audit.mixed.provisional import Match, ProvisionalState
 from replog.restore import plan_restore, restore_node
 from replog.statemachine import finish
 from replog.storage.opening import claim_copy
@@ -31,14 +31,14 @@ async def check_serves(cluster, balance):
 
 @virtual_time
 async def test_a_replay_reproduces_the_digest_of_a_switch_entry(monkeypatch):
-    verdicts, matches = {}, CodeStanding.match
+    verdicts, matches = {}, ProvisionalState.match
 
     def watched(standing, index, switch):
         verdict = matches(standing, index, switch)
         verdicts[switch.version.split()[0]] = verdict
         return verdict
 
-    monkeypatch.setattr(CodeStanding, "match", watched)
+    monkeypatch.setattr(ProvisionalState, "match", watched)
     cluster = cluster_with("v3")
     for name, disk in cluster.disks.items():
         load(disk, FIXTURE / name)

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from replog.replica.audit.replay import recorded
+from replog.replica.audit.trust import Use
 from replog.replica.replica import Replica
 from replog.statemachine import Digest
 from replog.storage.outcomes import Mark, thinned
@@ -52,10 +53,10 @@ class FileEnd:
     def capture(self) -> None:
         """End the file at the applied index, without a new digest."""
         replica = self._replica
-        auditor, applier = replica.state.auditor, replica.state.applier
+        trust, applier = replica.state.trust, replica.state.applier
         self.index = applier.applied_index
-        is_verified = auditor.may_store and auditor.standing.decides and replica.state.quarantine.reason() is None
-        if auditor.is_enabled and is_verified:
+        is_verified = trust.allows(Use.STORE) and trust.decides and replica.state.quarantine.reason() is None
+        if trust.is_enabled and is_verified:
             term = replica.core.term_at(self.index) or 0
             self._mark = Mark(self.index, term, applier.applied_time, applier.sessions.tally.pack())
 

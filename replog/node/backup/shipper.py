@@ -314,7 +314,7 @@ class _Tenure:
     def _is_snapshot_of_former_code(self) -> bool:
         """False on a leader whose own code is not in force: its successor uploads the snapshot."""
         is_older = "" < self._snapshot < layout.snapshot_name(self._folder, self._exporter.code_since, 0)
-        return is_older and self._group.started().replica.state.auditor.standing.decides
+        return is_older and self._group.started().replica.state.trust.decides
 
     async def extend(self, former: _Tenure, last: Index) -> None:
         """Continue the log of `former` without a listing, which a slow link may not finish in time.

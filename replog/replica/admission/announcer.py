@@ -17,6 +17,7 @@ from replog.cluster_version import VERSION_2, VERSION_3, VERSION_5
 from replog.codec import encode_cluster_version
 from replog.errors import ReplogError
 from replog.history import History
+from replog.replica.audit.trust import Use
 from replog.replica.context import ReplicaContext
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
@@ -33,7 +34,7 @@ class Announcer:
         self._storage = context.storage
         self._application = application = state.application
         self._applier = state.applier
-        self._auditor = state.auditor
+        self._trust = state.trust
         self._proposals = proposals
         self.history: Callable[[], History | None] = lambda: None
         """Returns the history that this node belongs to, which it logs with a new cluster version.
@@ -96,7 +97,7 @@ class Announcer:
             return
         if not self._core.is_leader:
             self._is_due = False
-        elif self._auditor.may_announce:  # an announcement can keep the previous code from starting
+        elif not self._application.may_change or self._trust.allows(Use.ANNOUNCE):
             try:
                 self._announce()
             except ReplogError:

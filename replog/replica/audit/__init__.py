@@ -11,6 +11,12 @@ It then compares them in two directions:
 - `replay`: with the record that it wrote when it first applied those commands
 - `comparison`: with its peers
 
-`auditor` chooses the indexes and acts on the verdicts. `trust` says whether the state may be used,
-by the table in `rules`. `quarantine` takes a wrong state out of service, and replaces it.
+`trust` has the table of what the node may do with its state. The other modules supply its facts:
+
+- `points` computes this node's parts, `reporter` sends them, and `verdicts` acts on differences
+- `verification` confirms a restarted node's state with its peers, by the steps in `rules`
+- `mixed` does so while the members run different code
+- `quarantine` takes a wrong state out of service, and `replacement` guards what replaces it
+
+`auditor` connects them to the applier and the peers.
 """

@@ -1,341 +1,262 @@
-"""Whether the state that a node has built since its start may be used.
+"""Decides what a node may do with its state. `CONDITIONS` is the only place that does.
 
-Three independent things can stand against it:
-
-==========  ================================  ====================================================
-it is       if                                until
-==========  ================================  ====================================================
-late        its `Phase` says so               the table in `rules` trusts it
-in doubt    it is a copy, or was outvoted.    all voters agree with it, or a majority that is
-            It then has no vote               neither late nor in doubt
-wrong       it was outvoted, or is *refuted*  a peer's snapshot replaces it (`StateRepair`).
-            by its own record                 A refuted node stops if no peer `may_replace` it
-==========  ================================  ====================================================
-
-While it is held or wrong, the node serves no reads, returns no results, announces no version and
-stores nothing, so the previous code can still start. No further command is late once the node is
-*live*: it has seen a term begin, or a leader has confirmed its state.
+The evidence comes from the node's own record (`replay`), from peers with the same code
+(`verification`), and, while the members run different code, from the deciding peer (`mixed`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable
+from enum import IntFlag, auto
+from typing import Final, NamedTuple
 
-from replog.config import ClusterConfig
-from replog.errors import ApplicationOutdated
-from replog.raft.core import RaftCore
-from replog.replica.audit.comparison import PartVerdict
+from replog.replica.application import Application
+from replog.replica.apply import Applier
+from replog.replica.audit.mixed.provisional import ProvisionalState
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.records import AuditRecords
-from replog.replica.audit.replay import refusal
-from replog.replica.audit.rules import Fact, Phase, TrustAction, decide, may_replace
-from replog.replica.messages import Doubt, Point, StateReport
-from replog.types import Index, NodeId
+from replog.replica.audit.replay import Replay
+from replog.replica.audit.verification import PeerVerification
+from replog.replica.context import ReplicaContext
+from replog.replica.sessions.tally import Tally
+from replog.storage.outcomes import Mark
+from replog.text.loggers import named_logger
+from replog.types import INDEX_MAX, EntryId, Index
 
-_PATIENCE_MS_MIN: Final = 3_000
+logger = named_logger("replog")
 
 
-class _Sweep:
-    """Adds up the samples on which nodes agree, until they cover the state as it was at first."""
+class Use(IntFlag):
+    """The things that a node does with its state."""
 
-    def __init__(self, node_id: NodeId) -> None:
-        self._node_id = node_id
-        self.pending: set[str] | None = None
+    DECIDE = auto()
+    """Return the results of commands."""
+    PROPOSE = auto()
+    """Take commands and advance the cluster time, as the leader."""
+    READ = auto()
+    """Answer the reads that a leader has confirmed."""
+    READ_LOCALLY = auto()
+    """Answer stale reads and waits here, instead of forwarding them to a peer that decides."""
+    STORE = auto()
+    """Write a snapshot, or a record of outcomes.
 
-    def covers(
-        self,
-        all_parts: Callable[[], Iterable[str]] | None,
-        points: Mapping[NodeId, Point],
-        agreeing: Collection[NodeId] | None,
-        verdicts: Sequence[PartVerdict],
-    ) -> bool:
-        """Add a comparison, and return whether the nodes have now agreed on every part.
+    A stored state outlives the code that has built it. If a bad release stored the result of its
+    replay, the previous release would start from that wrong state.
+    """
+    FLUSH = auto()
+    """Write the checkpoint that a full write buffer needs, which cannot wait for a verification."""
+    ANNOUNCE = auto()
+    """Log a cluster version or the members' schemas, which may keep older code from starting."""
+    VOUCH = auto()
+    """Report the state to peers as verified, so that they may copy it."""
 
-        `agreeing` is None if too few nodes agree. Any difference restarts the sweep.
-        """
-        if verdicts:
-            self.pending = None
-        if agreeing is None or all_parts is None:
-            return agreeing is not None
-        if self.pending is None:
-            self.pending = set(all_parts())
-        own = points[self._node_id].parts
-        self.pending.difference_update(part for part in own if all(part in points[node].parts for node in agreeing))
-        return self.pending.isdisjoint(all_parts())  # the others no longer exist
+
+class Condition(NamedTuple):
+    """A reason to distrust the state. Several can hold at once."""
+
+    name: str
+    holds: Callable[[StateTrust], object]
+    forbids: Use
+
+
+_RESULTS: Final = Use.DECIDE | Use.PROPOSE
+_READS: Final = Use.READ | Use.READ_LOCALLY
+_WRITES: Final = Use.STORE | Use.FLUSH
+_CLAIMS: Final = Use.ANNOUNCE | Use.VOUCH
+
+CONDITIONS: Final = (
+    # The node has restarted, and may yet apply commands that a peer has acknowledged. This ends
+    # when it sees a term begin, or a leader confirms its state.
+    Condition("starting", lambda it: it.has_restarted and not it.verification.is_live, Use.ANNOUNCE),
+    # It repeats commands whose outcomes it has recorded, until the end of that record.
+    Condition("replaying", lambda it: it.is_replaying, Use.READ | Use.STORE | _CLAIMS),
+    # It has applied commands that it missed, and waits until peers confirm the state (`rules`).
+    Condition("unverified", lambda it: it.verification.is_held, Use.READ | _CLAIMS),
+    Condition("unverified code", lambda it: it.verification.is_held and it.application.may_change, Use.STORE),
+    # Its replay contradicts its record, until a snapshot replaces the state or the node stops.
+    Condition("refuted", lambda it: it.verification.error, Use.STORE | Use.ANNOUNCE),
+    # It has requested a peer's snapshot, and waits until that is restored.
+    Condition("being replaced", lambda it: it.repair.wrong_since is not None, Use.READ | Use.STORE | Use.VOUCH),
+    #
+    # The remaining conditions arise only when the application's code changes.
+    #
+    # Another code version is in force, until a majority has this one.
+    Condition("other code", lambda it: it.application.has_other_code, _RESULTS),
+    # The recorded schema is not this code's, until a leader with this code logs its own.
+    Condition("other schema", lambda it: it.application.is_switch_due, Use.PROPOSE),
+    # Other code has applied a command, until a switch confirms the state or a snapshot replaces it.
+    Condition("provisional", lambda it: it.provisional.is_provisional, _RESULTS | _CLAIMS),
+    # Storing that state would end this node's chance to replay with the previous code. So it waits
+    # until a running peer has the exact state.
+    Condition("no exact peer", lambda it: it.provisional.is_provisional and not it.provisional.has_exact_peer, _WRITES),
+    # That state waits for its first comparison with a deciding peer, or has failed one.
+    Condition("uncompared", lambda it: it.provisional.compared_index < it.provisional.record.provisional_from, _READS),
+    Condition("differing", lambda it: it.provisional.differs, _READS),
+    # That state has snapshots but no digest, so a read waits for a peer's snapshot.
+    Condition(
+        "opaque", lambda it: it.has_only_results and it.provisional.whole_digest.is_opaque is not False, Use.READ
+    ),
+    # This code cannot apply the next entry. The node only logs and votes, until it is restarted
+    # with other code, or its code is in force and it has fetched a snapshot.
+    Condition("suspended", lambda it: it.suspension, _RESULTS | _READS | _CLAIMS),
+    # A thread reads a snapshot for the digest of a switch, and no other may be taken meanwhile.
+    Condition("being digested", lambda it: it.provisional.whole_digest.is_writing, _WRITES),
+)
+_FORBIDDING: Final = {use: [each.holds for each in CONDITIONS if use in each.forbids] for use in Use}
 
 
 class StateTrust:
-    def __init__(
-        self,
-        node_id: NodeId,
-        cluster: ClusterConfig,
-        core: RaftCore,
-        repair: StateRepair,
-        records: AuditRecords,
-        stored_index: Index,
-        *,
-        may_change: bool,
-    ) -> None:
-        """Resume the phase that was recorded before the restart.
+    """Holds all that is known about this node's state, and evaluates `CONDITIONS`."""
 
-        The state up to `stored_index` is stored or has recorded outcomes. `may_change` is true if
-        the commands' code is the application's, and is not fixed by the cluster version.
+    application: Application
+    repair: StateRepair
+    verification: PeerVerification
+    provisional: ProvisionalState
+    has_restarted: bool
+    suspension: str
+
+    def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, repair: StateRepair) -> None:
+        """Load the audit's records, so that the replay can be checked against them.
+
+        This also advances the core's commit index to the last entry with a recorded outcome, unless
+        the log was salvaged. The node can thus replay that far without a leader.
         """
-        self.is_live = not cluster.state_digest_entries
-        self.error: ApplicationOutdated | None = None
-        """The error that describes how the replay has contradicted the record, if it has."""
-        self.refuted_index: Index = 0
-        """The last index of the record that this node's code cannot reproduce, or 0."""
-        self.on_refuted: Callable[[ApplicationOutdated, Index], None] = lambda _error, _index: None
-        self.may_change = may_change
-        self.takes_part: Callable[[NodeId], bool | None] = lambda _: None
-        """Tells whether a peer sends state reports, or returns None if it is not connected."""
-        self.now_ticks = 0
-        self.patience_ticks = max(_PATIENCE_MS_MIN // cluster.tick_ms, 2 * cluster.election_timeout_ticks_max)
-        self._node_id = node_id
-        self._core = core
-        self._repair = repair
+        self._core = context.core
+        self._found = context.storage.recovered
         self._records = records
-        self.late_from, self.is_copy = records.standing()
-        """`late_from` is the index of the first late command. It is 0 exactly in `Phase.TRUSTED`.
+        self._applier = applier
+        self.application = application = applier.application
+        self.repair = repair
+        self.is_enabled = bool(context.cluster.state_digest_entries)
+        self.has_restarted = bool(self._found.last_index)
+        self.has_digest = application.is_built_in
+        self.is_blocked = False
+        """Whether the next entry cannot be applied, and waits for a snapshot that covers it."""
+        self.suspension = ""
+        """Why a node that keeps running cannot apply that entry; empty if it is not suspended."""
+        self.is_accepted = False
+        """An operator has chosen this node's state, and the cluster has yet to adopt it."""
+        self.accepted_at: Index = 0
+        self.provisional = ProvisionalState(context, applier, records)
+        if not self.is_enabled:
+            if repair.outvoted_index:
+                text = "%s: serves a state that was outvoted, because state_digest_entries is 0"
+                logger.warning(text, context.node_id)
+            # Without reports, the repair could wait forever for peers that are outvoted too.
+            repair.cancel()
+        self.replay = Replay(application, self._recall(), applier.applied_index)
+        stored_index = max(applier.applied_index, self.replay.last_index)
+        self.verification = PeerVerification(
+            context.node_id,
+            context.cluster,
+            context.core,
+            repair,
+            records,
+            stored_index,
+            may_change=application.may_change,
+        )
+
+    def _recall(self) -> list[Mark]:
+        core, sessions, applied_index = self._core, self.application.sessions, self._applier.applied_index
+        stored = self._records.marks()
+        marks = [mark for mark in stored if mark.index >= applied_index and core.holds(EntryId(mark.term, mark.index))]
+        for mark in marks[:1]:
+            if (mark.index, mark.time) == (applied_index, sessions.time) and sessions.tally.since == applied_index:
+                # The state was stored without a tally, so the mark supplies it.
+                sessions.tally = Tally.after(applied_index, mark.tally)
+        if marks and not self._found.salvaged_upto:
+            core.recall_commit(marks[-1].index)
+        return marks
+
+    # -- what the node may do ---------------------------------------------------------------------
+
+    def allows(self, use: Use) -> bool:
+        for holds in _FORBIDDING[use]:  # noqa: SIM110 - a generator would double the calls of each tick
+            if holds(self):
+                return False
+        return True
+
+    @property
+    def decides(self) -> bool:
+        """Whether the outcome of the next command here is the one that callers get."""
+        return self.allows(Use.DECIDE)
+
+    @property
+    def readable_index(self) -> Index:
+        """The highest read index that the state may answer, or -1 if it may answer none."""
+        if not self.allows(Use.READ):
+            return -1
+        applied_index, provisional = self._applier.applied_index, self.provisional
+        return min(applied_index, provisional.compared_index) if provisional.is_provisional else applied_index
+
+    # -- what is known ----------------------------------------------------------------------------
+
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether only a peer's snapshot can make this node exact again after a change of code."""
+        return self.provisional.differs or bool(self.suspension)
+
+    @property
+    def is_replaying(self) -> bool:
+        return self.replay.stop != INDEX_MAX
+
+    @property
+    def is_unverified(self) -> bool:
+        return self.verification.is_held or self.replay.stop != INDEX_MAX
+
+    @property
+    def has_only_results(self) -> bool:
+        """Whether the state is provisional, and has no digest to compare with a peer's.
+
+        Only the commands' results can then verify it. They can miss a difference: changed code may
+        store another value and still return the same result.
         """
-        self.phase = Phase.RELEASED if self.late_from else Phase.TRUSTED
-        self.is_held = False
-        """A cache of `phase.is_held`."""
-        self._late_upto = self.late_from
-        self._snapshot_late_from = self.late_from
-        """The value of `late_from` for the snapshot that is restored next."""
-        self._has_own_state = bool(stored_index)
-        self.all_parts: Callable[[], Iterable[str]] | None = None
-        """Returns the names of all parts of the state, as of this node's last `Digest`."""
-        self._doubt_sweep, self._late_sweep = _Sweep(node_id), _Sweep(node_id)
-        self._reports: dict[NodeId, tuple[StateReport, int]] = {}
-        self._against: PartVerdict | None = None
-        """The verdict against this node that makes `Fact.CONTRADICTED` true."""
-        self._deadline = 0
-        if self.late_from > stored_index:
-            self._enter(Phase.TRUSTED, 0)
-
-    # -- state ------------------------------------------------------------------------------------
+        return self.provisional.is_provisional and not self.has_digest
 
     @property
-    def doubt(self) -> Doubt:
-        return Doubt.OUTVOTED if self._repair.outvoted_index else Doubt.COPY if self.is_copy else Doubt.NONE
+    def reads_need_snapshot(self) -> bool:
+        """Whether no comparison can make the local state readable.
 
-    @property
-    def reported_late_from(self) -> Index:
-        """The value of `late_from` that this node reports to its peers and stores.
-
-        It is 0 where the cluster version fixes the code, since a late state is then as good as any.
+        A program without working snapshots has nothing better than its results, and relies on them.
         """
-        return self.late_from if self.may_change else 0
+        is_opaque = self.has_only_results and bool(self.provisional.whole_digest.is_opaque)
+        return self.provisional.differs or (is_opaque and self.application.has_other_code)
 
     @property
-    def has_other_majority(self) -> bool:
-        """Whether a majority of the voters is connected besides this node, not counting copies."""
-        voters, reports = self._core.membership.all_voters, self.reports()
-        connected = [node for node in voters - {self._node_id} if self.takes_part(node) is not None]
-        return sum(not reports.get(node, StateReport()).doubt for node in connected) > len(voters) // 2
+    def decided_index(self) -> Index:
+        """The last entry whose outcome this node may have returned or served."""
+        provisional_from = self.provisional.record.provisional_from
+        return max(self.replay.last_index, provisional_from - 1 if provisional_from else self._applier.applied_index)
 
-    def _enter(self, phase: Phase, late_from: Index) -> None:
-        before = self.reported_late_from
-        self.phase = phase if late_from else Phase.TRUSTED
-        self.late_from, self.is_held, self._against = late_from, self.phase.is_held, None
-        if not late_from:
-            self._late_sweep.pending = None
-        if self.reported_late_from != before:  # even a held node may have to write a checkpoint
-            self._store(syncs=bool(late_from))
-
-    def _store(self, *, syncs: bool) -> None:
-        self._records.store_standing(self.reported_late_from, is_copy=self.is_copy, syncs=syncs)
-
-    def _wait(self) -> None:
-        self._deadline = self.now_ticks + self.patience_ticks
+    @property
+    def awaits_adoption(self) -> bool:
+        """Whether an operator's choice is about to settle all differences."""
+        return self.is_accepted or any(
+            each.code and each.code.is_accepted for each in self.verification.reports().values()
+        )
 
     # -- events -----------------------------------------------------------------------------------
 
-    def receive(self, node: NodeId, report: StateReport) -> None:
-        replayed = self._reports[node][0].replaying_index if node in self._reports else 0
-        if self.may_change and report.replaying_index > replayed and self._core.membership.is_voter(node):
-            self._wait()
-        self._reports[node] = report, self.now_ticks
+    def accept(self) -> None:
+        """Trust the state on an operator's word, and discard the marks that might contradict it."""
+        self.is_accepted, self.accepted_at = True, self._core.committed_index
+        self._discard_marks(self._applier.applied_index)
+        self.verification.confirmed()
 
-    def reports(self) -> dict[NodeId, StateReport]:
-        """Return the last report of each member, and drop those that are no longer recent."""
-        members, since = self._core.membership.members, self.now_ticks - self.patience_ticks
-        self._reports = {node: each for node, each in self._reports.items() if node in members and each[1] >= since}
-        return {node: report for node, (report, _) in sorted(self._reports.items())}
-
-    def applies_late(self, first: Index, last: Index) -> None:
-        if not self.is_held:
-            self._enter(Phase.HELD_AGAIN if self.late_from else Phase.HELD, self.late_from or first)
-        self._late_upto = last
-        self._wait()
-
-    def refute(self, error: ApplicationOutdated, index: Index) -> None:
-        """This code cannot reproduce the state at `index`. Raises `error` if no peer exists."""
-        self.error = error
-        self._enter(Phase.RELEASED, self.late_from)  # the quarantine takes over
-        if self._core.membership.all_voters <= {self._node_id}:
-            raise error
-        self._repair.diverged(index, ())
-        self._wait()
-        self.on_refuted(error, index)
-
-    def confirmed(self) -> None:
-        """The log or an operator has declared this state to be the right one."""
-        self.error, self.refuted_index = None, 0
-        self._enter(Phase.TRUSTED, 0)
-        self._repair.acquit()
-
-    def outvoted(self, index: Index, right: tuple[NodeId, ...]) -> None:
-        self._enter(Phase.RELEASED, self.late_from)
-        self._doubt_sweep.pending = None
-        self._repair.outvoted(index, right)
-
-    def before_copy(self, late_from: Index) -> None:
-        """A peer's snapshot, which is `late_from` an index or 0, is about to be installed.
-
-        A crash may leave either state, so the stored standing is the worse of the two.
-        """
-        self._snapshot_late_from, self.is_copy, self._doubt_sweep.pending = late_from, True, None
-        if late_from:
-            self._enter(
-                Phase.HELD_AGAIN if self.is_held else Phase.RELEASED, min(late_from, self.late_from or late_from)
-            )
-        self._store(syncs=True)
+    def end_acceptance(self) -> None:
+        self.is_accepted = False
+        self._records.end_acceptance()
 
     def restored(self, index: Index) -> None:
-        """Note that the snapshot announced by `before_copy` has replaced the state."""
-        self.is_live &= self._repair.diverged_since is None
-        self.error, self.refuted_index, self._has_own_state = None, 0, False
-        self._late_upto, self._late_sweep.pending = index, None
-        self._enter(Phase.RELEASED, self._snapshot_late_from if self._snapshot_late_from <= index else 0)
-        self.before_copy(self.late_from)
+        """Another node's snapshot has replaced the state."""
+        if self.repair.wrong_since is not None:
+            self._discard_marks(index)
+        self.replay.skip_to(index)
+        self.is_blocked, self.suspension = False, ""
+        self.provisional.restored()
+        self.verification.restored(index)
+        self.verification.is_live |= not self.is_enabled
 
-    def compared(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> None:
-        """Act on the points at one index, and its undecided parts. Raises `ReplayDiverged`."""
-        own = points.get(self._node_id)
-        if own is None or self._repair.wrong_since:
-            return
-        if self.doubt:
-            self._confirm(points, verdicts)
-        if 0 < self.late_from <= own.index:
-            self._act(self._weigh(points, verdicts))
-
-    def tick(self) -> None:
-        """Raises `ApplicationOutdated` if the node cannot continue, and no peer can repair it."""
-        if self._repair.diverged_since:
-            self._choose_donors(self._repair.diverged_since, self.reports())
-        elif self.is_held:
-            awaited = self._awaited(self.reports())
-            is_final = not awaited or self.now_ticks >= self._deadline
-            self._act({Fact.FINAL: is_final, Fact.SILENT: bool(awaited) and self.may_change})
-
-    # -- decisions --------------------------------------------------------------------------------
-
-    def _act(self, found: Mapping[Fact, bool]) -> None:
-        facts = {
-            Fact.CONTRADICTED: self._against is not None,
-            Fact.PEER_REFUTED: bool(self._refuted_peers(self.reports())),
-            Fact.OWN_STATE: self._has_own_state,
-            **found,
-        }
-        match decide(Fact(sum(fact.value for fact, holds in facts.items() if holds))):
-            case TrustAction.TRUST:
-                self._enter(Phase.TRUSTED, 0)
-            case TrustAction.RELEASE:
-                self._enter(Phase.RELEASED, self.late_from)
-            case TrustAction.COPY:
-                self.refute(*self._refusal())
-            case TrustAction.STOP:
-                raise self._refusal()[0]
-            case TrustAction.WAIT:
-                pass
-
-    def _confirm(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> None:
-        """Give a copied or outvoted state its vote back, once enough voters have agreed with it."""
-        wrong, voters = {node for each in verdicts for node in each.wrong}, self._core.membership.all_voters
-        agreeing = {node for node, each in points.items() if each.is_digest} - wrong
-        originals = [node for node in voters & agreeing if not (points[node].doubt or points[node].late_from)]
-        has_majority = len(originals) > len(voters) // 2
-        is_enough = self._node_id in agreeing and (voters <= agreeing or has_majority)
-        if self._doubt_sweep.covers(self.all_parts, points, voters & agreeing if is_enough else None, verdicts):
-            self.is_copy = False
-            self._store(syncs=False)
-            self._repair.acquit()
-            if has_majority:
-                self._records.copy_confirmed()
-
-    def _weigh(self, points: Mapping[NodeId, Point], verdicts: Sequence[PartVerdict]) -> dict[Fact, bool]:
-        own, reports = points[self._node_id], self.reports()
-        awaited = self._awaited(reports)
-        against = next((each for each in verdicts if each.right and self._node_id in each.wrong), None)
-        if against is not None and self.is_held and not any(each.is_disputed for each in reports.values()):
-            is_final = awaited <= points.keys()
-            self._against = against if is_final else self._against or against
-            return {Fact.FINAL: is_final}
-        if self._against is not None and self._against.index == own.index:
-            self._against = None  # further voters have changed the verdict
-        if own.index < self._late_upto or not own.is_digest or self._against is not None:
-            return {}
-        voters = self._core.membership.all_voters
-        peers = {node: each for node, each in points.items() if each.is_digest and each is not own and node in voters}
-        agreeing = {node for node in peers if not any(node in each.wrong for each in verdicts)}
-        is_right = not any(self._node_id in each.wrong for each in verdicts)
-        is_complete = awaited <= peers.keys() and not self._refuted_peers(reports)
-        first_hand = [peers[node] for node in agreeing if is_right and not peers[node].late_from]
-        is_agreed = any(not each.doubt for each in first_hand) or (is_right and is_complete and agreeing == {*peers})
-        # For an ordinary catch-up one sample must do, or a large state would nearly always be late.
-        if self.phase.has_served:
-            is_agreed = self._late_sweep.covers(self.all_parts, points, agreeing if is_agreed else None, verdicts)
-        return {Fact.AGREED: is_agreed, Fact.COMPARED: is_complete or bool(first_hand)}
-
-    def _refusal(self) -> tuple[ApplicationOutdated, Index]:
-        """The error of a node that is contradicted or whose peer is refuted, and its index."""
-        if (verdict := self._against) is not None:
-            peers = ", ".join(verdict.right)
-            difference = f"{verdict.part!r:.200} differs from that of {peers}, unless the state of {peers} is corrupt"
-            return refusal(self.late_from, verdict.index, difference), verdict.index
-        node, index = min(self._refuted_peers(self.reports()).items())
-        reason = f"only {node} has a record of it, and {node} cannot reproduce its own state"
-        return refusal(self.late_from, index, reason, is_certain=False), index
-
-    def _choose_donors(self, index: Index, reports: Mapping[NodeId, StateReport]) -> None:
-        outvoted = {node for node, each in reports.items() if each.doubt is Doubt.OUTVOTED}
-        if self.error is not None:
-            verified = (node for node, each in reports.items() if each.verified_index >= index and node not in outvoted)
-            donors = tuple(node for node in verified if may_replace(reports[node].late_from, self.refuted_index))
-            if donors:
-                self._wait()
-            elif self.now_ticks >= self._deadline:
-                raise self.error
-        else:
-            voters = self._core.membership.all_voters - {self._node_id}
-            if outvoted >= voters:  # each at another index, so none is known to be better
-                self._repair.cancel()
-                return
-            provisional = {node for node, each in reports.items() if each.code and each.code.provisional_from}
-            voters -= provisional
-            healthy = sorted(node for node in voters - outvoted if not reports.get(node, StateReport()).wanted_index)
-            donors = tuple(node for node in self._repair.donors if node in healthy) or tuple(healthy)
-        self._repair.diverged(index, donors)
-
-    def _refuted_peers(self, reports: Mapping[NodeId, StateReport]) -> dict[NodeId, Index]:
-        """The peers that have applied late commands of this node first, and cannot repeat that."""
-        found = {node: each.refuted_index for node, each in reports.items() if each.refuted_index >= self.late_from}
-        return found if self.may_change else {}
-
-    def _awaited(self, reports: Mapping[NodeId, StateReport]) -> set[NodeId]:
-        return {node for node in self._core.membership.all_voters if self._is_awaited(node, reports.get(node))}
-
-    def _is_awaited(self, node: NodeId, report: StateReport | None) -> bool:
-        if node == self._node_id:
-            return False
-        if report is not None and report.code is not None and report.code.is_changing:
-            return False
-        if report is not None:
-            return not report.wanted_index and (self.may_change or not report.replaying_index)
-        takes_part = self.takes_part(node)
-        return self.may_change if takes_part is None else takes_part
+    def _discard_marks(self, index: Index) -> None:
+        self.replay = Replay(self.application, (), index)
+        self._records.clear_marks()

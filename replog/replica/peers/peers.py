@@ -50,7 +50,7 @@ class Peers:
         self.admission.routes.moved = lambda: self.relocation.addresses
         proposals.address_of = self.admission.routes.address_of
         self.announcer.history = lambda: self.admission.history
-        state.auditor.trust.takes_part = self._takes_part_in_audits
+        state.trust.verification.takes_part = self._takes_part_in_audits
         context.log.begin_term = self.admission.begin_term
 
     def knows_version_4(self, node: NodeId) -> bool:

@@ -1,6 +1,6 @@
 """Decides what a peer's snapshot replaces: a lagging state, a diverged one, or a corrupt file.
 
-A state that may be the last right one (`Auditor.reason_to_keep`) is first written to the disk. One
+A state that may be the last right one (`ReplacementGuard`) is first written to the disk. One
 that cannot be written is replaced all the same, since the node would otherwise never serve again.
 """
 
@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 from replog.raft.messages import CoreMessage, InstallSnapshot
+from replog.replica.audit.replacement import ReplacementGuard
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, KeepState, Send, on_disk
@@ -39,13 +40,14 @@ class IncomingSnapshots:
         self._node_id = context.node_id
         self._core = context.core
         self._state = state
+        self._guard = ReplacementGuard(context, state.applier, state.trust)
         self._space = space
         self._corruption = corruption
         self._deliver = deliver
 
     def receive(self, chunk: SnapshotChunk) -> Iterator[Effect]:
         core, state = self._core, self._state
-        if state.quarantine.restore_error is None and not state.auditor.accepts(chunk):
+        if state.quarantine.restore_error is None and not self._guard.accepts(chunk):
             return  # the sender repeats it
         # A diverged state accepts any snapshot that is newer than the local ones, even if it is
         # older than the commit index.
@@ -75,7 +77,7 @@ class IncomingSnapshots:
         if is_repair and not self._can_repair(meta):
             return  # another one is requested
         yield from self._keep_state(last)
-        state.auditor.before_copy(last)
+        self._guard.before_copy(last)
         if is_install:
             yield from self._install(last)
         elif is_repair:
@@ -96,10 +98,10 @@ class IncomingSnapshots:
 
     def _keep_state(self, chunk: SnapshotChunk) -> Iterator[Effect]:
         """The snapshot that ends with `chunk` is installed next."""
-        files, reason = self.kept, self._state.auditor.reason_to_keep(chunk)
+        files, reason = self.kept, self._guard.reason_to_keep(chunk)
         if files is None or reason is None or not self._state.snapshots.can_freeze:
             return
-        if self._state.auditor.trust.is_copy and files.has(reason):
+        if self._state.trust.verification.is_copy and files.has(reason):
             return  # the file has the original
         if not self._space.can_spare(chunk.meta.size_bytes):
             self._report(files, reason, "the disk has too little space")

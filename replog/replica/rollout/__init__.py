@@ -2,7 +2,7 @@
 
 Each node has a *code version*, and the log records which one is *in force*. The outcome of a
 command is what the code in force does with it, so only a node with that code and an exact state
-returns results (`replog.replica.audit.provisional`). The other nodes store the log and vote.
+returns results (`replog.replica.audit.trust`). The other nodes store the log and vote.
 
 The code changes at one index, once a majority of the voters has another version:
 
@@ -11,10 +11,14 @@ The code changes at one index, once a majority of the voters has another version
 3. A provisional state with the same digest becomes exact. A node with the new code and another
    digest fetches a snapshot.
 4. The leader hands over to a node that has the new code and the exact state.
+5. If that code has another schema, the new leader rehearses and logs it before it takes a command.
+   If the rehearsal fails, it puts the previous code back in force.
 
 A rollback is the same step. If no running node has the exact state, as after a restart of all
 nodes, the leader may *adopt* a provisional one, and every node compares its state with that.
 
 - `rules`: the leader's decisions, as functions of the members' reports
+- `hosts`: counts fingerprints that differ only in per-host files as one version
+- `fetching`: replaces a state that differs
 - `coordinator`: exchanges the reports, and carries out the decisions
 """

@@ -10,13 +10,14 @@ from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_9, VERSION_14
 from replog.errors import IncompatibleSchema, ReplayDiverged, ReplogError
+from replog.replica.audit.mixed.whole_digest import RESULTS_PART
 from replog.replica.audit.replay import acceptance_remedy, code_remedy
-from replog.replica.audit.whole_digest import RESULTS_PART
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.messages import CodeReport
 from replog.replica.proposals import Proposals
 from replog.replica.rollout import hosts
+from replog.replica.rollout.fetching import StateFetcher
 from replog.replica.rollout.rules import (
     Adoption,
     ProvisionalRange,
@@ -35,17 +36,12 @@ from replog.types import Index, NodeId, Term
 logger = named_logger("replog")
 
 _Reports = Mapping[NodeId, CodeReport]
-_REFRESH_MS: Final = 5_000
-_REFRESH_DURATIONS: Final = 20
-"""A state that differs and is read directly is replaced after the longer of these two waits."""
 _FILES_NAMED: Final = 5
 _POLL_MS: Final = 500
 _SUCCESSOR_MS: Final = 20_000
 """How long writes wait for the new code while no snapshot is on its way. It doubles each time."""
 _RETRY_WAITS: Final = 15
 """After such a failure, the old code stays in force for this many times as long."""
-_TURN_MS: Final = _SUCCESSOR_MS // 2
-"""How long a node that needs a snapshot waits for each node before it, which may be stuck."""
 
 
 class _Postponed(NamedTuple):
@@ -74,8 +70,8 @@ class Rollout:
         self._state = state
         self._application = state.application
         self._applier = state.applier
-        self._auditor = state.auditor
-        self._standing = state.auditor.standing
+        self._trust = state.trust
+        self._provisional = state.trust.provisional
         self._proposals = proposals
         mark = context.storage.recovered.applied
         self._has_stopped_cleanly = mark is not None and mark.is_final
@@ -92,9 +88,7 @@ class Rollout:
         self._successor_ticks = _SUCCESSOR_MS // context.cluster.tick_ms
         self._postponed = _Postponed()
         self._failed_rehearsal = ""
-        self._fetching_since = self._next_fetch_tick = self._fetch_ticks = self._differs_since = 0
-        self._queued_since: int | None = None
-        """The tick since which this node has needed a snapshot in order to take part."""
+        self._fetcher = StateFetcher(context, state)
         self._sent_bytes: dict[tuple[Index, NodeId | None], int] = {}
         """The furthest that a transfer has come, by the switch's index and the receiver."""
         self._stale_tick = 0
@@ -102,12 +96,12 @@ class Rollout:
         self._has_rejoined = False
         """Since its start, this node has been up to date with no switch due. See `unfinished`."""
         self._snapshot_due: Index = 0
-        state.auditor.code_report = self.report
+        state.auditor.reporter.code_report = self.report
 
     # -- reports ----------------------------------------------------------------------------------
 
     def report(self) -> CodeReport:
-        state, auditor, record = self._state, self._auditor, self._standing.record
+        state, trust, record = self._state, self._trust, self._provisional.record
         code = self._application.code
         has_fingerprint = bool(code.parts) and self._application.cluster_version >= VERSION_14
         return CodeReport(
@@ -118,18 +112,18 @@ class Rollout:
             applied_index=self._applier.applied_index,
             provisional_from=record.provisional_from,
             differs_at=record.differs_at,
-            needs_snapshot=self._standing.differs,
-            recorded_index=auditor.replay.last_index,
-            verified_index=auditor.replay.same_digest_index,
+            needs_snapshot=trust.needs_snapshot,
+            recorded_index=trust.replay.last_index,
+            verified_index=trust.replay.same_digest_index,
             led_term=state.records.led_term,
             has_stopped_cleanly=self._has_stopped_cleanly,
             has_state=state.quarantine.has_usable_state,
-            is_unverified=auditor.is_unverified,
+            is_unverified=trust.is_unverified,
             is_stopping=self.is_stopping,
-            is_accepted=auditor.is_accepted,
+            is_accepted=trust.is_accepted,
             switching_at=self._switching_at,
             blocked=state.quarantine.blocked if self._core.is_leader else "",
-            is_suspended=bool(self._standing.suspension),
+            is_suspended=bool(self._trust.suspension),
             is_switch_due=self._application.is_switch_due,
             failed_rehearsal=self._failed_rehearsal,
             fingerprint=code.version if has_fingerprint else "",
@@ -150,19 +144,19 @@ class Rollout:
 
     def _reports(self) -> tuple[CodeReport, dict[NodeId, CodeReport]]:
         """Return this node's report, and the recent ones of the connected members."""
-        trust, members = self._auditor.trust, self._core.membership.members
+        verification, members = self._trust.verification, self._core.membership.members
         for node, (report, tick) in list(self._received.items()):
             # A node sends nothing while it restores the snapshot that it needs.
-            ticks_max = self._successor_ticks if report.needs_snapshot else trust.patience_ticks
-            if self._now_ticks - tick > ticks_max or node not in members or not trust.takes_part(node):
+            ticks_max = self._successor_ticks if report.needs_snapshot else verification.patience_ticks
+            if self._now_ticks - tick > ticks_max or node not in members or not verification.takes_part(node):
                 del self._received[node]
         reports = {node: report for node, (report, _) in sorted(self._received.items())}
-        reports = hosts.with_common_versions(reports | {self._node_id: self.report()}, self._standing.record)
+        reports = hosts.with_common_versions(reports | {self._node_id: self.report()}, self._provisional.record)
         return reports.pop(self._node_id), reports
 
     def _unheard_voters(self, peers: _Reports) -> list[NodeId]:
         """The voters that are connected, and whose first report has yet to arrive."""
-        takes_part = self._auditor.trust.takes_part
+        takes_part = self._trust.verification.takes_part
         return [node for node in self._core.membership.all_voters if node not in peers and takes_part(node)]
 
     def describe(self) -> str:
@@ -183,7 +177,7 @@ class Rollout:
             and (each.version != own.in_force or each.provisional_from or each.is_suspended)
         ]
         files = {name for each in peers.values() for name in hosts.differing_files(own, each)}
-        if others and (names := sorted(files - set(self._standing.record.hosts.files) or files)):
+        if others and (names := sorted(files - set(self._provisional.record.hosts.files) or files)):
             more = f" and {len(names) - _FILES_NAMED} more" * (len(names) > _FILES_NAMED)
             others.append(f"they differ in {', '.join(names[:_FILES_NAMED])}{more}")
         if self._is_postponed and any(each.version == self._postponed.version != own.in_force for _, each in reports):
@@ -200,7 +194,7 @@ class Rollout:
         if self._has_rejoined or self._application.cluster_version < VERSION_9:
             return ""
         (own, peers), membership = self._reports(), self._core.membership
-        is_patient = self._now_ticks - self._stale_tick < self._auditor.trust.patience_ticks
+        is_patient = self._now_ticks - self._stale_tick < self._trust.verification.patience_ticks
         if own.has_other_code and is_patient and (unheard := self._unheard_voters(peers)):
             return f"waiting for the code version of {', '.join(sorted(unheard))}"
         voters = {node: each for node, each in {**peers, self._node_id: own}.items() if membership.is_voter(node)}
@@ -210,22 +204,24 @@ class Rollout:
     def is_judging_backup(self) -> bool:
         """Other code has replayed a backup on the only member, which must adopt or refuse it."""
         is_alone = len(self._core.membership.members) == 1
-        return bool(self._application.backup_index) and is_alone and self._standing.is_provisional
+        return bool(self._application.backup_index) and is_alone and self._provisional.is_provisional
 
     # -- every node -------------------------------------------------------------------------------
 
     def tick(self, now_ticks: int) -> Iterator[Effect]:
         """Raises `ReplayDiverged` if this is the only voter, and it cannot continue."""
-        core, state, standing = self._core, self._state, self._standing
-        self._now_ticks = standing.now_ticks = now_ticks
+        core, state, provisional = self._core, self._state, self._provisional
+        self._now_ticks = provisional.now_ticks = now_ticks
         if (now_ticks - self._polled_tick) * self._cluster.tick_ms >= _POLL_MS:
             self._poll()
         if self._application.cluster_version < VERSION_9:
             return
         peers = self._peers()
-        exact = {node: each for node, each in peers.items() if each.is_exact and each.since >= standing.record.since}
-        standing.has_exact_peer = any(each.decides for each in exact.values())
-        standing.is_awaited = standing.is_provisional and not standing.differs and bool(state.reads.highest_index)
+        exact = {node: each for node, each in peers.items() if each.is_exact and each.since >= provisional.record.since}
+        provisional.has_exact_peer = any(each.decides for each in exact.values())
+        provisional.is_awaited = (
+            provisional.is_provisional and not provisional.differs and bool(state.reads.highest_index)
+        )
         self._choose_reader(exact)
         self._note_progress(peers)
         if state.fresh_tick is None:
@@ -236,15 +232,17 @@ class Rollout:
         self._proposals.is_paused = False
         if core.is_leader:
             blocked = self._lead(peers)
-        elif (leader := peers.get(core.leader or "")) is not None and (standing.is_provisional or standing.suspension):
+        elif (leader := peers.get(core.leader or "")) is not None and (
+            provisional.is_provisional or self._trust.suspension
+        ):
             blocked = leader.blocked
-            is_comparable = state.quarantine.has_usable_state and not standing.differs
+            is_comparable = state.quarantine.has_usable_state and not provisional.differs
             if is_comparable and leader.switching_at == self._applier.applied_index:
-                standing.whole_digest.get()  # beside the leader's, which halves the pause
+                provisional.whole_digest.get()  # beside the leader's, which halves the pause
         if blocked and not state.quarantine.blocked:
             logger.error("%s: %s", self._node_id, blocked)
         state.quarantine.blocked = blocked
-        self._fetch_snapshot(peers, exact)
+        self._fetcher.tick(now_ticks, peers, exact, self._recent_index)
         if state.snapshots.index < self._snapshot_due <= self._applier.applied_index and not state.snapshots.is_writing:
             self._snapshot_due = 0
             yield from state.snapshots.take_soon(may_be_empty=False)
@@ -252,17 +250,17 @@ class Rollout:
     def _poll(self) -> None:
         self._polled_tick = self._now_ticks
         self._recent_index, self._polled_index = self._polled_index, self._applier.applied_index
-        auditor, core = self._auditor, self._core
-        auditor.poll_acceptance()
+        trust, core = self._trust, self._core
+        self._state.auditor.poll_acceptance()
         can_lead = self._application.cluster_version >= VERSION_9 and core.membership.is_voter(self._node_id)
-        if auditor.is_accepted and self._state.fresh_tick is not None and not (can_lead and auditor.is_enabled):
+        if trust.is_accepted and self._state.fresh_tick is not None and not (can_lead and trust.is_enabled):
             text = "%s: the state is accepted here only; to replace others it takes a voter at cluster version 9"
             logger.warning(text, self._node_id)
-            auditor.end_acceptance()
+            trust.end_acceptance()
 
     def _choose_reader(self, exact: _Reports) -> None:
         readers = [node for node, each in exact.items() if each.decides and not each.is_stopping]
-        if self._standing.decides or not readers:
+        if self._trust.decides or not readers:
             self.reader = None
         else:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
@@ -272,10 +270,14 @@ class Rollout:
 
         Transfers to nodes that cannot take over do not count, since their reads can repeat forever.
         """
-        snapshots, since = self._state.snapshots, self._standing.record.since
-        has_advanced = self._standing.whole_digest.is_busy
+        snapshots, since = self._state.snapshots, self._provisional.record.since
+        has_advanced = self._provisional.whole_digest.is_busy
         for each in snapshots.progress():
-            if each.peer is None or each.peer not in peers or peers[each.peer].version != self._standing.record.version:
+            if (
+                each.peer is None
+                or each.peer not in peers
+                or peers[each.peer].version != self._provisional.record.version
+            ):
                 continue
             if each.phase == "writing":
                 has_advanced |= snapshots.last_error is None
@@ -285,77 +287,21 @@ class Rollout:
         if has_advanced:
             self.progress_tick = self._now_ticks
 
-    def _is_next_to_fetch(self, peers: _Reports) -> bool:
-        """Nodes fetch in turn, since a node answers no heartbeat while it restores a snapshot.
-
-        If all did so at once, the leader would lose its quorum, and writes would wait for the
-        slowest transfer instead of the first.
-        """
-        if self._queued_since is None:
-            self._queued_since = self._now_ticks
-        is_voter, version = self._core.membership.is_voter, self._application.code_version
-        before = sum(
-            (not is_voter(node), node) < (not is_voter(self._node_id), self._node_id)
-            for node, each in peers.items()
-            if each.version == version and each.provisional_from and each.has_state and not each.is_stopping
-            if each.needs_snapshot or each.applied_index >= self._recent_index
-        )
-        is_overdue = (self._now_ticks - self._queued_since) * self._cluster.tick_ms >= before * _TURN_MS
-        return is_overdue or self._state.repair.wrong_since is not None
-
-    def _fetch_snapshot(self, peers: _Reports, exact: _Reports) -> None:
-        """Replace a state that differs. While other code is in force, that needs a reason."""
-        state, standing, repair = self._state, self._standing, self._state.repair
-        if repair.wrong_since is not None and not repair.is_for_rollout:
-            return
-        if self._fetching_since and repair.wrong_since is None:  # local reads must not keep a peer busy
-            self._fetch_ticks, self._fetching_since = self._now_ticks - self._fetching_since, 0
-            self._next_fetch_tick, self._differs_since = self._now_ticks + self._fetch_ticks, self._now_ticks
-        if not standing.differs:
-            self._differs_since = self._now_ticks
-        since, index = standing.record.since, 0
-        if standing.suspension:  # it cannot reach the entry that puts its code in force, so it asks the peers
-            newest = max(exact.values(), key=lambda each: each.since, default=CodeReport())
-            code = self._application.code
-            is_in_force = code.matches(newest.in_force) or code.version in newest.fingerprints_in_force
-            if is_in_force and self._now_ticks >= self._next_fetch_tick:
-                since, index = newest.since, self._applier.applied_index + 1
-        elif standing.differs and (standing.is_overruled or not self._application.has_other_code):
-            index = since if self._is_next_to_fetch(peers) else 0
-        else:
-            self._queued_since = None
-            if self._auditor.reads_need_snapshot and self._now_ticks >= self._next_fetch_tick:
-                index = state.reads.highest_index
-            refresh_ticks = max(_REFRESH_MS // self._cluster.tick_ms, _REFRESH_DURATIONS * self._fetch_ticks)
-            if self._application.is_read_directly and self._now_ticks - self._differs_since > refresh_ticks:
-                index = max(index, self._applier.applied_index)
-        if self._core.is_leader and standing.is_provisional and self._core.membership.all_voters.isdisjoint(exact):
-            index = self._applier.applied_index  # a learner cannot take over
-        # A peer that is past a later switch may yet confirm this state, with that entry's digest.
-        donors = tuple(node for node, each in exact.items() if each.since == since and each.applied_index >= since)
-        # The state of the previous code stops being exact with the next command.
-        donors = tuple(node for node in donors if exact[node].decides) or donors
-        if index and donors and not self._auditor.is_accepted:
-            repair.fetch_for_rollout(max(index, since), donors)
-            self._fetching_since = self._fetching_since or self._now_ticks
-        else:
-            repair.cancel()
-
     # -- the leader -------------------------------------------------------------------------------
 
     def _lead(self, peers: _Reports) -> str:
         """Take the next step towards a leader that decides. Returns why an operator must act."""
-        core, standing, applied_index = self._core, self._standing, self._applier.applied_index
+        core, applied_index = self._core, self._applier.applied_index
         if self._term != core.term:
             self._term, self._logged, self._waiting_since = core.term, 0, self._now_ticks
-        if standing.decides and not self._application.is_switch_due:
+        if self._trust.decides and not self._application.is_switch_due:
             self._waiting_since = self._now_ticks
             if self._application.may_change:
                 self._state.records.store_led_term(core.term)
         own, _ = self._reports()
         voters = {node: each for node, each in peers.items() if core.membership.is_voter(node)} | {self._node_id: own}
         accepted = min((node for node, each in voters.items() if each.is_accepted and each.has_state), default=None)
-        if standing.suspension:
+        if self._trust.suspension:
             return self._lead_suspended(voters)
         if applied_index < self._logged:
             self._proposals.is_paused = True
@@ -373,13 +319,13 @@ class Rollout:
         return ""
 
     def _lead_exactly(self, own: CodeReport, peers: _Reports, voters: _Reports) -> None:
-        if not (own.in_force and self._auditor.is_enabled):
+        if not (own.in_force and self._trust.is_enabled):
             if own.in_force != own.version:
                 self._switch(CodeSwitch(version=own.version), with_digest=False)
             return
         if (own.is_switch_due or not own.decides) and self._unheard_voters(peers) and not self._has_waited(1):
             return
-        membership, record = self._core.membership, self._standing.record
+        membership, record = self._core.membership, self._provisional.record
         if own.decides:
             reports = {**peers, self._node_id: own}
             known = hosts.updated(self._node_id, reports, record, membership)
@@ -440,8 +386,8 @@ class Rollout:
         if able or not self._has_waited(1):
             return ""
         return (
-            f"no running node can continue. Start one with code version {self._standing.record.version}."
-            f" {self._node_id} {self._standing.suspension}"
+            f"no running node can continue. Start one with code version {self._provisional.record.version}."
+            f" {self._node_id} {self._trust.suspension}"
         )
 
     def _postpone(self, version: str, reason: str) -> None:
@@ -495,19 +441,19 @@ class Rollout:
         return problem if not absent or self._has_waited(2) else ""
 
     def _has_waited(self, periods: int) -> bool:
-        return self._now_ticks - self._waiting_since >= periods * self._auditor.trust.patience_ticks
+        return self._now_ticks - self._waiting_since >= periods * self._trust.verification.patience_ticks
 
     def _provisional_range(self) -> ProvisionalRange:
-        standing, first = self._standing, self._standing.record.provisional_from
+        provisional, first = self._provisional, self._provisional.record.provisional_from
         # A state that was stored while it was provisional has commands from before this process.
-        last = standing.last_command if standing.last_command >= first else self._applier.applied_index
+        last = provisional.last_command if provisional.last_command >= first else self._applier.applied_index
         term = self._core.term_at(first)
         return ProvisionalRange(
             last_command=last,
             term=term if term == self._core.term_at(last) else None,
             # A record that reaches the restored cluster's own entries shows that it has served.
-            is_restored=self._applier.restored_at > max(first, self._auditor.replay.last_index),
-            has_agreed=standing.compared_index >= standing.record.since and not standing.differs,
+            is_restored=self._applier.restored_at > max(first, self._trust.replay.last_index),
+            has_agreed=provisional.compared_index >= provisional.record.since and not provisional.differs,
         )
 
     def _problem(
@@ -519,7 +465,7 @@ class Rollout:
             Adoption.AWAITED: "cannot be compared with them",
             Adoption.RESTORED: "cannot be verified against the backup",
         }[adoption]
-        needed_version = self._standing.record.needed_version
+        needed_version = self._provisional.record.needed_version
         witness = max(voters, key=lambda node: voters[node].recorded_index)
         if self._state.snapshots.index < own.provisional_from:
             remedy = code_remedy(needed_version, self._node_id, self._directory)
@@ -540,19 +486,19 @@ class Rollout:
 
     def _switch(self, switch: CodeSwitch, *, with_digest: bool = True) -> None:
         """Hold commands back, and log `switch` once the state at the log's end is digested."""
-        core, standing = self._core, self._standing
+        core, provisional = self._core, self._provisional
         self._proposals.is_paused, self._switching_at = True, core.last_index
         if self._applier.applied_index < core.last_index:
             return
         if self._application.cluster_version >= VERSION_14 and switch.hosts == Hosts():
             own, peers = self._reports()
-            known = hosts.after_switch(switch.version, {**peers, self._node_id: own}, standing.record)
+            known = hosts.after_switch(switch.version, {**peers, self._node_id: own}, provisional.record)
             switch = replace(switch, hosts=known)
         if with_digest:
-            if (parts := standing.whole_digest.get()) is None:
+            if (parts := provisional.whole_digest.get()) is None:
                 return
-            error = standing.whole_digest.snapshot_error
-            if error is not None and standing.decides and switch.version != standing.record.version:
+            error = provisional.whole_digest.snapshot_error
+            if error is not None and self._trust.decides and switch.version != provisional.record.version:
                 self._postpone(switch.version, f"the state cannot be stored, so no other code can be given it: {error}")
                 return
             if switch.is_adopted:  # other results alone must not make an exact state look overruled
@@ -562,7 +508,7 @@ class Rollout:
         self._state.quarantine.blocked = ""
         with suppress(ReplogError):  # a transfer of leadership is in progress
             self._logged = self._proposals.announce(switch.encode()).index
-            standing.authored, self._waiting_since = (core.term, self._logged), self._now_ticks
+            provisional.authored, self._waiting_since = (core.term, self._logged), self._now_ticks
             logger.info("%s: puts code version %s in force at index %d", self._node_id, switch.version, self._logged)
             if switch.is_adopted and self._state.snapshots.are_periodic:
                 self._snapshot_due = self._logged  # no replay can be relied on to build this state again
@@ -576,7 +522,7 @@ class Rollout:
 
     def successors(self) -> list[NodeId]:
         """The voters that could lead now, because they decide."""
-        since, membership = self._standing.record.since, self._core.membership
+        since, membership = self._provisional.record.since, self._core.membership
         return [
             node
             for node, each in self._peers().items()
@@ -590,7 +536,7 @@ class Rollout:
         return max(active, key=lambda each: each.match_index).node if active else None
 
     def _hand_over(self, nodes: Collection[NodeId]) -> None:
-        self._proposals.is_paused = self._standing.decides
+        self._proposals.is_paused = self._trust.decides
         if self._core.status().transfer_target is None and (target := self.best_of(nodes)) is not None:
             with suppress(ReplogError):
                 self._core.transfer_leadership(target)

@@ -11,8 +11,8 @@ from replog.config import MIB, NodeConfig
 from replog.errors import LocalFailure, StateMachineFailed, StorageError, Unavailable
 from replog.raft.messages import InstallSnapshot
 from replog.replica.apply import Applier
-from replog.replica.audit.auditor import Auditor
 from replog.replica.audit.quarantine import Quarantine
+from replog.replica.audit.trust import StateTrust, Use
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Fail, Flush, Resolve, TakeSnapshot, Waiter, on_disk
 from replog.replica.messages import SnapshotRequest, StateReport
@@ -43,7 +43,7 @@ class Snapshots:
     snapshot is written only for a caller or a peer.
     """
 
-    def __init__(self, context: ReplicaContext, applier: Applier, quarantine: Quarantine, auditor: Auditor) -> None:
+    def __init__(self, context: ReplicaContext, applier: Applier, quarantine: Quarantine, trust: StateTrust) -> None:
         config = context.config
         storage, tick_seconds = context.storage, context.cluster.tick_ms / 1000
         self.meta = storage.recovered.snapshot
@@ -52,7 +52,7 @@ class Snapshots:
         self.taken = 0
         self.last_error: Exception | None = None
         self.streams = SnapshotStreams(config, context.core, storage, tick_seconds=tick_seconds)
-        self.streams.late_from = lambda: auditor.trust.reported_late_from
+        self.streams.late_from = lambda: trust.verification.reported_late_from
         self._config = config
         self._core = context.core
         self._storage = storage
@@ -60,8 +60,8 @@ class Snapshots:
         self._applier = applier
         self._quarantine = quarantine
         self._timeline = context.log.timeline
-        self._auditor = auditor
-        auditor.standing.whole_digest.may_snapshot = lambda: not self.is_writing
+        self._trust = trust
+        trust.provisional.whole_digest.may_snapshot = lambda: not self.is_writing
         self.is_writing = False
         """A snapshot is being written."""
         self.is_replaying = False
@@ -210,7 +210,7 @@ class Snapshots:
     def take_due(self) -> Iterator[Effect]:
         """Begin the snapshot that `is_due`."""
         if not self.is_writing and self._is_flush_enough:
-            if not self._is_flushing and self._auditor.may_store:
+            if not self._is_flushing and self._trust.allows(Use.STORE):
                 yield from self._flush_meanwhile()
         elif not self.is_writing:
             self._scheduled_index = self._applier.applied_index
@@ -227,7 +227,7 @@ class Snapshots:
         if self._applier.applied_index == self.index and application.is_built_in:
             return True  # background work has changed the files
         is_for_readers = application.hooks._replog_needs_only_flush()
-        return is_for_readers and self._auditor.may_store and not (self._waiters or self._has_log_grown)
+        return is_for_readers and self._trust.allows(Use.STORE) and not (self._waiters or self._has_log_grown)
 
     def _flush_meanwhile(self) -> Iterator[Effect]:
         """A full snapshot may take minutes, in which the write buffer must not keep growing."""
@@ -265,10 +265,12 @@ class Snapshots:
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
             return
-        if not self._auditor.standing.may_store:
+        if not self._trust.allows(Use.FLUSH):
             return
         # A full write buffer cannot wait for the verification. Waiters are served at a later tick.
-        if not (self._auditor.may_store or (self._auditor.trust.is_held and self._application.needs_checkpoint())):
+        if not (
+            self._trust.allows(Use.STORE) or (self._trust.verification.is_held and self._application.needs_checkpoint())
+        ):
             return
         # A joining node has no membership until it applies the first one, and a snapshot must
         # record one.
@@ -324,7 +326,7 @@ class Snapshots:
         The log is not compacted. Raises `StateMachineFailed`, and so does the write.
         """
         application, config, index = self._application, self._config, self._applier.applied_index
-        if self._quarantine.reason() or not self._auditor.may_store or not self._applier.membership.voters:
+        if self._quarantine.reason() or not self._trust.allows(Use.STORE) or not self._applier.membership.voters:
             return None
         if application.disk_machine is not None:
             term = self._core.term_at(index)
@@ -494,7 +496,7 @@ class Snapshots:
             return
         if self._application.disk_machine is None:
             # A peer with other code wants only to read, which is no reason to trust a stub.
-            code = self._auditor.trust.reports().get(request.source, StateReport()).code
+            code = self._trust.verification.reports().get(request.source, StateReport()).code
             yield from self.take(may_be_empty=code is None or not code.has_other_code)
             if self.is_writing and self._taken_index >= request.snapshot_index and self.last_error is None:
                 self._requests[request.source] = request  # writes may be waiting for this transfer

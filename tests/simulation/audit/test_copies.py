@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from replog.replica.application import Application
-from replog.replica.audit.trust import _Sweep
+from replog.replica.audit.verification import _Sweep
 from replog.replica.messages import Doubt, Point
 from replog.replica.state import ReplicatedState
 from replog.sqlite import digest as sqlite_digest
@@ -183,7 +183,7 @@ async def test_a_copy_of_a_sampled_database_is_confirmed_only_as_a_whole(monkeyp
         await asyncio.sleep(60)
         assert [await cluster.total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
         cluster.tamper(corrupt, 3)
-        trust = cluster.nodes[absent]._group.owner.replica.state.auditor.trust
+        trust = cluster.nodes[absent]._group.owner.replica.state.trust.verification
         await until(lambda: trust.doubt is Doubt.NONE, "it is repaired and confirmed", seconds=120)
         assert await cluster.totals() == {3}
 
@@ -340,22 +340,22 @@ async def test_no_node_waits_for_the_replay_of_a_node_that_has_lost_its_state():
         assert await cluster.totals() == {5}
 
 
-_TRUST = "replog.replica.audit.trust"
+_TRUST = "replog.replica.audit.verification"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("scenario", "edit"),
     [
-        (a_node_joins_after_an_upgrade, Edit(_TRUST, "StateTrust._act", "self._has_own_state", "True")),
+        (a_node_joins_after_an_upgrade, Edit(_TRUST, "PeerVerification._act", "self._has_own_state", "True")),
         (
             a_third_node_copies_one_side_of_a_dispute,
-            Edit(_TRUST, "StateTrust.before_copy", "late_from, True", "late_from, False"),
+            Edit(_TRUST, "PeerVerification.before_copy", "late_from, True", "late_from, False"),
         ),
-        (late_nodes_lose_power, Edit(_TRUST, "StateTrust._enter", "syncs=bool(late_from)", "syncs=False")),
+        (late_nodes_lose_power, Edit(_TRUST, "PeerVerification._enter", "syncs=bool(late_from)", "syncs=False")),
         (
             the_peers_of_an_outvoted_node_get_new_code,
-            Edit(_TRUST, "StateTrust._choose_donors", "each.doubt is Doubt.OUTVOTED", "each.wanted_index"),
+            Edit(_TRUST, "PeerVerification._choose_donors", "each.doubt is Doubt.OUTVOTED", "each.wanted_index"),
         ),
     ],
 )

@@ -201,7 +201,7 @@ async def test_if_every_voter_was_outvoted_the_cluster_does_not_wait_for_a_repai
         await whole(cluster)
         index = await cluster.add(7)
         for name, node in cluster.nodes.items():
-            node._group.owner.replica.state.auditor.trust.outvoted(index, tuple(set(cluster.names) - {name}))
+            node._group.owner.replica.state.trust.verification.outvoted(index, tuple(set(cluster.names) - {name}))
         await asyncio.sleep(5)
         await whole(cluster)
         assert await cluster.totals() == {7}
@@ -230,8 +230,8 @@ async def test_healthy_nodes_report_nothing_across_crashes_stops_and_partitions(
 @pytest.mark.parametrize(
     "edit",
     [
-        Edit("replog.replica.audit.auditor", "Auditor._audit_if_idle", ">= _IDLE_MS", "< 0"),
-        Edit("replog.replica.audit.auditor", "Auditor._decide", "if self._node_id in wrong:", "if False:"),
+        Edit("replog.replica.audit.points", "OwnPoints._audit_if_idle", ">= _IDLE_MS", "< 0"),
+        Edit("replog.replica.audit.verdicts", "Verdicts._decide", "if self._node_id in wrong:", "if False:"),
     ],
 )
 def test_the_scenario_finds_its_mutant(edit):

@@ -27,5 +27,7 @@ async def test_points_and_applied_marks_continue_with_a_long_heartbeat():
 
         replicas = [node._group.owner.replica for node in cluster.nodes.values()]
         assert min(each.applied_index for each in replicas) > index + 5
-        found = [(each.state.auditor._idle_point.at > index, each.state.floor._marked > index) for each in replicas]
+        found = [
+            (each.state.auditor.points._idle_point.at > index, each.state.floor._marked > index) for each in replicas
+        ]
         assert found == [(True, True)] * 3

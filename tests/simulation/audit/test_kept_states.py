@@ -234,7 +234,7 @@ async def test_a_state_that_cannot_be_kept_is_repaired_with_a_warning(cause, mon
         assert "could not keep the state" in caplog.text
 
 
-_KEEPER, _AUDITOR = "replog.replica.repair.receiver", "replog.replica.audit.auditor"
+_KEEPER, _GUARD = "replog.replica.repair.receiver", "replog.replica.audit.replacement"
 
 
 @pytest.mark.long
@@ -243,9 +243,11 @@ _KEEPER, _AUDITOR = "replog.replica.repair.receiver", "replog.replica.audit.audi
     [
         (
             the_others_have_compacted_what_only_the_leader_applied,
-            Edit(_AUDITOR, "Auditor.reason_to_keep", "may_replace(chunk.late_from, self._first_hand_upto)", "True"),
+            Edit(
+                _GUARD, "ReplacementGuard.reason_to_keep", "may_replace(chunk.late_from, self._first_hand_upto)", "True"
+            ),
         ),
-        (the_only_peer_is_corrupt, Edit(_AUDITOR, "Auditor.reason_to_keep", "trust.has_other_majority", "True")),
+        (the_only_peer_is_corrupt, Edit(_GUARD, "ReplacementGuard.reason_to_keep", "trust.has_other_majority", "True")),
         (the_node_dies_in_its_repair, Edit(_KEEPER, "IncomingSnapshots._keep_state", "files.has(reason)", "False")),
         (
             the_node_dies_after_the_checkpoint_of_a_wrong_replay,

@@ -57,7 +57,7 @@ async def test_a_copy_of_a_late_state_is_no_source_for_the_node_with_the_record(
     await asyncio.sleep(5)
 
     assert cluster.direct_total("n4") == 15
-    assert cluster.nodes["n4"]._group.owner.replica.state.auditor.trust.late_from
+    assert cluster.nodes["n4"]._group.owner.replica.state.trust.verification.late_from
     assert await cluster.deploy(doubles_seven, leader)
     cluster.kill_all()
 
@@ -88,7 +88,7 @@ async def test_a_node_that_cannot_compare_takes_the_snapshot_of_a_late_leader_an
         assert caplog.text.count("could not be compared") == 1
         assert not cluster.nodes[leader].status().repair_counts  # they raise an alert
         assert not any(
-            each.state.auditor.trust.late_from or each.state.auditor.trust.doubt for each in replicas.values()
+            each.state.trust.verification.late_from or each.state.trust.verification.doubt for each in replicas.values()
         )
 
 

@@ -330,7 +330,12 @@ _AUDIT = "replog.replica.audit"
         ),
         (
             only_the_leader_has_applied_it,
-            Edit(f"{_AUDIT}.trust", "StateTrust._refuted_peers", "each.refuted_index >= self.late_from", "False"),
+            Edit(
+                f"{_AUDIT}.verification",
+                "PeerVerification._refuted_peers",
+                "each.refuted_index >= self.late_from",
+                "False",
+            ),
         ),
         (
             lambda: only_the_leader_has_applied_it(is_clean=True),
@@ -347,7 +352,7 @@ _AUDIT = "replog.replica.audit"
         ),
         (
             never_serves_the_new_meaning,
-            Edit(f"{_AUDIT}.auditor", "Auditor.may_apply", "self.trust.applies_late(first, last)", "pass"),
+            Edit(f"{_AUDIT}.auditor", "Auditor.may_apply", "self._verification.applies_late(first, last)", "pass"),
         ),
     ],
 )

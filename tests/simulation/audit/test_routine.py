@@ -49,7 +49,7 @@ async def routine(kind, founders, seed):
             await start(rng.sample(members, len(members) // 2 + 1))
             await asyncio.sleep(rng.choice([1, 5]))
         await start(members)
-        trusts = [node._group.owner.replica.state.auditor.trust for node in cluster.nodes.values()]
+        trusts = [node._group.owner.replica.state.trust.verification for node in cluster.nodes.values()]
         await asyncio.sleep(3)
         assert await cluster.totals() == {total}
         await until(lambda: not any(each.late_from or each.doubt for each in trusts), "all are trusted")

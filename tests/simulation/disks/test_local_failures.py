@@ -172,7 +172,7 @@ async def test_a_command_that_fails_everywhere_is_no_divergence():
         ),
         (
             an_unreported_error_is_found_after_a_restart,
-            Edit("replog.replica.audit.auditor", "Auditor._recall", "marks[:1]", "()"),
+            Edit("replog.replica.audit.trust", "StateTrust._recall", "marks[:1]", "()"),
         ),
     ],
 )

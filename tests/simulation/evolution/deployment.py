@@ -472,7 +472,12 @@ MUTANTS = (
         name="never_late",
         breaks="A node trusts its outcome of a command that a peer has applied with older code.",
         edits=(
-            Edit("replog.replica.audit.auditor", "Auditor.may_apply", "self.trust.applies_late(first, last)", "pass"),
+            Edit(
+                "replog.replica.audit.auditor",
+                "Auditor.may_apply",
+                "self._verification.applies_late(first, last)",
+                "pass",
+            ),
         ),
         kills=(),
     ),

@@ -9,7 +9,7 @@ import pytest
 
 from replog.errors import DiskFull, ReplogError
 from replog.node.driver.snapshot_threads import SnapshotThreads
-from replog.replica.audit.whole_digest import WholeDigest
+from replog.replica.audit.mixed.whole_digest import WholeDigest
 from replog.testing.shell import run
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.shop import Shops, as_custom, as_object

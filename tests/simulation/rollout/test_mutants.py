@@ -25,9 +25,9 @@ from tests.simulation.rollout.test_remedies import (
 from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_stop_directly_after_a_command
 from tests.simulation.rollout.test_schemas import a_migration_fails_its_rehearsal
 
-_STANDING, _RULES = "replog.replica.audit.provisional", "replog.replica.rollout.rules"
+_PROVISIONAL, _RULES = "replog.replica.audit.mixed.provisional", "replog.replica.rollout.rules"
 _COORDINATOR = "replog.replica.rollout.coordinator"
-_DIGEST = "replog.replica.audit.whole_digest"
+_DIGEST = "replog.replica.audit.mixed.whole_digest"
 _HOSTS = "replog.replica.rollout.hosts"
 LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
@@ -58,7 +58,7 @@ MUTANTS = {
     ),
     "a read needs no comparison": (
         direct_reads,
-        Edit(_STANDING, "CodeStanding.compare", "own.parts.get(name, value) != value", "False"),
+        Edit(_PROVISIONAL, "ProvisionalState.compare", "own.parts.get(name, value) != value", "False"),
     ),
     "results alone verify a read": (
         direct_reads_without_a_digest,
@@ -71,7 +71,7 @@ MUTANTS = {
     ),
     "the gate reads on a node with other code": (
         a_canary_starts_with_a_backlog,
-        Edit("replog.node.gate", "Gate._ask_leader", "standing.decides", "standing.is_provisional is False"),
+        Edit("replog.node.gate", "Gate._ask_leader", "trust.decides", "trust.provisional.is_provisional is False"),
     ),
     "a node is ready before the switch": (
         a_supervisor_waits_for_readiness_and_kills_a_slow_stop,
@@ -92,7 +92,7 @@ MUTANTS = {
     ),
     "all followers fetch at once": (
         restores_outlast_an_election_timeout,
-        Edit(_COORDINATOR, "Rollout._is_next_to_fetch", "before * _TURN_MS", "0"),
+        Edit("replog.replica.rollout.fetching", "StateFetcher._is_next_to_fetch", "before * _TURN_MS", "0"),
     ),
     "a follower stops before it has applied its log": (
         the_followers_stop_directly_after_a_command,

@@ -114,7 +114,7 @@ async def test_stopping_the_node_that_does_not_apply_its_log_ends_the_wait_for_i
     async with Shops(as_object) as cluster:
         leader, second, stuck = await crash_after_an_order(cluster)
         await cluster.deploy("refactored", stuck)
-        cluster.nodes[stuck]._group.started().replica.state.auditor.is_blocked = True
+        cluster.nodes[stuck]._group.started().replica.state.trust.is_blocked = True
         await cluster.deploy("refactored", leader)
         await asyncio.sleep(25)
         assert f"If {stuck} makes no progress, stop it" in cluster.blocked()[0]

@@ -1,4 +1,4 @@
-"""Every bounded history of three voters, on the real `StateTrust`, `Comparison` and `StateRepair`.
+"""Every bounded history of three voters, on the real verification, comparison and repair.
 
 A state is the outcome of each command, which is the code that has applied it. In one *run*, two or
 three nodes start with the same code, catch up by log or snapshot, and exchange reports until they
@@ -20,7 +20,7 @@ from replog.replica.audit.comparison import Comparison
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.replay import refusal
 from replog.replica.audit.rules import may_replace
-from replog.replica.audit.trust import StateTrust
+from replog.replica.audit.verification import PeerVerification
 from replog.replica.messages import Point, StateReport
 from replog.types import Member, Membership
 
@@ -51,7 +51,7 @@ class Process:
         self.name, self.disk, self.code, self.state, self.is_up = name, disk, code, disk.state, True
         self.comparison = Comparison()
         self.repair = StateRepair(name, _CORE, self, disk.snapshot_index)
-        self.trust = StateTrust(name, _CONFIG, _CORE, self.repair, self, len(disk.state), may_change=True)
+        self.trust = PeerVerification(name, _CONFIG, _CORE, self.repair, self, len(disk.state), may_change=True)
         if set(disk.state[disk.snapshot_index :]) - {code}:
             self.trust.refuted_index = len(disk.state)
             self.trust.refute(refusal(1, 1, "it differs"), len(disk.state))

@@ -5,7 +5,7 @@ import pytest
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from tests.unit.replica.audit.model import explore
 
-_TRUST, _COMPARISON = "replog.replica.audit.trust", "replog.replica.audit.comparison"
+_TRUST, _COMPARISON = "replog.replica.audit.verification", "replog.replica.audit.comparison"
 
 
 @pytest.mark.long
@@ -24,9 +24,9 @@ def test_every_history_with_a_fault_or_a_second_command(commands, faults, depth)
     ("commands", "faults", "edit"),
     [
         (2, 0, Edit(_COMPARISON, "Comparison.majority", "may_replace(each.late_from, upto)", "True")),
-        (1, 0, Edit(_TRUST, "StateTrust._choose_donors", "self.refuted_index", "0")),
-        (1, 1, Edit(_TRUST, "StateTrust.restored", "self._snapshot_late_from <= index", "False")),
-        (1, 1, Edit(_TRUST, "StateTrust.before_copy", "late_from, True", "late_from, False")),
+        (1, 0, Edit(_TRUST, "PeerVerification._choose_donors", "self.refuted_index", "0")),
+        (1, 1, Edit(_TRUST, "PeerVerification.restored", "self._snapshot_late_from <= index", "False")),
+        (1, 1, Edit(_TRUST, "PeerVerification.before_copy", "late_from, True", "late_from, False")),
     ],
     ids=["a late majority repairs", "a late donor", "a copy is not late", "a copy votes"],
 )

@@ -1,15 +1,8 @@
 """Tracks whether this node's state is the one that the code in force has built.
 
-===========  =============================================  ======================================
-the state    if                                             the node
-===========  =============================================  ======================================
-exact        the code in force has applied every command    *decides* if its own code is in force
-             since a whole digest last confirmed the state
-provisional  other code has applied a command               returns no results, and reads locally
-                                                            only what it has compared
-differs      it is provisional, and a deciding peer or      reads nothing locally
-             this node's own record contradicts it
-===========  =============================================  ======================================
+The state is *exact* if the code in force has applied every command since a whole digest last
+confirmed it, and *provisional* otherwise. A provisional state *differs* once a deciding peer or
+this node's own record contradicts it. `replog.replica.audit.trust` says what follows from that.
 
 A node whose state differs keeps applying entries. Its state is useless, but it still follows the
 membership and the announcements, compacts its log, and has a state that an operator could accept.
@@ -21,14 +14,14 @@ from typing import Final
 
 from replog.replica.apply import Applier
 from replog.replica.audit.comparison import Comparison
+from replog.replica.audit.mixed.whole_digest import EMPTY_SNAPSHOT, Match, WholeDigest, match_parts
 from replog.replica.audit.records import AuditRecords
-from replog.replica.audit.whole_digest import EMPTY_SNAPSHOT, Match, WholeDigest, match_parts
 from replog.replica.context import ReplicaContext
 from replog.replica.messages import Point
 from replog.replica.sessions.code import CodeRecord, CodeSwitch
 from replog.replica.sessions.tally import Tally
 from replog.text.loggers import named_logger
-from replog.types import INDEX_MAX, Index, NodeId, Term
+from replog.types import Index, NodeId, Term
 
 logger = named_logger("replog")
 
@@ -36,15 +29,13 @@ _READING_TICKS: Final = 10
 """How long a snapshot that was fetched for local reads is left unchanged."""
 
 
-class CodeStanding:
+class ProvisionalState:
     def __init__(self, context: ReplicaContext, applier: Applier, records: AuditRecords) -> None:
         is_periodic = bool(context.config.snapshot_entries or context.config.snapshot_bytes)
         self.whole_digest = WholeDigest(context.agenda, applier, has_periodic_snapshots=is_periodic)
         self.now_ticks = 0
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
-        self.suspension = ""
-        """Why this node's code cannot apply the next entry; empty if it can."""
         self.is_awaited = False
         """Whether a local read is waiting for the next comparison with a peer."""
         self.compared_index: Index = 0
@@ -83,11 +74,6 @@ class CodeStanding:
         return bool(self.record.provisional_from)
 
     @property
-    def decides(self) -> bool:
-        """Whether the outcome of the next command here is the one that callers get."""
-        return not (self.record.provisional_from or self._application.has_other_code or self.suspension)
-
-    @property
     def differs(self) -> bool:
         """Whether the state is known or expected to differ from that of the code in force.
 
@@ -96,27 +82,10 @@ class CodeStanding:
         """
         record = self.record
         return bool(
-            self.suspension
-            or record.differs_at
+            record.differs_at
             or record.is_incomparable
             or (record.provisional_from and record.version == self._differs_from != "")
         )
-
-    @property
-    def readable_index(self) -> Index:
-        """The highest read index that the local state may answer, or -1 if it may answer none."""
-        if not (self.is_provisional or self.suspension):
-            return INDEX_MAX
-        return -1 if self.differs or self.compared_index < self.record.provisional_from else self.compared_index
-
-    @property
-    def may_store(self) -> bool:
-        """Whether the state may be written to disk, as far as a change of code is concerned.
-
-        Once a provisional state is stored, this node can no longer replay with the previous code.
-        So a running peer must have the exact state.
-        """
-        return (self.has_exact_peer or not self.is_provisional) and not self.whole_digest.is_writing
 
     # -- applying ---------------------------------------------------------------------------------
 
@@ -190,7 +159,7 @@ class CodeStanding:
         self._set_provisional_from(self.record.provisional_from)
         self.whole_digest.discard()
         self._points = Comparison()
-        self.compared_index, self.is_overruled, self.authored, self.suspension = 0, False, None, ""
+        self.compared_index, self.is_overruled, self.authored = 0, False, None
         if self._application.has_other_code:
             self._frozen_until = self.now_ticks + _READING_TICKS
 
