@@ -81,7 +81,7 @@ def check(
                 notes = code.notes or _version_notes(code, label, code.served_modules, data_dir, request)
             except (ReplogError, OSError) as error:
                 notes = [f"the code version in force cannot be read: {error}"]
-            _print_notes(notes)
+            _print_notes([*notes, *(f"this code discards the values of {path}" for path in code.discarded)])
     errors = sum(each.is_error for each in findings)
     if request.as_json:
         emit(

@@ -38,7 +38,7 @@ from replog.objects.evolution.repeatability import varying_constructors, varying
 from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
-from replog.objects.snapshot import Snapshot, decode_snapshot
+from replog.objects.snapshot import Snapshot, decode_snapshot, discarded
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.replay import Replay
@@ -87,6 +87,8 @@ class TrialMachine(ObjectMachine):
         """The modules that MACHINE names."""
         self.notes: list[str] = []
         """Changes of behaviour, which are no obstacle to the deployment."""
+        self.discarded: list[str] = []
+        """The stored objects, attributes and fields that this code declares as removed."""
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
@@ -146,7 +148,10 @@ async def check_cluster(
         except (QueryFailed, msgspec.DecodeError) as error:
             allowed = "a cluster of replicated objects on this release; for an earlier one, check its data directory"
             raise ConfigError("cluster", ",".join(addresses), allowed) from error
-    return cluster_findings(machine, versions)
+    findings = cluster_findings(machine, versions)
+    if isinstance(machine, TrialMachine) and not any(each.is_error for each in findings):
+        machine.discarded = list(discarded(machine.code, versions))
+    return findings
 
 
 def cluster_findings(machine: ObjectMachine, versions: Versions) -> list[UpgradeFinding]:
@@ -174,6 +179,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
         if not machine.versions.admitted:
             raise no_objects
         versions = machine.versions.copy()
+        machine.discarded = list(discarded(machine.code, versions))
         problems += _lost_writes(machine)
         if machine.restored is not None:
             problems += _rounded(machine, machine.restored, if_rounded)

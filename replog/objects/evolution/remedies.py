@@ -15,7 +15,7 @@ def missing(path: str) -> str:
     target = "method" if owner.endswith("()") else "class"
     return (
         f"{path} is stored, but the code does not have it. Declare @replog.renamed_from(new_name={name!r}) or"
-        f" @replog.removed({name!r}) on its {target}. {_ROLLED_BACK}"
+        f" @replog.removed({name!r}) on its {target}; the latter discards its values. {_ROLLED_BACK}"
     )
 
 
