@@ -22,6 +22,7 @@ STEPS = {
             "simulation/audit/test_kept_states.py",
             "simulation/audit/test_routine.py",
             "simulation/rollout/test_applications.py",
+            "simulation/rollout/test_programs.py::test_generated_releases[0]",
             "simulation/rollout/test_remedies.py",
             "simulation/events/test_exactly_once.py::test_nothing_is_lost_or_repeated[1]",
             # Crashes at each disk operation.

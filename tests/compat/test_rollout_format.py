@@ -1,5 +1,6 @@
-"""The records of a change of code in format 9 stay readable, and their digests reproducible."""
+"""The records of a change of code stay readable, and their digests reproducible."""
 
+import json
 from io import BytesIO
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from replog.testing import virtual_time
 from tests.compat.format_1 import load
 from tests.data.compat.generate import BANK, objects
 from tests.data.compat.generate_rollout import cluster_with
+from tests.data.compat.generate_schema_switch import service
 
 FIXTURE = Path(__file__).parents[1] / "data" / "compat" / "rollout-9"
 
@@ -70,3 +72,18 @@ def test_a_snapshot_has_its_code_version_and_the_digest_of_its_state():
     stored = SnapshotDigest.unpack(application.sessions.snapshot_digest)
     assert stored.code_version == application.sessions.code.version == point.source.code_version == "v2 python-3.11"
     assert stored.parts == finish(application.digest(index, index)).parts != {}
+
+
+@virtual_time
+async def test_a_cluster_of_format_14_resumes_after_its_schema_switch():
+    fixture, cluster = FIXTURE.with_name("schema-switch-14"), service()
+    expected = json.loads((fixture / "expected.json").read_text())
+    cluster.sources, cluster.acknowledged = dict.fromkeys(cluster.names, expected["source"]), expected["acknowledged"]
+    for name, disk in cluster.disks.items():
+        load(disk, fixture / name)
+        claim_copy(disk, "data")
+
+    async with cluster:
+        await cluster.check()
+
+        assert cluster.nodes["n3"].status().per_host_files == ("shop_settings.py",)

@@ -12,6 +12,7 @@ from replog.server.config_file import Configuration, EtcdOptions, ProcessConfig
 from replog.server.process import make_node
 from replog.server.state_machine import load_application
 from tests.integration.cluster_of_nodes import free_ports, until
+from tests.unit.objects.releases import Store
 
 OBJECTS = "tests.unit.objects.releases:Store,sales=replog.objects:Queue[tests.unit.objects.releases.Sale]"
 
@@ -93,3 +94,13 @@ async def test_equal_versions_of_a_state_machine_are_reported(tmp_path, capsys):
     for label, is_equal in [("", True), ("v2", False)]:
         assert await asyncio.to_thread(run, ["check", app, "--data-dir", str(tmp_path), "--code-version", label]) == 0
         assert ("equals the one in force" in capsys.readouterr().out) == is_equal
+
+
+async def test_the_values_that_a_release_discards_are_listed(tmp_path, capsys):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    async with replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, Store()) as node:
+        await node.call(Store().put, "tea", 1.0)
+        for target in (["--data-dir", str(tmp_path)], ["--endpoints", address]):
+            assert await asyncio.to_thread(run, ["check", "tests.unit.objects.releases:Shop", *target]) == 0
+            assert "discards the values of Store.visits" in capsys.readouterr().err

@@ -62,7 +62,7 @@ def test_the_old_code_keeps_serving_while_its_state_cannot_be_stored():
 @virtual
 async def test_a_replay_that_reorders_a_dict_does_not_count_as_verified():
     async with Service(count=1) as service:
-        for number in (1, 2, 1):
+        for number in (11, 12, 11):
             await service.call(service.shop.order, number, {"city": "A"})
         service.kill("n1")
         await service.roll(Release(requeues=True), "n1")

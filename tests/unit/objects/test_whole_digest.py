@@ -109,3 +109,8 @@ def test_the_strict_parts_differ_if_a_command_could_tell_two_values_apart(hint, 
 def test_the_strict_parts_ignore_the_order_of_sets(hint, make):
     assert repr(make(ONE)) != repr(make(OTHER))
     assert strict_parts(hint, make(ONE)) == strict_parts(hint, make(OTHER)) is not None
+
+
+def test_the_strict_parts_of_cluster_version_14_keep_their_values():
+    states = [(list[int], MANY), (set[str], {"a", "é"}), (list[Route], [Route(ONE, set(ONE))] * 3)]
+    assert [strict_parts(*each)["Holder.other"] for each in states] == [3412308620, 3412308620, 3412308620]
