@@ -165,7 +165,8 @@ class _Tolerant(Converter):
             with suppress(*_ENCODING_ERRORS):
                 tree = self._strict.encode(value)
                 self._strict.decode(tags.parse(tags.write(tree)))
-                return tree
+                if self._strict.meets_constraints([value]):  # or a float member has decoded an int
+                    return tree
         try:
             tree = self._declared.encode(value)
             if _is_writable(tree) and self._declared.meets_constraints([value]):

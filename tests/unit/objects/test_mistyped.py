@@ -97,6 +97,7 @@ MISTYPED = [
     (list[Positive], [1, -1]),
     (Positive | None, 0),
     (Annotated[list[Order], msgspec.Meta(max_length=0)], [Order(1, "Oslo")]),
+    (float | Positive, 0),
 ]
 FIXTURE = ROOT / "tests/data/compat/mistyped_values_14.msgpack"
 """The encodings of `MISTYPED` under cluster version 14."""
